@@ -46,7 +46,7 @@ from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Version
 
 _ALIASES = {"subscription": "sub", "follow": "tail"}
-"""Words of the Python interface that users type. They are too different for a spelling hint."""
+"""Terms of the Python API that work as commands. click's spelling hint would not match them."""
 
 
 class ExitCodeGroup(click.Group):

@@ -17,7 +17,7 @@ CLOSED_PIPE = 141
 
 @dataclass(frozen=True)
 class Exit:
-    """One exit code: its meaning, and the error family that ends in it, if any."""
+    """An exit code, its meaning, and the error family that maps to it, if any."""
 
     code: int
     meaning: str
@@ -53,7 +53,7 @@ TABLE: tuple[Exit, ...] = (
 
 
 def exit_code(error: pyesdb.PyesdbError) -> int:
-    """The exit code of an error: that of its family."""
+    """Return the exit code of an error's family."""
     for row in TABLE:
         if row.family is not None and isinstance(error, row.family):
             return row.code

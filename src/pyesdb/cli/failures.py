@@ -39,8 +39,9 @@ NEXT: dict[str, str] = {
     "StoreFrozen": "`pyesdb store thaw` makes the store writable again",
     "OutcomeUnknown": "read the stream before you repeat the call",
 }
-"""What to type next, by the name of the error. Used where the command line can say more than the
-error itself. Names instead of classes, so that no room is imported for them."""
+"""What to type next, for errors where the command line has better advice than the error itself. The
+keys are class names, so that the errors' packages need not be imported.
+"""
 
 TERMS = {
     "update_store": ": `pyesdb store update` changes the settings of an existing store",
@@ -55,10 +56,10 @@ TERMS = {
 def report(error: pyesdb.PyesdbError, *, as_json: bool, store_id: str = "") -> int:
     """Print an error of the event store, with `store_id` if it is given. Returns the exit code."""
     code = exits.exit_code(error)
-    advice = _next(error)
+    advice = _next_step(error)
     if as_json:
-        fields = {name: _plain(value) for name, value in vars(error).items()}
-        described = {
+        fields = {name: _to_json(value) for name, value in vars(error).items()}
+        document = {
             **fields,
             **({"store": store_id} if store_id else {}),
             "code": error.code,
@@ -68,7 +69,7 @@ def report(error: pyesdb.PyesdbError, *, as_json: bool, store_id: str = "") -> i
             "retry_after": error.retry_after,
             "exit_code": code,
         }
-        click.echo(json.dumps(described), err=True)
+        click.echo(json.dumps(document), err=True)
         return code
     message = message_of(error).render(TERMS)
     _print_error(type(error).__name__, f"{store_id}: {message}" if store_id else message, advice)
@@ -78,8 +79,8 @@ def report(error: pyesdb.PyesdbError, *, as_json: bool, store_id: str = "") -> i
 def report_system(error: OSError, *, as_json: bool) -> int:
     """Print an error of the operating system, like a full disk. Returns the exit code."""
     if as_json:
-        described = {"code": "system", "message": masked(str(error)), "exit_code": exits.FAILED}
-        click.echo(json.dumps(described), err=True)
+        document = {"code": "system", "message": masked(str(error)), "exit_code": exits.FAILED}
+        click.echo(json.dumps(document), err=True)
     else:
         _print_error("system error", str(error), "")
     return exits.FAILED
@@ -90,8 +91,8 @@ def report_warning(
 ) -> None:
     """Print a warning; replaces `warnings.showwarning`."""
     if as_json:
-        described = {"code": "warning", "kind": category.__name__, "message": str(message)}
-        click.echo(json.dumps(described), err=True)
+        document = {"code": "warning", "kind": category.__name__, "message": str(message)}
+        click.echo(json.dumps(document), err=True)
     else:
         _print_error("warning", str(message), "")
 
@@ -104,22 +105,22 @@ def _print_error(name: str, message: str, advice: str) -> None:
         click.echo(_one_line(f"{text.rstrip('.')}. Next: {advice}" if advice else text), err=True)
         return
     bold = not os.environ.get("NO_COLOR")
-    for mark, words in ((name, message), ("Next", advice)):
-        if words:
-            wrapped = _wrapped(f"{mark}: {_one_line(words)}")
-            colour = "red" if mark == name else "green"
-            head = click.style(mark, fg=colour, bold=True) if bold else mark
-            click.echo(head + wrapped.removeprefix(mark), err=True)
+    for label, body in ((name, message), ("Next", advice)):
+        if body:
+            wrapped = _wrap(f"{label}: {_one_line(body)}")
+            colour = "red" if label == name else "green"
+            head = click.style(label, fg=colour, bold=True) if bold else label
+            click.echo(head + wrapped.removeprefix(label), err=True)
 
 
-def _wrapped(text: str) -> str:
+def _wrap(text: str) -> str:
     width = min(100, shutil.get_terminal_size().columns)
     return textwrap.fill(
         text, width, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False
     )
 
 
-def _next(error: pyesdb.PyesdbError) -> str:
+def _next_step(error: pyesdb.PyesdbError) -> str:
     if message_of(error).get("recover_store"):
         return "`pyesdb store recover` brings it back, `pyesdb store list` shows the stores"
     names = (kind.__name__ for kind in type(error).__mro__)
@@ -127,7 +128,7 @@ def _next(error: pyesdb.PyesdbError) -> str:
 
 
 class Failures:
-    """Errors of single stores in a command over many. `code` is the exit code of the first one."""
+    """Reports per-store errors in a command on many stores. `code` is the first exit code."""
 
     def __init__(self) -> None:
         self.code = exits.OK
@@ -149,12 +150,12 @@ def report_usage(error: click.ClickException, *, as_json: bool) -> int:
     if as_json:
         code = "usage" if error.exit_code == exits.USAGE else "failed"
         message = masked(error.format_message())
-        described = {"code": code, "message": message, "exit_code": error.exit_code}
-        click.echo(json.dumps(described), err=True)
+        document = {"code": code, "message": message, "exit_code": error.exit_code}
+        click.echo(json.dumps(document), err=True)
     else:
-        shown = StringIO()
-        error.show(shown)
-        lines = masked(shown.getvalue()).rstrip("\n").split("\n")
+        output = StringIO()
+        error.show(output)
+        lines = masked(output.getvalue()).rstrip("\n").split("\n")
         click.echo("\n".join(map(people.visible, lines)), err=True)
     return error.exit_code
 
@@ -163,7 +164,7 @@ def _one_line(text: str) -> str:
     return people.visible(" ".join(text.split()))
 
 
-def _plain(value: object) -> Any:
+def _to_json(value: object) -> Any:
     if isinstance(value, bool | int | float | str) or value is None:
         return value
     if isinstance(value, pyesdb.StreamState):

@@ -53,11 +53,11 @@ class _StrictServer(MCPServer[Any]):
         self, name: str, arguments: dict[str, Any], context: Context[Any, Any] | None = None
     ) -> CallToolResult | InputRequiredResult:
         for tool in await self.list_tools():
-            known = tool.input_schema["properties"]
-            if tool.name == name and (unknown := arguments.keys() - known):
+            parameters = tool.input_schema["properties"]
+            if tool.name == name and (unknown := arguments.keys() - parameters):
                 raise ToolError(
                     f"{pyesdb.RequestError.code}: {name} has no argument {min(unknown)[:80]!r}. "
-                    f"Its arguments are: {', '.join(known)}."
+                    f"Its arguments are: {', '.join(parameters)}."
                 )
         return await super().call_tool(name, arguments, context)
 
@@ -142,8 +142,8 @@ class Tools:
         page = self._ask(store, b.EventTypes(after, _PAGE // 4))
         types: list[dict[str, Any]] = []
         for row in page.types:
-            chosen = pyesdb.select.event_type(row.type)
-            newest = self._ask(store, b.Previews(chosen, limit=1, data_bytes=1024, hidden=False))
+            selector = pyesdb.select.event_type(row.type)
+            newest = self._ask(store, b.Previews(selector, limit=1, data_bytes=1024, hidden=False))
             if newest.events or newest.timed_out:
                 example = next(map(_event, newest.events), None)
                 types.append({"type": row.type, "events": row.events, "example": example})
@@ -168,10 +168,10 @@ class Tools:
         of reading. Data and metadata longer than `data_bytes` are cut, and given as `data_cut` or
         `metadata_cut`. An answer may have no events although `next` is not null.
         """
-        given = {"prefix": [prefix] if prefix else (), "type": types, "tag": tags}
-        chosen = filter_selector(given, pyesdb.RequestError)
+        filters = {"prefix": [prefix] if prefix else (), "type": types, "tag": tags}
+        selector = filter_selector(filters, pyesdb.RequestError)
         query = b.Previews(
-            chosen,
+            selector,
             after=0 if backwards else after or 0,
             before=after if backwards else None,
             backwards=backwards,
@@ -189,14 +189,14 @@ class Tools:
         `parked_reasons` has the most frequent reasons, with the first and last position of each.
         """
         page = self._ask(store, b.SubscriptionStates(after=after))
-        found: list[dict[str, Any]] = []
+        rows: list[dict[str, Any]] = []
         for state in page.subscriptions:
             info = state.info
             reasons = b.ParkedGroups(info.name, _REASONS)
             groups = self._ask(store, reasons).groups if info.parked else []
-            described = fields(Subscription.of(info, subscription=info.name))
-            found.append(described | {"parked_reasons": groups})
-        return _page("subscriptions", found, "subscription", page.next)
+            row = fields(Subscription.of(info, subscription=info.name))
+            rows.append(row | {"parked_reasons": groups})
+        return _page("subscriptions", rows, "subscription", page.next)
 
     def run_sql(
         self, sql: str, store: str = "", parameters: Sequence[int | float | str | None] = ()
@@ -209,7 +209,7 @@ class Tools:
         """
         result = self._db.store(store or None).sql(sql, parameters)
         columns = [name[:64] for name in result.columns]
-        rows = _fitting(json_rows(result), len(escape_separators(msgspec.json.encode(columns))))
+        rows = _fit(json_rows(result), len(escape_separators(msgspec.json.encode(columns))))
         truncated = result.truncated or rows.is_cut or len(rows.items) < len(result.rows)
         answer = {"columns": columns, "rows": rows.items, "truncated": truncated}
         return msgspec.json.encode(answer | {"head": result.head}).decode()
@@ -227,16 +227,16 @@ def _event(event: b.Preview) -> dict[str, Any]:
 def _content(name: str, start: bytes, size: int, content_type: str) -> dict[str, Any]:
     """Return the fields for data or metadata of `size` bytes that begins with `start`."""
     is_text = is_json(content_type) or content_type.startswith("text/")
-    shown = start.decode(errors="replace") if is_text else base64_of(start)
+    text = start.decode(errors="replace") if is_text else base64_of(start)
     suffix = "" if is_text else "_base64"
     if len(start) < size:
-        return {f"{name}{suffix}_cut": shown, f"{name}_size": size}
+        return {f"{name}{suffix}_cut": text, f"{name}_size": size}
     if is_json(content_type):
         try:
-            return {name: msgspec.json.decode(shown, type=msgspec.Raw)}  # keeps its digits
+            return {name: msgspec.json.decode(text, type=msgspec.Raw)}  # keeps its digits
         except (msgspec.DecodeError, RecursionError):
             pass  # earlier versions stored invalid JSON, which must not break out of its field
-    return {f"{name}{suffix}": shown}
+    return {f"{name}{suffix}": text}
 
 
 class _Fitting(msgspec.Struct):
@@ -244,22 +244,22 @@ class _Fitting(msgspec.Struct):
     is_cut: bool = False
 
 
-def _fitting(items: Sequence[Any], used: int = 0) -> _Fitting:
+def _fit(items: Sequence[Any], used: int = 0) -> _Fitting:
     """Return the first items that fit in an answer. If not even one fits, cut that one."""
-    room = left = ANSWER_BYTES_MAX - _FRAME_BYTES - used
+    capacity = remaining = ANSWER_BYTES_MAX - _FRAME_BYTES - used
     for count, item in enumerate(items):
         encoded = escape_separators(msgspec.json.encode(item))
-        left -= len(encoded) + 1
-        if left < 0 and count:
+        remaining -= len(encoded) + 1
+        if remaining < 0 and count:
             return _Fitting([*items[:count]])
-        if left < 0:  # quoting JSON text at most doubles its size
-            return _Fitting([{"cut_item": encoded[: room // 2].decode(errors="ignore")}], True)
+        if remaining < 0:  # quoting JSON text at most doubles its size
+            return _Fitting([{"cut_item": encoded[: capacity // 2].decode(errors="ignore")}], True)
     return _Fitting([*items])
 
 
-def _page(name: str, items: list[dict[str, Any]], key: str, following: object, **more: Any) -> str:
+def _page(name: str, items: list[dict[str, Any]], key: str, next_key: object, **more: Any) -> str:
     """Encode the items that fit. If some do not, `next` is the `key` of the last one that does."""
-    shown = _fitting(items).items
-    if len(shown) < len(items):
-        following = items[len(shown) - 1][key]
-    return msgspec.json.encode({name: shown, "next": following, **more}).decode()
+    page = _fit(items).items
+    if len(page) < len(items):
+        next_key = items[len(page) - 1][key]
+    return msgspec.json.encode({name: page, "next": next_key, **more}).decode()

@@ -62,12 +62,12 @@ def list_() -> None:
     from pyesdb import operations
 
     with database(read_only=True) as db:
-        found = operations.tokens(db)
+        tokens = operations.tokens(db)
     if current().json:
-        for token in found:
+        for token in tokens:
             show.line(Token.of(token))
         return
-    rows = [(t.name, " ".join(t.stores), ",".join(t.may), t.created) for t in found]
+    rows = [(t.name, " ".join(t.stores), ",".join(t.may), t.created) for t in tokens]
     show.table(("name", "stores", "may", "created"), rows)
 
 

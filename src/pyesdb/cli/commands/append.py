@@ -23,7 +23,7 @@ EVENT_FIELDS = {
     "type", "data", "data_base64", "content_type", "metadata", "tags", "id", "time",
 }  # fmt: skip
 STORED_FIELDS = {"position", "stream", "version", "created"}
-"""Fields of `pyesdb read --json` that are ignored here: the store assigns them anew."""
+"""Fields of `pyesdb read --json` that are ignored here: the store assigns new values."""
 
 
 EXPECTED = "The expected state of the stream: any (default), none, exists, or a version."
@@ -59,17 +59,17 @@ def _stdin_events(event_of: Callable[[bytes, str], pyesdb.NewEvent]) -> list[pye
     """Decode one event from each line that is not blank. An error names the line."""
     from pyesdb.transfer.reading import Lines
 
-    found: list[pyesdb.NewEvent] = []
+    events: list[pyesdb.NewEvent] = []
     with Lines(sys.stdin.buffer) as lines:
         for line in lines:
             if line.isspace():
                 continue
             what = f"line {lines.number} of stdin"
             try:
-                found.append(event_of(line, what))
+                events.append(event_of(line, what))
             except pyesdb.RequestError as error:
                 raise click.UsageError(f"{what}: {error}") from None
-    return found
+    return events
 
 
 def _is_json(content_type: str | None) -> bool:
@@ -91,16 +91,18 @@ def _event_of_json(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.New
         if not isinstance(fields[name], kind):
             raise click.UsageError(f"{what}: {name} must be a JSON {word}")
     tags: list[str] = fields["tags"]
-    typed = json_fields(line, what)
-    metadata = json_fields(bytes(typed["metadata"]), what) if fields["metadata"] else {}
+    raw_fields = json_fields(line, what)
+    metadata = json_fields(bytes(raw_fields["metadata"]), what) if fields["metadata"] else {}
     try:
         encoded = fields.get("data_base64")
-        data = typed.get("data") if encoded is None else base64.b64decode(encoded, validate=True)
+        data = (
+            raw_fields.get("data") if encoded is None else base64.b64decode(encoded, validate=True)
+        )
         if isinstance(fields.get("data"), str) and not _is_json(fields.get("content_type")):
             data = fields["data"].encode()  # text in another format, not a JSON string
         id_ = UUID(fields["id"]) if fields.get("id") is not None else None
-        given = fields.get("time")
-        time = shared["time"] if given is None else moment(given, "time")
+        raw_time = fields.get("time")
+        time = shared["time"] if raw_time is None else moment(raw_time, "time")
     except (ValueError, TypeError, AttributeError) as error:
         raise click.UsageError(f"{what}: {error}") from None
     return pyesdb.NewEvent(
@@ -174,10 +176,12 @@ def append(
     elif result.count == 0:
         click.echo("nothing to append")
     else:
-        again = " (already stored by an earlier, identical call)" if result.duplicate else ""
+        duplicate_note = (
+            " (already stored by an earlier, identical call)" if result.duplicate else ""
+        )
         click.echo(
             text.visible(
                 f"{result.count:,} in {result.stream}: version {result.version}, "
-                f"position {result.position}{again}"
+                f"position {result.position}{duplicate_note}"
             )
         )

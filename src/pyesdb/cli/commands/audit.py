@@ -29,20 +29,20 @@ def audit(after: int, limit: int | None) -> None:
     settings = current()
     rows: list[tuple[Any, ...]] = []
     with database(read_only=True) as db:
-        found = db.audit(after=after, store_id=settings.store)
-        for event in islice(found, None if limit is None else min(limit, sys.maxsize)):
+        events = db.audit(after=after, store_id=settings.store)
+        for event in islice(events, None if limit is None else min(limit, sys.maxsize)):
             if settings.json:
                 show.event(event)
             else:
                 actor = event.metadata.get("actor", {})
-                who = f"{actor.get('user', '?')}@{actor.get('host', '?')}"
+                author = f"{actor.get('user', '?')}@{actor.get('host', '?')}"
                 details = json.dumps(event.json(), ensure_ascii=False)
                 reason = event.metadata.get("reason", "")
                 rows.append(
                     (
                         event.position,
                         event.created,
-                        who,
+                        author,
                         event.type,
                         event.stream.partition("-")[2],
                         reason or details,

@@ -13,27 +13,29 @@ from pyesdb.cli.output.progress import progress
 
 
 @contextmanager
-def _signals_interrupt() -> Generator[None]:
+def _interrupt_on_signals() -> Generator[None]:
     """Turn signals that would end the process into KeyboardInterrupt, so that files are removed.
 
     Only the first one interrupts: a second one must not stop the removal. A signal that is ignored
     (nohup) stays ignored.
     """
-    before = {each: signal.getsignal(each) for each in (signal.SIGTERM, signal.SIGHUP)}
-    taken = [each for each, handler in before.items() if handler is signal.SIG_DFL]
+    previous_handlers = {
+        signum: signal.getsignal(signum) for signum in (signal.SIGTERM, signal.SIGHUP)
+    }
+    signals = [signum for signum, handler in previous_handlers.items() if handler is signal.SIG_DFL]
 
     def interrupt(*_: object) -> None:
-        for each in taken:
-            signal.signal(each, signal.SIG_IGN)
+        for signum in signals:
+            signal.signal(signum, signal.SIG_IGN)
         raise KeyboardInterrupt
 
     try:
-        for each in taken:
-            signal.signal(each, interrupt)
+        for signum in signals:
+            signal.signal(signum, interrupt)
         yield
     finally:
-        for each in taken:
-            signal.signal(each, before[each])
+        for signum in signals:
+            signal.signal(signum, previous_handlers[signum])
 
 
 @click.command(cls=show.JsonCommand, prints="pyesdb.operations.bench:Bench")
@@ -57,13 +59,13 @@ def bench(seconds: float) -> None:
     """
     from pyesdb.operations.bench import measure
 
-    place = current().data or os.environ.get("PYESDB_DATA_DIR") or os.curdir
-    with _signals_interrupt(), progress("measuring") as bar:
-        found = measure(place, seconds=seconds, on_progress=bar.at)
+    directory = current().data or os.environ.get("PYESDB_DATA_DIR") or os.curdir
+    with _interrupt_on_signals(), progress("measuring") as bar:
+        result = measure(directory, seconds=seconds, on_progress=bar.at)
     if current().json:
-        show.line(found)
+        show.line(result)
         return
-    medians = {case.case: round(case.median) for case in found.cases}
+    medians = {case.case: round(case.median) for case in result.cases}
     show.table(
         ("case", "median", "lowest", "highest", "unit", "limit", "ratio"),
         [
@@ -76,11 +78,11 @@ def bench(seconds: float) -> None:
                 medians[case.limit] if case.limit else None,
                 f"{case.ratio:.2f}" if case.ratio else None,
             )
-            for case in found.cases
+            for case in result.cases
         ],
     )
-    where = (
-        f"{found.rounds} rounds at {found.directory} ({found.file_system}) on {found.cpu}, "
-        f"{found.cores} cores, {found.system}, Python {found.python}, pyesdb {found.pyesdb}"
+    environment = (
+        f"{result.rounds} rounds at {result.directory} ({result.file_system}) on {result.cpu}, "
+        f"{result.cores} cores, {result.system}, Python {result.python}, pyesdb {result.pyesdb}"
     )
-    click.echo(f"\n{text.visible(where)}\n{text.visible(found.verdict)}")
+    click.echo(f"\n{text.visible(environment)}\n{text.visible(result.verdict)}")

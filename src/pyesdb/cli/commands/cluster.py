@@ -63,26 +63,26 @@ def dev(nodes: int | None) -> int:
         )
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     signal.signal(signal.SIGHUP, signal.default_int_handler)
-    running = LocalCluster(Path(folder), nodes)
+    local_cluster = LocalCluster(Path(folder), nodes)
     try:
-        running.start()
-        for node in running.nodes:
+        local_cluster.start()
+        for node in local_cluster.nodes:
             pid = node.process.pid
             show.say(
                 f"node {node.name} at {node.url}, process {pid}",
                 LocalNode(url=node.url, name=node.name, pid=pid),
             )
-        show.say(f"the cluster is at {running.url}", LocalNode(url=running.url))
-        for node in running.ended():
-            report_warning(_farewell(node), RuntimeWarning, as_json=current().json)
+        show.say(f"the cluster is at {local_cluster.url}", LocalNode(url=local_cluster.url))
+        for node in local_cluster.ended():
+            report_warning(_exit_message(node), RuntimeWarning, as_json=current().json)
     except KeyboardInterrupt:
         return exits.OK  # the regular end
     finally:
-        running.stop()
+        local_cluster.stop()
     return exits.FAILED
 
 
-def _farewell(node: "NodeProcess") -> str:
+def _exit_message(node: "NodeProcess") -> str:
     code = node.process.returncode
-    how = f"was ended by {signal.Signals(-code).name}" if code < 0 else f"has ended with {code}"
-    return f"node {node.name} {how}; to start it again: {shlex.join(node.command)}"
+    outcome = f"was ended by {signal.Signals(-code).name}" if code < 0 else f"has ended with {code}"
+    return f"node {node.name} {outcome}; to start it again: {shlex.join(node.command)}"

@@ -31,25 +31,25 @@ def drain(nodes: tuple[str, ...], undo: bool) -> None:
             cluster.drain(db, node, drained=not undo)
         for warning in () if undo else cluster.describe(db, "").warnings:
             report_warning(warning, RuntimeWarning, as_json=current().json)
-        left = dict.fromkeys(nodes, 0 if undo else -1)
-        most = 0
+        remaining = dict.fromkeys(nodes, 0 if undo else -1)
+        peak = 0
         with progress(f"moving the stores of {' and '.join(nodes)}") as bar:
-            while any(left.values()):
-                found = {node.name: node.left for node in cluster.describe(db, "").nodes}
+            while any(remaining.values()):
+                counts = {node.name: node.left for node in cluster.describe(db, "").nodes}
                 for node in nodes:
-                    count = found.get(node)
+                    count = counts.get(node)
                     if count is None:
                         raise RequestError(f"another command has undone the drain of node {node}")
-                    left[node] = count
-                total = sum(left.values())
-                most = max(most, total)
-                bar.at(most - total, most)
-                if any(left.values()):
+                    remaining[node] = count
+                total = sum(remaining.values())
+                peak = max(peak, total)
+                bar.at(peak - total, peak)
+                if any(remaining.values()):
                     time.sleep(_POLL_S)
     for node in nodes:
-        words = (
+        message = (
             f"node {node} gets stores again"
             if undo
             else f"node {node} is empty: stop it, and start the others without it in --nodes"
         )
-        show.say(text.visible(words), DrainedNode(node=node, drained=not undo))
+        show.say(text.visible(message), DrainedNode(node=node, drained=not undo))

@@ -28,27 +28,27 @@ def recover(yes: bool) -> int:
     from pyesdb.operations.cluster import plan_recovery, recover_logs
 
     with database() as db:
-        found = recover_logs(db) if yes else plan_recovery(db)
+        recovery = recover_logs(db) if yes else plan_recovery(db)
         if (
-            found.logs
+            recovery.logs
             and not yes
             and not current().json
             and sys.stdin.isatty()
             and sys.stdout.isatty()
         ):
-            _explain(found)
+            _explain(recovery)
             show.confirm("Make these logs?", yes=False)
-            found, yes = recover_logs(db), True
+            recovery, yes = recover_logs(db), True
     if current().json:
-        for log in found.logs:
+        for log in recovery.logs:
             show.line(_document(log, made=yes))
-    elif yes or not found.logs:
-        _report(found)
+    elif yes or not recovery.logs:
+        _report(recovery)
     else:
-        _explain(found)
+        _explain(recovery)
         click.echo("nothing was changed: give --yes to make these logs")
-    unreadable = [log for log in found.logs if not log.node]
-    return exits.FAILED if unreadable or (found.logs and not yes) else exits.OK
+    unreadable = [log for log in recovery.logs if not log.node]
+    return exits.FAILED if unreadable or (recovery.logs and not yes) else exits.OK
 
 
 def _document(log: "NewLog", *, made: bool) -> LostLog:
@@ -58,27 +58,30 @@ def _document(log: "NewLog", *, made: bool) -> LostLog:
     )  # fmt: skip
 
 
-def _explain(found: "LogRecovery") -> None:
-    """Say what can be done, and what is lost then."""
-    click.echo(f"{text.counted(len(found.logs), 'store')} without a log:\n")
+def _explain(plan: "LogRecovery") -> None:
+    """Print the recovery plan, and the events that it would lose."""
+    click.echo(f"{text.counted(len(plan.logs), 'store')} without a log:\n")
     show.table(
         ("store", "newest copy", "entries", "differences"),
-        [(log.store_id, log.node or "none", log.entry, _others(log)) for log in found.logs],
+        [
+            (log.store_id, log.node or "none", log.entry, _describe_other_nodes(log))
+            for log in plan.logs
+        ],
     )
     click.echo()
-    _name_losses(found)
-    if found.all_anew:
+    _print_losses(plan)
+    if plan.all_anew:
         click.echo("The log servers have no majority, so all of them restart empty.")
-    if found.empty_nodes:
+    if plan.empty_nodes:
         click.echo(
-            f"These nodes have no stores and will copy all of them: {', '.join(found.empty_nodes)}."
+            f"These nodes have no stores and will copy all of them: {', '.join(plan.empty_nodes)}."
         )
     click.echo(
         "New logs begin after the newest copies. Events that none of these copies has are lost."
     )
 
 
-def _name_losses(recovery: "LogRecovery") -> None:
+def _print_losses(recovery: "LogRecovery") -> None:
     """Name the stores that are known to have had more entries than their newest copies."""
     for log in recovery.logs:
         if log.lost and log.node:
@@ -89,28 +92,32 @@ def _name_losses(recovery: "LogRecovery") -> None:
             )
 
 
-def _others(log: "NewLog") -> str:
-    """What the other nodes have."""
-    words = [f"{node} lacks {count:,}" for node, count in log.late.items()]
-    words += [f"{node} has another history, and keeps it in its trash" for node in log.differing]
-    return "; ".join(words)
+def _describe_other_nodes(log: "NewLog") -> str:
+    """Describe how the other nodes' replicas differ from the newest one."""
+    differences = [f"{node} lacks {count:,}" for node, count in log.late.items()]
+    differences += [
+        f"{node} has another history, and keeps it in its trash" for node in log.differing
+    ]
+    return "; ".join(differences)
 
 
-def _report(found: "LogRecovery") -> None:
-    if not found.logs:
+def _report(recovery: "LogRecovery") -> None:
+    if not recovery.logs:
         click.echo("no log is lost")
         return
-    for log in found.logs:
+    for log in recovery.logs:
         if not log.node:
             click.echo(
                 f"store {log.store_id} has no log, because no copy of it can be read: remove it, "
                 "then restore a backup"
             )
         elif log.differing:
-            click.echo(f"store {log.store_id} follows the copy of {log.node}: {_others(log)}")
-    _name_losses(found)
-    made = sum(1 for log in found.logs if log.node)
+            click.echo(
+                f"store {log.store_id} follows the copy of {log.node}: {_describe_other_nodes(log)}"
+            )
+    _print_losses(recovery)
+    new_logs = sum(1 for log in recovery.logs if log.node)
     click.echo(
-        f"{text.counted(made, 'store')} with a new log. `pyesdb cluster status` says when all "
+        f"{text.counted(new_logs, 'store')} with a new log. `pyesdb cluster status` says when all "
         "nodes have them"
     )

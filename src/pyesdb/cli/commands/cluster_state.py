@@ -55,20 +55,20 @@ def status(pattern: str | None) -> int:
     """
     from pyesdb.operations.cluster import describe
 
-    wanted = _pattern(pattern)
+    store_pattern = _pattern(pattern)
     with database(read_only=True) as db:
-        found = _document(describe(db, wanted))
+        report = _document(describe(db, store_pattern))
     if current().json:
-        show.line(found)
+        show.line(report)
     else:
-        _print(found, SHOWN if pattern is None else len(found.stores))
-    return exits.OK if found.ok else exits.FAILED
+        _print(report, SHOWN if pattern is None else len(report.stores))
+    return exits.OK if report.ok else exits.FAILED
 
 
-def _document(found: "ClusterState") -> ClusterStatus:
+def _document(state: "ClusterState") -> ClusterStatus:
     nodes = [
         ClusterNode.of(node, node=node.name, running=node.silent_since is None)
-        for node in found.nodes
+        for node in state.nodes
     ]
     stores = [
         ClusterStore.of(
@@ -77,34 +77,37 @@ def _document(found: "ClusterState") -> ClusterStatus:
             ok=not store.problem and not any(copy.problem for copy in store.copies),
             copies=[ClusterCopy.of(copy) for copy in store.copies],
         )
-        for store in found.stores
+        for store in state.stores
     ]
-    whole = not found.problem and all(node.running and not node.problem for node in nodes)
+    nodes_ok = not state.problem and all(node.running and not node.problem for node in nodes)
     return ClusterStatus(
-        cluster=found.name,
-        machine=found.machine,
-        awake=found.awake,
-        sharing=found.sharing,
-        ok=whole and all(store.ok for store in stores),
-        problem=found.problem,
+        cluster=state.name,
+        machine=state.machine,
+        awake=state.awake,
+        sharing=state.sharing,
+        ok=nodes_ok and all(store.ok for store in stores),
+        problem=state.problem,
         nodes=nodes,
         stores=sorted(stores, key=lambda store: (store.ok, store.store)),
-        warnings=list(found.warnings),
+        warnings=list(state.warnings),
     )
 
 
-def _print(found: ClusterStatus, most: int) -> None:
-    nodes, stores = found.nodes, found.stores
-    awake = "" if found.awake is None else f"; {text.counted(found.awake, 'store')} awake"
-    sharing = f", {found.sharing:,} in shared Raft groups" if found.sharing else ""
+def _print(report: ClusterStatus, limit: int) -> None:
+    nodes, stores = report.nodes, report.stores
+    awake = "" if report.awake is None else f"; {text.counted(report.awake, 'store')} awake"
+    sharing = f", {report.sharing:,} in shared Raft groups" if report.sharing else ""
     click.echo(
-        f"cluster {found.cluster}: {text.counted(len(nodes), 'node')}, "
+        f"cluster {report.cluster}: {text.counted(len(nodes), 'node')}, "
         f"{text.counted(len(stores), 'store')}{awake}{sharing}\n"
     )
     columns = 5 if any(node.zone for node in nodes) else 4
     show.table(
         ("node", "address", "status", "version", "zone")[:columns],
-        ((one.node, one.address, _status(one), one.version, one.zone)[:columns] for one in nodes),
+        (
+            (member.node, member.address, _status(member), member.version, member.zone)[:columns]
+            for member in nodes
+        ),
     )
     click.echo()
     names = [node.node for node in nodes]
@@ -118,20 +121,20 @@ def _print(found: ClusterStatus, most: int) -> None:
                 store.log_bytes >> 10,
                 *_cells(store, names),
             )
-            for store in stores[:most]
+            for store in stores[:limit]
         ),
     )
-    if len(stores) > most:
-        rest = stores[most:]
+    if len(stores) > limit:
+        rest = stores[limit:]
         broken = sum(not store.ok for store in rest)
         click.echo(
             f"and {text.counted(len(rest), 'store')} more, "
             f"{f'{broken:,} of them' if broken else 'none'} with a problem: --store PATTERN"
         )
     click.echo()
-    for line in (*_releases(found), *_notes(found), *_problems(found, most)):
+    for line in (*_upgrade_notes(report), *_notes(report), *_problems(report, limit)):
         click.echo(text.visible(line))
-    click.echo(_verdict(found))
+    click.echo(_verdict(report))
 
 
 def _status(node: ClusterNode) -> str:
@@ -149,12 +152,12 @@ def _leader(store: ClusterStore) -> str:
 
 
 def _cells(store: ClusterStore, names: Iterable[str]) -> list[str]:
-    """A word for the copy on each node: nothing for a node that should have none."""
-    words = {copy.node: _word(copy) for copy in store.copies}
-    return [words.get(name, "unknown" if name in store.hosts else "") for name in names]
+    """Return the replica's state on each node, or "" for a node that does not host the store."""
+    states = {copy.node: _replica_state(copy) for copy in store.copies}
+    return [states.get(name, "unknown" if name in store.hosts else "") for name in names]
 
 
-def _word(copy: ClusterCopy) -> str:
+def _replica_state(copy: ClusterCopy) -> str:
     if copy.equal is False:
         return "differs"
     if copy.problem:
@@ -162,31 +165,36 @@ def _word(copy: ClusterCopy) -> str:
     return "equal" if copy.equal else "ok"
 
 
-def _releases(found: ClusterStatus) -> Iterable[str]:
-    """What is left of an upgrade. It is no problem: each of its steps waits until all is well."""
-    known = [node for node in found.nodes if node.machine is not None]
-    if len({(node.version, node.machine) for node in known}) > 1:
-        each = [f"{node.node} has {node.version} and knows {node.machine}" for node in known]
+def _upgrade_notes(report: ClusterStatus) -> Iterable[str]:
+    """Describe an unfinished upgrade.
+
+    It does not count as a problem, because each step of an upgrade waits for a healthy status.
+    """
+    nodes = [node for node in report.nodes if node.machine is not None]
+    if len({(node.version, node.machine) for node in nodes}) > 1:
+        descriptions = [
+            f"{node.node} has {node.version} and knows {node.machine}" for node in nodes
+        ]
         yield (
-            f"the nodes run different releases, with machine version {found.machine} in use: "
-            + ", ".join(each)
+            f"the nodes run different releases, with machine version {report.machine} in use: "
+            + ", ".join(descriptions)
         )
-    elif all((node.machine or 0) > found.machine for node in found.nodes):
+    elif all((node.machine or 0) > report.machine for node in report.nodes):
         yield (
-            f"all nodes know machine version {known[0].machine}, and {found.machine} is in use: "
+            f"all nodes know machine version {nodes[0].machine}, and {report.machine} is in use: "
             f"{Remedy.UPGRADE_CLUSTER}"
         )
 
 
-def _problems(found: ClusterStatus, most: int) -> Iterable[str]:
-    for warning in found.warnings:
+def _problems(report: ClusterStatus, limit: int) -> Iterable[str]:
+    for warning in report.warnings:
         yield f"warning: {warning}"
-    if found.problem:
-        yield found.problem
-    for node in found.nodes:
+    if report.problem:
+        yield report.problem
+    for node in report.nodes:
         if node.problem:
             yield f"node {node.node}: {node.problem}"
-    for store in found.stores[:most]:
+    for store in report.stores[:limit]:
         if store.problem and not store.shared_stream:  # a warning covers the whole stream
             yield f"store {store.store}: {store.problem}"
         for copy in store.copies:
@@ -197,22 +205,22 @@ def _problems(found: ClusterStatus, most: int) -> Iterable[str]:
 
 
 def _remedy(store_id: str, copy: ClusterCopy) -> str:
-    """What to do about a copy. Nodes of former releases do not report it."""
+    """Return the remedy for a replica. Nodes of earlier releases do not report one."""
     return copy.remedy or (replacing(store_id, copy.node) if copy.equal is False else "")
 
 
-def _notes(found: ClusterStatus) -> Iterable[str]:
-    """The exception to "any one node may be stopped"."""
-    if single := sum(len(store.hosts) == 1 for store in found.stores):
+def _notes(report: ClusterStatus) -> Iterable[str]:
+    """Warn of stores with one replica, which are unavailable if their node is stopped."""
+    if single := sum(len(store.hosts) == 1 for store in report.stores):
         stores = text.counted(single, "store")
         yield f"note: {stores} with one copy. Such a store is unavailable while its node is down"
 
 
-def _verdict(found: ClusterStatus) -> str:
-    if found.ok:
+def _verdict(report: ClusterStatus) -> str:
+    if report.ok:
         return "all is well"
-    silent = sum(not node.running for node in found.nodes)
-    broken = sum(not store.ok for store in found.stores)
+    silent = sum(not node.running for node in report.nodes)
+    broken = sum(not store.ok for store in report.stores)
     parts = [
         *([text.counted(silent, "node") + " silent"] if silent else []),
         *([text.counted(broken, "store") + " with a problem"] if broken else []),
@@ -231,47 +239,47 @@ def verify(pattern: str | None) -> int:
     """
     from pyesdb.operations.cluster import describe, verify_copy
 
-    wanted, whole, failed = _pattern(pattern), True, Failures()
+    store_pattern, all_ok, failures = _pattern(pattern), True, Failures()
     with database(read_only=True) as db:
-        found = _document(describe(db, wanted))
-        for store in found.stores:
+        report = _document(describe(db, store_pattern))
+        for store in report.stores:
             for copy in store.copies:
                 try:
                     with progress(f"verifying {store.store} on node {copy.node}") as bar:
                         result = verify_copy(db, copy.node, store.store, on_progress=bar.at)
                 except pyesdb.PyesdbError as error:
-                    failed.add(error)
+                    failures.add(error)
                     continue
                 ok = result.ok and copy.equal is not False
                 _show(VerifiedCopy.of(result, store=store.store, node=copy.node, ok=ok,
                                       equal=copy.equal), copy.remedy)  # fmt: skip
-                whole = whole and ok
-    listed = {copy.node for store in found.stores for copy in store.copies}
-    missing = [node for node in found.nodes if found.stores and node.node not in listed]
+                all_ok = all_ok and ok
+    listed = {copy.node for store in report.stores for copy in store.copies}
+    missing = [node for node in report.nodes if report.stores and node.node not in listed]
     if not current().json:
         for node in missing:
             click.echo(text.visible(f"node {node.node} was not verified: {node.problem}"))
-        if not found.stores:
-            click.echo(f"no store matches {wanted!r}")
-        elif whole and not failed.code and not missing:
+        if not report.stores:
+            click.echo(f"no store matches {store_pattern!r}")
+        elif all_ok and not failures.code and not missing:
             click.echo("all copies are whole and equal")
-    return failed.code or (exits.OK if whole and not missing else exits.FAILED)
+    return failures.code or (exits.OK if all_ok and not missing else exits.FAILED)
 
 
-def _show(found: VerifiedCopy, remedy: str) -> None:
+def _show(result: VerifiedCopy, remedy: str) -> None:
     if current().json:
-        show.line(found)
+        show.line(result)
         return
-    verdict = text.coloured("ok") if found.ok else text.coloured("problem")
+    verdict = text.coloured("ok") if result.ok else text.coloured("problem")
     click.echo(
-        f"{found.store} on node {found.node}: {verdict} ({found.events:,} events, "
-        f"{found.streams:,} streams, {found.entries:,} entries)"
+        f"{result.store} on node {result.node}: {verdict} ({result.events:,} events, "
+        f"{result.streams:,} streams, {result.entries:,} entries)"
     )
-    for problem in found.problems:
+    for problem in result.problems:
         click.echo(text.visible(f"  {problem.where}: {problem.what}"))
-    if found.equal is False:
+    if result.equal is False:
         click.echo("  its history differs from that of the other copies")
-    if found.problems and found.store != SYSTEM:
-        click.echo(f"  node {found.node} now replaces it with the copy of another node")
-    elif found.problems or found.equal is False:
-        click.echo(f"  what to do: {remedy or replacing(found.store, found.node)}")
+    if result.problems and result.store != SYSTEM:
+        click.echo(f"  node {result.node} now replaces it with the copy of another node")
+    elif result.problems or result.equal is False:
+        click.echo(f"  what to do: {remedy or replacing(result.store, result.node)}")

@@ -19,11 +19,11 @@ def upgrade() -> None:
     from pyesdb.operations import cluster
 
     with database() as db:
-        found = cluster.upgrade(db)
-    raised = found.machine > found.before
-    words = (
-        f"the machine version was raised from {found.before} to {found.machine}"
+        result = cluster.upgrade(db)
+    raised = result.machine > result.before
+    message = (
+        f"the machine version was raised from {result.before} to {result.machine}"
         if raised
-        else f"there is nothing to raise: no node knows a machine version after {found.machine}"
+        else f"there is nothing to raise: no node knows a machine version after {result.machine}"
     )
-    show.say(words, UpgradedCluster.of(found, raised=raised))
+    show.say(message, UpgradedCluster.of(result, raised=raised))

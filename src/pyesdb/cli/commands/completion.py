@@ -24,8 +24,8 @@ def completion(shell: str | None) -> None:
     fish  pyesdb completion fish | source       in ~/.config/fish/config.fish
     """  # noqa: D301
     name = shell or os.path.basename(os.environ.get("SHELL", ""))
-    found = get_completion_class(name) if name in SHELLS else None
-    if found is None:
+    completion_class = get_completion_class(name) if name in SHELLS else None
+    if completion_class is None:
         raise click.UsageError(f"specify the shell: {', '.join(SHELLS)}")
     root = click.get_current_context().find_root().command
-    click.echo(found(root, {}, "pyesdb", "_PYESDB_COMPLETE").source())
+    click.echo(completion_class(root, {}, "pyesdb", "_PYESDB_COMPLETE").source())

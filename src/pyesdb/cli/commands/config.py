@@ -31,10 +31,10 @@ def show() -> None:
     settings = current()
     if settings.store is not None:
         with database(read_only=True) as db:
-            found = db.get_store_config(settings.store)
+            store_config = db.get_store_config(settings.store)
         names = pyesdb.StoreSettings.__annotations__
-        rows = {name: (getattr(found, name), found.origin(name)) for name in names}
-        head = {"store": settings.store, "data_dir": found.data_dir}
+        rows = {name: (getattr(store_config, name), store_config.origin(name)) for name in names}
+        head = {"store": settings.store, "data_dir": store_config.data_dir}
     elif settings.url is not None:
         raise click.UsageError(
             "the server defines the settings of new stores. Run this command on the server's "
@@ -52,16 +52,18 @@ def show() -> None:
 
 def _print(head: dict[str, Any], rows: dict[str, tuple[Any, ...]]) -> None:
     if current().json:
-        described = {name: Setting(value=value, origin=at) for name, (value, at) in rows.items()}
-        shown.line(Settings(**head, settings=described))
+        settings = {
+            name: Setting(value=value, origin=origin) for name, (value, origin) in rows.items()
+        }
+        shown.line(Settings(**head, settings=settings))
         return
     shown.table(
         ("setting", "value", "origin"),
-        ((name, text.setting(name, value), at) for name, (value, at) in rows.items()),
+        ((name, text.setting(name, value), origin) for name, (value, origin) in rows.items()),
     )
     unknown: dict[str, str] = head.get("unknown_variables", {})
-    for name, near in unknown.items():
-        hint = f": did you mean {near}?" if near else ""
+    for name, suggestion in unknown.items():
+        hint = f": did you mean {suggestion}?" if suggestion else ""
         click.echo(f"{name} is not a setting of pyesdb{hint}", err=True)
 
 

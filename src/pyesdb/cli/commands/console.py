@@ -45,11 +45,11 @@ def console(directory: str | None, port: int, *, write: bool) -> int:
     target = directory_here(directory)
     with pyesdb.open(target, create=False, read_only=not write, config=current().config) as db:
 
-        def ready(link: str) -> None:
+        def on_ready(link: str) -> None:
             mode = "" if write else ", read-only (--write allows changes),"
             show.say(f"the console of {db}{mode} is at {link}", Serving(url=link))
 
-        serve_console(db, port, ready, title=title_of(target), read_only=not write)
+        serve_console(db, port, on_ready, title=title_of(target), read_only=not write)
     return exits.OK
 
 

@@ -1,4 +1,4 @@
-"""`pyesdb doctor`: problems of a database and of the system below it."""
+"""`pyesdb doctor`: checks a database and its environment for problems."""
 
 from typing import TYPE_CHECKING
 
@@ -38,8 +38,8 @@ def doctor(directory: str | None, *, rebuild: bool) -> int:
     if rebuild:
         return _show(_rebuild(directory_here(directory)))
     with progress("checking") as bar:
-        found = examine(directory_here(directory), config=current().config, on_progress=bar.at)
-    return _show(found.findings)
+        diagnosis = examine(directory_here(directory), config=current().config, on_progress=bar.at)
+    return _show(diagnosis.findings)
 
 
 def _show(findings: "Sequence[Finding]") -> int:
@@ -57,25 +57,25 @@ def _rebuild(directory: str | None) -> "list[Finding]":
     """Rebuild the catalog. A good catalog is never replaced, and a damaged one is kept."""
     from pyesdb.operations import Finding, rebuild_catalog
 
-    made = rebuild_catalog(directory, config=current().config)
+    result = rebuild_catalog(directory, config=current().config)
     what = (
-        f"rebuilt with {len(made.stores):,} stores, {len(made.trash):,} in the trash, "
-        f"{len(made.templates):,} templates"
+        f"rebuilt with {len(result.stores):,} stores, {len(result.trash):,} in the trash, "
+        f"{len(result.templates):,} templates"
     )
     findings = [Finding("catalog", "ok", what)]
-    if made.guarded:
+    if result.guarded:
         what = "the access tokens are gone, and a server refuses their clients"
         findings.append(Finding("catalog", "hint", what, "add them again: `pyesdb access add`"))
-    if made.kept:
+    if result.kept:
         advice = "delete it after you have checked that nothing is missing"
         findings.append(
-            Finding("catalog", "hint", f"the damaged catalog is in {made.kept}", advice)
+            Finding("catalog", "hint", f"the damaged catalog is in {result.kept}", advice)
         )
-    if made.lost:
-        what = f"{len(made.lost):,} stores lost settings that only the catalog had: "
+    if result.lost:
+        what = f"{len(result.lost):,} stores lost settings that only the catalog had: "
         advice = "check their template, tags, description and timeout: `pyesdb store update`"
-        findings.append(Finding("catalog", "hint", what + ", ".join(made.lost), advice))
-    for where, why in made.left:
+        findings.append(Finding("catalog", "hint", what + ", ".join(result.lost), advice))
+    for where, why in result.left:
         advice = (
             "it is not listed as a store now: repair it, then rebuild again before the database is "
             "opened (creating a store with its id moves it to trash/)"

@@ -36,6 +36,6 @@ def rekey(store_id: str) -> None:
     is not encrypted needs only the new key. Writers wait until it is done.
     """
     with database(local=True) as db:
-        done = encryption.rekey_store(db, store_id)
-    text = "is encrypted with its new key" if done else "has this key already"
-    show.say(f"{store_id} {text}", Rekeyed(store=store_id, rekeyed=done))
+        rekeyed = encryption.rekey_store(db, store_id)
+    text = "is encrypted with its new key" if rekeyed else "has this key already"
+    show.say(f"{store_id} {text}", Rekeyed(store=store_id, rekeyed=rekeyed))

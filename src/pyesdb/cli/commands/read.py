@@ -19,12 +19,14 @@ NUMBER = click.IntRange(min=0)
 Options = dict[str, Any]
 
 
-def _check(stream: str | None, everything: bool, one: Options, whole: Options) -> None:
-    """Refuse options that belong to the other way of reading, before the database is opened."""
+def _check(
+    stream: str | None, everything: bool, stream_options: Options, all_options: Options
+) -> None:
+    """Refuse options that do not apply to this kind of read, before the database is opened."""
     if everything == (stream is not None):
         raise click.UsageError("specify a STREAM, or --all for the whole store")
-    foreign = one if everything else whole
-    if used := [name for name, value in foreign.items() if value not in (None, ())]:
+    inapplicable = stream_options if everything else all_options
+    if used := [name for name, value in inapplicable.items() if value not in (None, ())]:
         raise click.UsageError(f"{used[0]} is for {'one stream' if everything else '--all'} only")
 
 
@@ -63,33 +65,33 @@ def read(
 
     --stream, --prefix, --type, --tag and --payload filter --all; an event must match all of them.
     """
-    chosen = selection()
-    one: Options = {"--from": first, "--to": last}
-    whole: Options = {**selected(), "--after": after, "--before": before}
-    whole["--no-hidden"] = no_hidden or None
-    _check(name, everything, one, whole)
+    selector = selection()
+    stream_options: Options = {"--from": first, "--to": last}
+    all_options: Options = {**selected(), "--after": after, "--before": before}
+    all_options["--no-hidden"] = no_hidden or None
+    _check(name, everything, stream_options, all_options)
     common: Options = {"limit": limit, "backwards": backwards, "as_of": as_of}
     settings = current()
     with database(read_only=True) as db:
-        source = db.store(settings.store)
+        store = db.store(settings.store)
         if isinstance(as_of, int):
-            warn_of_position(as_of, source.stats().position)
+            warn_of_position(as_of, store.stats().position)
         if name is None:
-            found = source.read_all(
-                after=after or 0, before=before, select=chosen, hidden=not no_hidden, **common
+            events = store.read_all(
+                after=after or 0, before=before, select=selector, hidden=not no_hidden, **common
             )
         else:
-            found = source.read(name, from_version=first, to_version=last, **common)
-        _print(found, as_json=settings.json)
+            events = store.read(name, from_version=first, to_version=last, **common)
+        _print(events, as_json=settings.json)
 
 
-def _print(found: pyesdb.Events, *, as_json: bool) -> None:
+def _print(events: pyesdb.Events, *, as_json: bool) -> None:
     if as_json:
-        for event in found:
+        for event in events:
             show.event(event)
         return
     console = show.terminal()
-    for event in found:
+    for event in events:
         show.event_line(event, console)
 
 
@@ -103,8 +105,8 @@ def streams(prefix: str | None, after: str | None, limit: int | None, system: bo
     """Print the names of the streams of a store."""
     settings = current()
     with database(read_only=True) as db:
-        found = db.store(settings.store)
-        for name in found.streams(prefix=prefix, after=after, limit=limit, system=system):
+        store = db.store(settings.store)
+        for name in store.streams(prefix=prefix, after=after, limit=limit, system=system):
             if settings.json:
                 show.line(StreamName(stream=name))
             else:

@@ -11,7 +11,7 @@ from pyesdb.cli.output.show import JsonCommand
 
 
 def documents_of(command: click.Command, *path: str) -> dict[str, type[msgspec.Struct]]:
-    """The document of each command below this one that has --json, by the command's full name."""
+    """Map the full name of each subcommand that has --json to the type of its document."""
     if isinstance(command, JsonCommand):
         kind = command.prints
         return {" ".join(path): resolve_name(kind) if isinstance(kind, str) else kind}
@@ -21,16 +21,16 @@ def documents_of(command: click.Command, *path: str) -> dict[str, type[msgspec.S
     return documents
 
 
-def _names(context: click.Context, _: click.Parameter, word: str) -> list[str]:
-    """The words that can come next: for "store list", first "store"."""
-    before: tuple[str, ...] = context.params.get("command") or ()
+def _complete_command(context: click.Context, _: click.Parameter, word: str) -> list[str]:
+    """Complete the next word of a command's name, such as "store" and then "list"."""
+    prefix: tuple[str, ...] = context.params.get("command") or ()
     paths = [tuple(name.split()) for name in documents_of(context.find_root().command)]
-    found = {path[len(before)] for path in paths if path[: len(before)] == before != path}
-    return sorted(each for each in found if each.startswith(word))
+    candidates = {path[len(prefix)] for path in paths if path[: len(prefix)] == prefix != path}
+    return sorted(candidate for candidate in candidates if candidate.startswith(word))
 
 
 @click.command()
-@click.argument("command", nargs=-1, required=True, shell_complete=_names)
+@click.argument("command", nargs=-1, required=True, shell_complete=_complete_command)
 @refuse_url(NO_DATABASE)
 def schema(command: tuple[str, ...]) -> None:
     """Print the JSON Schema of what COMMAND prints with --json.

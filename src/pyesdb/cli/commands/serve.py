@@ -108,17 +108,17 @@ def serve(
 
     settings = load(current().config, os.environ)
     kurrent = _wants_kurrent(settings, flag=kurrent)
-    allowed = checked_origins(origins)
+    allowed_origins = checked_origins(origins)
     cluster = cluster_given(tls_cert, tls_key)
-    host, port = _place(cluster, host, port)
-    here = is_loopback(host)
+    host, port = _listen_address(cluster, host, port)
+    on_loopback = is_loopback(host)
     certificate = _certificate(cluster, host, tls_cert, tls_key, insecure)
     with ExitStack() as stack:
         stack.enter_context(logging_to_stderr(form))
         clients_max = raise_descriptors()
-        db, joined = stack.enter_context(_opened(cluster))
+        db, joined = stack.enter_context(_open_database(cluster))
         unguarded = cluster is None and not operations.tokens(db)
-        if unguarded and not (here or insecure):
+        if unguarded and not (on_loopback or insecure):
             raise click.UsageError(
                 f"{host} can be reached from other machines, and there is no access token yet. Add "
                 "one first: pyesdb access add NAME --store 'PATTERN' --may read,write"
@@ -127,12 +127,12 @@ def serve(
             _check_kurrent_without_tls(unguarded=unguarded, insecure=insecure)
         listener = stack.enter_context(listen(host, port))
         address, port = listener.getsockname()[:2]
-        local = _local_token(stack, address, port) if here and not insecure else ""
+        local = _local_token(stack, address, port) if on_loopback and not insecure else ""
         access: Access = {
             "local": local,
             "open_to_all": insecure and unguarded,
-            "names": _names(names, cluster) if names or here or unguarded else None,
-            "origins": allowed,
+            "names": _allowed_hosts(names, cluster) if names or on_loopback or unguarded else None,
+            "origins": allowed_origins,
         }
         schedule = _backup_schedule(db, settings)
         link = LoginLink() if local and _may_print_link(form) else None
@@ -148,7 +148,7 @@ def serve(
         server = Server(db, listener, options, certificate, joined, kurrent=kurrent)
         stack.enter_context(closing(server))
 
-        def ready() -> None:
+        def on_ready() -> None:
             tls = certificate is not None
             example = _kurrent_url(is_open=access["open_to_all"], tls=tls) if kurrent else None
             _announce(db, address, port, form, link, example, tls=tls)
@@ -157,7 +157,7 @@ def serve(
         if schedule is not None:
             stack.enter_context(schedule.running())
         stack.enter_context(_scavenging(db, settings, joined))
-        server.run(ready)
+        server.run(on_ready)
         logger.info("stopped")
     return exits.OK
 
@@ -173,27 +173,27 @@ def _announce(
     tls: bool,
 ) -> None:
     """Print where clients connect."""
-    place = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
-    url = f"pyesdb://{place}"
-    if form == "json":  # it may go to the same place as stdout
+    host_port = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
+    url = f"pyesdb://{host_port}"
+    if form == "json":  # the JSON log may share its destination with stdout
         logger.info("serving", extra={"url": url})
     else:
-        # scripts add a store or options to the address, so it has none and comes last
+        # scripts append a store or options to the address, so print it bare and last
         hint = " with TLS (add ?tls=on to the address)" if tls else ""
         show.say(f"serving {db}{hint} at {url}", Serving(url=url))
     if kurrent_url is not None:
-        logger.info("clients of KurrentDB connect to %s", kurrent_url.format(place))
+        logger.info("clients of KurrentDB connect to %s", kurrent_url.format(host_port))
     if link is not None:
-        page = f"{'https' if tls else 'http'}://{place}/"
+        page = f"{'https' if tls else 'http'}://{host_port}/"
         click.echo(f"console (one login, within 5 minutes): {link.issue(page)}")
 
 
 def _wants_kurrent(settings: Loaded, *, flag: bool) -> bool:
     """True if the option or the setting asks for KurrentDB's protocol, and it is installed."""
-    is_wanted = flag or settings.process("kurrent") == "on"
-    if is_wanted and not all(map(_is_installed, ("h2", "google.protobuf", "re2"))):
+    is_enabled = flag or settings.process("kurrent") == "on"
+    if is_enabled and not all(map(_is_installed, ("h2", "google.protobuf", "re2"))):
         raise click.UsageError('--kurrent needs more packages: pip install "pyesdb[kurrent]"')
-    return is_wanted
+    return is_enabled
 
 
 def _is_installed(module: str) -> bool:
@@ -226,8 +226,8 @@ def _kurrent_url(*, is_open: bool, tls: bool) -> str:
 
 def _may_print_link(form: "Form") -> bool:
     """True if the console is installed and the output is a terminal. A pipe may lead to a log."""
-    is_watched = sys.stdout.isatty() and form == "text" and not current().json
-    return is_watched and all(map(find_spec, ("starlette", "jinja2")))
+    is_interactive = sys.stdout.isatty() and form == "text" and not current().json
+    return is_interactive and all(map(find_spec, ("starlette", "jinja2")))
 
 
 def _local_token(stack: ExitStack, address: str, port: int) -> str:
@@ -242,7 +242,7 @@ def _local_token(stack: ExitStack, address: str, port: int) -> str:
 def _certificate(
     cluster: "Cluster | None", host: str, tls_cert: str | None, tls_key: str | None, insecure: bool
 ) -> "Certificate | None":
-    """The certificate of the server, which only loopback does without."""
+    """Return the server's certificate. It is optional only on loopback or with --insecure."""
     from pyesdb.cluster.certificates import check_tls
     from pyesdb.server.tls import Certificate
     from pyesdb.wire.certificates import check_for_clients
@@ -254,11 +254,11 @@ def _certificate(
         return Certificate(partial(check_tls, cluster.tls, cluster.own.host, is_alone=is_alone))
     if tls_cert:
         return Certificate(partial(check_for_clients, Path(tls_cert), Path(tls_key or tls_cert)))
-    places = [host] if cluster is None else [host, cluster.own.host]
-    open_places = [place for place in places if not is_loopback(place)]
-    if open_places and not insecure:
+    hosts = [host] if cluster is None else [host, cluster.own.host]
+    public_hosts = [name for name in hosts if not is_loopback(name)]
+    if public_hosts and not insecure:
         raise click.UsageError(
-            f"{open_places[0]} can be reached from other machines, and without TLS tokens and "
+            f"{public_hosts[0]} can be reached from other machines, and without TLS tokens and "
             "events could be read in transit. Specify --tls-cert and --tls-key. Use --insecure "
             "instead if a proxy in front of this port terminates TLS, or if all machines are in a "
             "private network"
@@ -266,8 +266,8 @@ def _certificate(
     return None
 
 
-def _place(cluster: "Cluster | None", host: str, port: int) -> tuple[str, int]:
-    """Where to listen: a node, where the others look for it, unless options say otherwise."""
+def _listen_address(cluster: "Cluster | None", host: str, port: int) -> tuple[str, int]:
+    """Return the address to listen on. A cluster node defaults to its address in --nodes."""
     if cluster is None:
         return host, port
     from pyesdb.cluster.members import listen_host
@@ -279,14 +279,14 @@ def _place(cluster: "Cluster | None", host: str, port: int) -> tuple[str, int]:
     )
 
 
-def _names(given: tuple[str, ...], cluster: "Cluster | None") -> frozenset[str]:
-    """The host names that requests may be for: those of clients, and that of the other nodes."""
+def _allowed_hosts(names: tuple[str, ...], cluster: "Cluster | None") -> frozenset[str]:
+    """Return the accepted host names: the values of --name, and this node's host in --nodes."""
     own = () if cluster is None else (cluster.own.host,)
-    return frozenset(map(str.lower, (*given, *own)))
+    return frozenset(map(str.lower, (*names, *own)))
 
 
 def _access_of(cluster: "Cluster | None", *, insecure: bool) -> "Access":
-    """How the other nodes of a cluster get in, and its operators before there is a token."""
+    """Return the credentials for the other nodes, and for operators who have no token yet."""
     if cluster is None:
         return {}
     from pyesdb.cluster.peers import peer_token
@@ -299,10 +299,10 @@ def _access_of(cluster: "Cluster | None", *, insecure: bool) -> "Access":
 
 
 @contextmanager
-def _opened(cluster: "Cluster | None") -> Generator[tuple[pyesdb.Database, "Joined | None"]]:
-    """The database of the directory; of a node, also the cluster."""
+def _open_database(cluster: "Cluster | None") -> Generator[tuple[pyesdb.Database, "Joined | None"]]:
+    """Open the directory's database. On a cluster node, join the cluster too."""
     if cluster is not None:
-        with _joined(cluster) as joined:
+        with _join_cluster(cluster) as joined:
             yield joined.database, joined
     else:
         with pyesdb.open(directory_here(), config=current().config) as db:
@@ -310,8 +310,8 @@ def _opened(cluster: "Cluster | None") -> Generator[tuple[pyesdb.Database, "Join
 
 
 @contextmanager
-def _joined(cluster: "Cluster") -> Generator["Joined"]:
-    """The database of a node, open as long as it belongs to its cluster."""
+def _join_cluster(cluster: "Cluster") -> Generator["Joined"]:
+    """Join the cluster for the duration of a block."""
     if len(cluster.members) == 1:
         logger.warning(
             "the cluster %s has one node: its events are lost with the disk of that node, and "
@@ -325,14 +325,14 @@ def _joined(cluster: "Cluster") -> Generator["Joined"]:
         raise click.UsageError(
             "--data is missing: specify the directory for this node's copies of the stores"
         )
-    # joining waits for other nodes: a signal must end that, and the log server with it
-    before = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # joining blocks until other nodes answer; SIGTERM must interrupt it and stop the log server
+    previous_handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         with join(cluster, from_home(directory), config=current().config) as joined:
-            signal.signal(signal.SIGTERM, before)
+            signal.signal(signal.SIGTERM, previous_handler)
             yield joined
     finally:
-        signal.signal(signal.SIGTERM, before)
+        signal.signal(signal.SIGTERM, previous_handler)
 
 
 def _scavenging(

@@ -31,12 +31,12 @@ def record(source: str, stream: str, version: int, payload: str, metadata: str) 
     DATA is JSON; - reads it from stdin. SOURCE names the program that computed it.
     """
     data = json_text(sys.stdin.buffer.read() if payload == "-" else payload, "DATA")
-    described = json_fields(metadata, "--metadata")
+    metadata_fields = json_fields(metadata, "--metadata")
     with database() as db:
         store = db.store(current().store)
-        found = store.record_snapshot(source, stream, version, data, described)
+        stored_snapshot = store.record_snapshot(source, stream, version, data, metadata_fields)
     text = f"{source} of {stream} at version {version}"
-    show.say(text, show.snapshot(found))
+    show.say(text, show.snapshot(stored_snapshot))
 
 
 @snapshot.command("show", cls=show.JsonCommand, prints=Snapshot)
@@ -52,8 +52,8 @@ def record(source: str, stream: str, version: int, payload: str, metadata: str) 
 def show_one(source: str, stream: str, version: int | None) -> None:
     """Print the snapshot of a SOURCE and STREAM."""
     with database(read_only=True) as db:
-        found = db.store(current().store).read_snapshot(source, stream, version)
-    document = show.snapshot(found)
+        stored_snapshot = db.store(current().store).read_snapshot(source, stream, version)
+    document = show.snapshot(stored_snapshot)
     if current().json:
         show.line(document)
     else:
@@ -67,14 +67,14 @@ def show_one(source: str, stream: str, version: int | None) -> None:
 def list_snapshots(source: str | None, stream: str | None) -> None:
     """List the snapshots of a store."""
     with database(read_only=True) as db:
-        found = db.store(current().store).list_snapshots(source, stream)
+        snapshots = db.store(current().store).list_snapshots(source, stream)
     if current().json:
-        for each in found:
-            show.line(show.snapshot(each))
+        for stored_snapshot in snapshots:
+            show.line(show.snapshot(stored_snapshot))
         return
     show.table(
         ("source", "stream", "version", "created", "bytes"),
-        ((s.source, s.stream, s.version, s.created, len(s.data)) for s in found),
+        ((s.source, s.stream, s.version, s.created, len(s.data)) for s in snapshots),
     )
 
 

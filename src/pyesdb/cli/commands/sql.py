@@ -39,8 +39,8 @@ def sql(statement: str, pairs: tuple[str, ...], as_csv: bool) -> None:
         raise click.UsageError("use --csv or --json, not both")
     parameters = dict(map(_parameter, pairs))
     if statement == "-":
-        read = sys.stdin.buffer.read(SQL_TEXT_BYTES_MAX + 1)
-        statement = read.decode("utf-8-sig", "surrogateescape")
+        raw = sys.stdin.buffer.read(SQL_TEXT_BYTES_MAX + 1)
+        statement = raw.decode("utf-8-sig", "surrogateescape")
     with database(read_only=True) as db:
         result = db.store(settings.store).sql(statement, parameters or ())
     if settings.json:
@@ -65,10 +65,10 @@ def _parameter(pair: str) -> tuple[str, Any]:
     if not equals or not name:
         raise click.UsageError(f"--param {pair!r} is not NAME=VALUE, like type=OrderPlaced")
     try:
-        found = json.loads(value, parse_constant=str)
+        parsed = json.loads(value, parse_constant=str)
     except (ValueError, RecursionError):
         return name, value
-    return name, value if isinstance(found, (list, dict)) else found
+    return name, value if isinstance(parsed, (list, dict)) else parsed
 
 
 def _cell(value: object) -> object:

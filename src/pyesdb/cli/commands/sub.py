@@ -31,10 +31,10 @@ yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmati
 def _subscription_options(*, preset: bool) -> Callable[[F], F]:
     """Add an option for each setting of a subscription. Options not given are not passed on.
 
-    `preset`: the help names the defaults. A test compares them with those of a real subscription.
+    With `preset`, the help shows the defaults. A test compares them with a real subscription.
     """
 
-    def described(text: str, default: str) -> str:
+    def help_text(text: str, default: str) -> str:
         return f"{text} [default: {default}]" if preset else text
 
     options = (
@@ -42,30 +42,30 @@ def _subscription_options(*, preset: bool) -> Callable[[F], F]:
             "--max-retries",
             type=int,
             metavar="N",
-            help=described("How often a failed event is redelivered.", "10"),
+            help=help_text("How often a failed event is redelivered.", "10"),
         ),
         click.option(
             "--ack-timeout",
             type=DURATION,
-            help=described("Redeliver an event that is not acknowledged within this time.", "30s"),
+            help=help_text("Redeliver an event that is not acknowledged within this time.", "30s"),
         ),
         click.option(
             "--window",
             type=int,
             metavar="N",
-            help=described("Maximum number of events in flight.", "512"),
+            help=help_text("Maximum number of events in flight.", "512"),
         ),
         click.option(
             "--order",
             metavar="|".join(_ORDERS),
             shell_complete=one_of(_ORDERS),
-            help=described("Whether events of a stream wait for each other.", "stream"),
+            help=help_text("Whether events of a stream wait for each other.", "stream"),
         ),
         click.option(
             "--on-poison",
             metavar="|".join(_POISON),
             shell_complete=one_of(_POISON),
-            help=described(
+            help=help_text(
                 "What happens to an event after its last retry.",
                 "park_stream; park_event with --order none",
             ),
@@ -81,11 +81,11 @@ def _subscription_options(*, preset: bool) -> Callable[[F], F]:
     return add
 
 
-def _given(settings: dict[str, Any]) -> Any:
-    given = {name: value for name, value in settings.items() if value is not None}
-    if (custom := given.get("custom")) is not None:
-        given["custom"] = None if custom == "none" else json_fields(custom, "--custom")
-    return given
+def _specified_settings(settings: dict[str, Any]) -> Any:
+    changes = {name: value for name, value in settings.items() if value is not None}
+    if (custom := changes.get("custom")) is not None:
+        changes["custom"] = None if custom == "none" else json_fields(custom, "--custom")
+    return changes
 
 
 @click.group()
@@ -114,12 +114,12 @@ def create(name: str, after: int | Literal["end"], exist_ok: bool, **settings: A
 
     It receives all events, or the events that the options select.
     """
-    chosen = selection() or select.everything
+    selector = selection() or select.everything
     with database() as db:
-        found = db.store(current().store).save_subscription(
-            name, chosen, after=after, exist_ok=exist_ok, **_given(settings)
+        info = db.store(current().store).save_subscription(
+            name, selector, after=after, exist_ok=exist_ok, **_specified_settings(settings)
         )
-    _say(found)
+    _print_summary(info)
 
 
 @sub.command(cls=show.JsonCommand, prints=Subscription)
@@ -128,11 +128,11 @@ def create(name: str, after: int | Literal["end"], exist_ok: bool, **settings: A
 @common_options
 def update(name: str, **settings: Any) -> None:
     """Change settings of a subscription, effective immediately."""
-    given = _given(settings)
-    if not given:
+    changes = _specified_settings(settings)
+    if not changes:
         raise click.UsageError("specify at least one setting, like --window 100")
     with database() as db:
-        _say(db.store(current().store).update_subscription(name, **given))
+        _print_summary(db.store(current().store).update_subscription(name, **changes))
 
 
 @sub.command("list", cls=show.JsonCommand, prints=Subscription)
@@ -140,9 +140,9 @@ def update(name: str, **settings: Any) -> None:
 def list_subscriptions() -> None:
     """List the subscriptions of a store."""
     with database(read_only=True) as db:
-        found = db.store(current().store).subscriptions()
+        infos = db.store(current().store).subscriptions()
     show.documents(
-        map(_document, found),
+        map(_document, infos),
         "subscription", "position", "lag", "in_flight", "parked", "consumers", "deferred",
     )  # fmt: skip
 
@@ -153,8 +153,8 @@ def list_subscriptions() -> None:
 def status(name: str) -> None:
     """Print the settings and the position of a subscription."""
     with database(read_only=True) as db:
-        found = db.store(current().store).subscription_info(name)
-    document = _document(found)
+        info = db.store(current().store).subscription_info(name)
+    document = _document(info)
     if current().json:
         show.line(document)
     else:
@@ -171,30 +171,32 @@ def status(name: str) -> None:
 def watch(name: str, every: float, limit: int | None) -> None:
     """Print a line whenever a subscription has changed, until Ctrl-C."""
     with database(read_only=True) as db:
-        store, before = db.store(current().store), None
+        store, previous = db.store(current().store), None
         try:
             for number in itertools.count() if limit is None else range(limit):
                 if number:
                     time.sleep(every)
-                found = store.subscription_info(name)
-                if found != before:
-                    _print_progress(found, before)
-                before = found
+                info = store.subscription_info(name)
+                if info != previous:
+                    _print_progress(info, previous)
+                previous = info
         except KeyboardInterrupt:
             return  # the regular end
 
 
-def _print_progress(found: pyesdb.SubscriptionInfo, before: pyesdb.SubscriptionInfo | None) -> None:
+def _print_progress(
+    info: pyesdb.SubscriptionInfo, previous: pyesdb.SubscriptionInfo | None
+) -> None:
     if current().json:
-        show.line(_document(found))
+        show.line(_document(info))
         return
-    moved = "" if before is None else f" ({found.position - before.position:+,})"
-    oldest = "" if found.oldest_unacked is None else f", oldest {people.when(found.oldest_unacked)}"
-    due = "" if found.next_deferred is None else f", next due {people.when(found.next_deferred)}"
+    delta = "" if previous is None else f" ({info.position - previous.position:+,})"
+    oldest = "" if info.oldest_unacked is None else f", oldest {people.when(info.oldest_unacked)}"
+    due = "" if info.next_deferred is None else f", next due {people.when(info.next_deferred)}"
     click.echo(
-        f"position {found.position:,}{moved}, lag {found.lag:,}, in flight {found.in_flight:,} "
-        f"with {found.consumers} consumers{oldest}, parked {found.parked:,}, "
-        f"deferred {found.deferred:,}{due}"
+        f"position {info.position:,}{delta}, lag {info.lag:,}, in flight {info.in_flight:,} "
+        f"with {info.consumers} consumers{oldest}, parked {info.parked:,}, "
+        f"deferred {info.deferred:,}{due}"
     )
 
 
@@ -220,7 +222,7 @@ def reset(name: str, after: int | Literal["end"], yes: bool) -> None:
         yes=yes,
     )
     with database() as db:
-        _say(db.store(current().store).reset_subscription(name, after=after))
+        _print_summary(db.store(current().store).reset_subscription(name, after=after))
 
 
 @sub.command(cls=show.JsonCommand, prints=SubscriptionRemoved)
@@ -248,13 +250,13 @@ def remove(name: str, yes: bool) -> None:
 def parked(name: str, after: int, limit: int | None) -> None:
     """Print the parked events of a subscription, with reasons."""
     with database(read_only=True) as db:
-        found = db.store(current().store).parked(name, after=after, limit=limit)
+        entries = db.store(current().store).parked(name, after=after, limit=limit)
         if current().json:
-            for each in found:
-                event = each.event
+            for entry in entries:
+                event = entry.event
                 show.line(
                     Parked.of(
-                        each,
+                        entry,
                         position=event.position,
                         stream=event.stream,
                         version=event.version,
@@ -266,14 +268,14 @@ def parked(name: str, after: int, limit: int | None) -> None:
             ("position", "stream", "type", "attempts", "parked", "reason"),
             (
                 (
-                    each.event.position,
-                    f"{each.event.stream}@{each.event.version}",
-                    each.event.type,
-                    each.attempts,
-                    each.parked,
-                    each.reason,
+                    entry.event.position,
+                    f"{entry.event.stream}@{entry.event.version}",
+                    entry.event.type,
+                    entry.attempts,
+                    entry.parked,
+                    entry.reason,
                 )
-                for each in found
+                for entry in entries
             ),
         )
 
@@ -285,9 +287,9 @@ def parked(name: str, after: int, limit: int | None) -> None:
 @common_options
 def replay(name: str, positions: Sequence[int], everything: bool) -> None:
     """Deliver parked events again, in order, from attempt 1."""
-    chosen = _chosen(positions, everything)
+    selected_positions = _selected_positions(positions, everything)
     with database() as db:
-        count = db.store(current().store).replay_parked(name, chosen)
+        count = db.store(current().store).replay_parked(name, selected_positions)
     show.say(f"{count} of {name} are tried again", Unparked(subscription=name, events=count))
 
 
@@ -302,23 +304,23 @@ def discard(name: str, positions: Sequence[int], everything: bool, yes: bool) ->
 
     The events stay in the store.
     """
-    chosen = _chosen(positions, everything)
+    selected_positions = _selected_positions(positions, everything)
     show.confirm(f"Never deliver the parked events of {name}?", yes=yes)
     with database() as db:
-        count = db.store(current().store).discard_parked(name, chosen)
+        count = db.store(current().store).discard_parked(name, selected_positions)
     show.say(f"{count} of {name} are discarded", Unparked(subscription=name, events=count))
 
 
-def _chosen(positions: Sequence[int], everything: bool) -> list[int] | None:
+def _selected_positions(positions: Sequence[int], everything: bool) -> list[int] | None:
     if everything == bool(positions):
         raise click.UsageError("specify each POSITION, or --all")
     return None if everything else list(positions)
 
 
-def _document(found: pyesdb.SubscriptionInfo) -> Subscription:
-    return Subscription.of(found, subscription=found.name)
+def _document(info: pyesdb.SubscriptionInfo) -> Subscription:
+    return Subscription.of(info, subscription=info.name)
 
 
-def _say(found: pyesdb.SubscriptionInfo) -> None:
-    text = f"{found.name} is at {found.position}, lag {found.lag}"
-    show.say(text, _document(found))
+def _print_summary(info: pyesdb.SubscriptionInfo) -> None:
+    text = f"{info.name} is at {info.position}, lag {info.lag}"
+    show.say(text, _document(info))

@@ -70,7 +70,7 @@ def push(
     with closing(endpoint), database() as db:
         store = db.store(current().store)
         pusher = Pusher(store, name, endpoint, hidden=not no_hidden, stop_on_gone=stop_on_gone)
-        with _stopped_by_signals(pusher.stop), _warnings_printed():
+        with _stop_on_signals(pusher.stop), _print_warnings():
             started = Pushing(store=store.id, subscription=name, host=endpoint.name)
             show.say(f"posting the events of {name} to {endpoint.name}; Ctrl-C ends it", started)
             pusher.run(workers)
@@ -90,14 +90,14 @@ def _secret(path: str | None) -> tuple[str, str]:
 
 
 @contextmanager
-def _stopped_by_signals(stop: Callable[[], None]) -> Generator[None]:
+def _stop_on_signals(stop: Callable[[], None]) -> Generator[None]:
     """Let Ctrl-C and SIGTERM end the consumer after its requests in flight."""
     numbers = signal.SIGINT, signal.SIGTERM
-    before = [signal.signal(number, lambda _n, _f: stop()) for number in numbers]
+    previous_handlers = [signal.signal(number, lambda _n, _f: stop()) for number in numbers]
     try:
         yield
     finally:
-        for number, handler in zip(numbers, before, strict=True):
+        for number, handler in zip(numbers, previous_handlers, strict=True):
             signal.signal(number, handler)
 
 
@@ -116,7 +116,7 @@ class _WarningPrinter(logging.Handler):
 
 
 @contextmanager
-def _warnings_printed() -> Generator[None]:
+def _print_warnings() -> Generator[None]:
     logger, printer = logging.getLogger("pyesdb"), _WarningPrinter(as_json=current().json)
     logger.addHandler(printer)
     try:

@@ -12,7 +12,7 @@ from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Event
 
 LINES_DEFAULT = 10
-"""Stored events that are printed first."""
+"""The number of stored events that are printed first."""
 
 
 @click.command(cls=show.JsonCommand, prints=Event)
@@ -38,27 +38,27 @@ def tail(name: str | None, lines: int | None, after: int | None, limit: int | No
     """
     if lines is not None and after is not None:
         raise click.UsageError("use --lines or --after, not both")
-    chosen = selection()
+    selector = selection()
     if name is not None:
-        chosen = select.stream(name) if chosen is None else select.stream(name) & chosen
+        selector = select.stream(name) if selector is None else select.stream(name) & selector
     settings = current()
     with database(read_only=True) as db:
-        source = db.store(settings.store)
+        store = db.store(settings.store)
         stored, start = [], after
         if start is None:
             count = LINES_DEFAULT if lines is None else lines
-            newest = source.read_all(select=chosen, limit=count, backwards=True)
+            newest = store.read_all(select=selector, limit=count, backwards=True)
             start, stored = newest.head, newest.to_list()[::-1]
         if name is not None and not settings.json:
-            _note_missing_stream(source, name)
-        with source.follow(chosen, after=start) as follower:
+            _note_missing_stream(store, name)
+        with store.follow(selector, after=start) as follower:
             _print(stored, follower, limit, as_json=settings.json)
 
 
-def _note_missing_stream(source: pyesdb.Store, name: str) -> None:
+def _note_missing_stream(store: pyesdb.Store, name: str) -> None:
     """Print a note if the stream does not exist, because its name may be mistyped."""
     try:
-        source.stream_info(name)
+        store.stream_info(name)
     except pyesdb.StreamNotFound:
         click.echo(text.visible(f"stream {name!r} has no events yet; waiting for one"), err=True)
 

@@ -49,28 +49,29 @@ def top(every: float, once: bool, sort: str) -> None:
 
     live = sys.stdout.isatty() and not (once or current().json)
     with database(read_only=True) as db, _screen(live) as draw:
-        sample(db)  # it reads every store, so it takes too long to begin an interval
-        former = sample(db)
+        # warm up: the first sample reads every store, so it is too slow to start an interval
+        sample(db)
+        previous = sample(db)
         if live:
-            draw(_document(former, None, sort))
+            draw(_document(previous, None, sort))
         try:
             while True:
                 time.sleep(every)
-                found = sample(db)
-                draw(_document(found, former, sort))
+                latest = sample(db)
+                draw(_document(latest, previous, sort))
                 if once:
                     return
-                former = found
+                previous = latest
         except KeyboardInterrupt:
             return  # the regular end
 
 
 def _lag(store: StoreActivity) -> int:
-    return max((each.lag for each in store.subscriptions), default=0)
+    return max((subscription.lag for subscription in store.subscriptions), default=0)
 
 
-def _document(found: "Sample", former: "Sample | None", sort: str) -> Activity:
-    rates, calls = found.rates(former), found.calls(former)
+def _document(latest: "Sample", previous: "Sample | None", sort: str) -> Activity:
+    rates, calls = latest.rates(previous), latest.calls(previous)
     stores = [
         StoreActivity.of(
             store,
@@ -78,7 +79,7 @@ def _document(found: "Sample", former: "Sample | None", sort: str) -> Activity:
             events_per_second=rates.get(store.store_id),
             subscriptions=[Subscriber.of(s, subscription=s.name) for s in store.subscriptions],
         )
-        for store in found.stores
+        for store in latest.stores
     ]
     clients = [
         ClientActivity.of(
@@ -86,41 +87,48 @@ def _document(found: "Sample", former: "Sample | None", sort: str) -> Activity:
             client=client.name,
             calls_per_second=calls.get((client.address, client.connected)),
         )
-        for client in found.clients
+        for client in latest.clients
     ]
-    return Activity(time=found.time, stores=sorted(stores, key=_ORDERS[sort]), clients=clients)
+    return Activity(time=latest.time, stores=sorted(stores, key=_ORDERS[sort]), clients=clients)
 
 
 @contextmanager
 def _screen(live: bool) -> Generator[Callable[[Activity], None]]:
-    """A function that prints a document. `live`: it replaces the one before, on its own screen."""
+    """Yield a function that prints a document. With `live`, it redraws the alternate screen."""
     if not live:
         yield _print
         return
-    click.echo("\x1b[?1049h\x1b[?25l", nl=False)  # the other screen, without a cursor
+    click.echo("\x1b[?1049h\x1b[?25l", nl=False)  # switch to the alternate screen, hide the cursor
     try:
-        yield _replace
+        yield _redraw
     finally:
         click.echo("\x1b[?25h\x1b[?1049l", nl=False)
 
 
-def _print(found: Activity) -> None:
+def _print(activity: Activity) -> None:
     if current().json:
-        show.line(found)
+        show.line(activity)
         return
-    clients = f", {text.counted(len(found.clients), 'client')}" if found.clients else ""
-    rate = sum(store.events_per_second or 0 for store in found.stores)
-    events = sum(store.events for store in found.stores)
+    clients = f", {text.counted(len(activity.clients), 'client')}" if activity.clients else ""
+    rate = sum(store.events_per_second or 0 for store in activity.stores)
+    events = sum(store.events for store in activity.stores)
     click.echo(
-        f"{text.when(found.time)}  {text.counted(len(found.stores), 'store')}, "
+        f"{text.when(activity.time)}  {text.counted(len(activity.stores), 'store')}, "
         f"{text.counted(events, 'event')}, {rate:,.0f} per second{clients}\n"
     )
-    if found.clients:
+    if activity.clients:
         show.table(
             ("client", "address", "version", "connected", "calls", "per second"),
             (
-                (c.client, c.address, c.version, c.connected, c.calls, _whole(c.calls_per_second))
-                for c in found.clients
+                (
+                    c.client,
+                    c.address,
+                    c.version,
+                    c.connected,
+                    c.calls,
+                    _round_rate(c.calls_per_second),
+                )
+                for c in activity.clients
             ),
         )
         click.echo()
@@ -131,25 +139,25 @@ def _print(found: Activity) -> None:
                 store.store,
                 store.status,
                 store.events,
-                _whole(store.events_per_second),
+                _round_rate(store.events_per_second),
                 store.file_bytes >> 10,
                 _lag(store),
-                sum(each.in_flight for each in store.subscriptions),
-                sum(each.parked for each in store.subscriptions),
+                sum(subscription.in_flight for subscription in store.subscriptions),
+                sum(subscription.parked for subscription in store.subscriptions),
             )
-            for store in found.stores
+            for store in activity.stores
         ),
     )
 
 
-def _whole(rate: float | None) -> int | None:
+def _round_rate(rate: float | None) -> int | None:
     return None if rate is None else round(rate)
 
 
-def _replace(found: Activity) -> None:
-    """Draw over the former screen. What does not fit is left out."""
+def _redraw(activity: Activity) -> None:
+    """Redraw the screen, cutting off the text that does not fit."""
     width, height = shutil.get_terminal_size()
-    with redirect_stdout(io.StringIO()) as printed:
-        _print(found)
-    lines = [line[:width] for line in printed.getvalue().splitlines()[: height - 1]]
+    with redirect_stdout(io.StringIO()) as output:
+        _print(activity)
+    lines = [line[:width] for line in output.getvalue().splitlines()[: height - 1]]
     click.echo("\x1b[H" + "".join(f"{line}\x1b[K\n" for line in lines) + "\x1b[J", nl=False)

@@ -74,31 +74,31 @@ def export(
 
     path = Path(file.lower())
     form_name = Path(path.stem) if path.suffix in (".gz", ".zst") else path
-    if (other := OTHER_FORMATS.get(form_name.suffix)) is not None:
+    if (other_format := OTHER_FORMATS.get(form_name.suffix)) is not None:
         raise click.UsageError(
-            f"{file}: an export is JSON Lines, not {other}: use a name that ends in .jsonl, "
+            f"{file}: an export is JSON Lines, not {other_format}: use a name that ends in .jsonl, "
             ".jsonl.gz or .jsonl.zst, or pipe it (-) into a program that converts it"
         )
-    chosen = selection()
+    selector = selection()
     target: Any = sys.stdout.buffer if file == STD else file
     settings = current()
     with database(read_only=True) as db, _file_errors(file), progress("exporting") as bar:
-        done = export_events(
+        result = export_events(
             db.store(settings.store),
             target,
             format=form,
-            select=chosen,
+            select=selector,
             after=after,
             before=before,
             overwrite=force,
             on_progress=bar.at,
         )
-    text = f"{people.counted(done.events, 'event')} up to position {done.head} to {file}"
-    _print_result(done, text, err=file == STD)
+    text = f"{people.counted(result.events, 'event')} up to position {result.head} to {file}"
+    _print_result(result, text, err=file == STD)
 
 
 def _is_address(text: str) -> bool:
-    """True for a connection string, also a mistyped one: no error may show its password."""
+    """True for a connection string, even a mistyped one, so that no error shows its password."""
     return bool(re.search(r"://|:.*@", text, re.DOTALL)) and not os.path.exists(text)
 
 
@@ -163,7 +163,7 @@ def import_(
     with database(create=create) as db, _file_errors(file), progress("importing") as bar:
         if create and settings.store is not None:
             db.create_store(settings.store, exist_ok=True)
-        done = import_events(
+        result = import_events(
             db.store(settings.store),
             incoming,
             source_id=source,
@@ -172,10 +172,14 @@ def import_(
             keep_versions=keep_versions,
             on_progress=bar.at,
         )
-    known = f", {done.skipped:,} were there already" if done.skipped else ""
-    same = f", {done.duplicates:,} are the last of their streams already" if done.duplicates else ""
-    stored = people.counted(done.events, "event")
-    _print_result(done, f"{stored} stored{known}{same} (source {done.source})")
+    skipped = f", {result.skipped:,} were there already" if result.skipped else ""
+    duplicates = (
+        f", {result.duplicates:,} are the last of their streams already"
+        if result.duplicates
+        else ""
+    )
+    stored = people.counted(result.events, "event")
+    _print_result(result, f"{stored} stored{skipped}{duplicates} (source {result.source})")
 
 
 def _import_kurrentdb(
@@ -187,13 +191,13 @@ def _import_kurrentdb(
     settings = current()
     if create:  # a wrong address must not leave an empty store
         check_store_id(settings.store or "default")
-        with closing(KurrentSource(address)) as reachable:
-            reachable.head()
+        with closing(KurrentSource(address)) as connection:
+            connection.head()
     with database(create=create) as db, progress("importing") as bar:
         if create and settings.store is not None:
             db.create_store(settings.store, exist_ok=True)
         store = db.store(settings.store)
-        done = import_kurrentdb(
+        result = import_kurrentdb(
             store,
             address,
             source_id=source,
@@ -201,14 +205,14 @@ def _import_kurrentdb(
             compare=compare,
             on_progress=bar.at,
         )
-    hidden = f", {people.counted(done.hidden, 'hidden event')} left out" if done.hidden else ""
-    stored = f"{people.counted(done.events, 'event')} stored{hidden}"
-    _print_result(done, f"{stored}, up to position {done.position} (source {done.source})")
+    hidden = f", {people.counted(result.hidden, 'hidden event')} left out" if result.hidden else ""
+    stored = f"{people.counted(result.events, 'event')} stored{hidden}"
+    _print_result(result, f"{stored}, up to position {result.position} (source {result.source})")
     if not settings.json:
-        for one in done.groups:
-            state = "created." if one.created else f"not created. {one.reason}"
-            click.echo(people.visible(f"Group {one.group} on {one.stream}: {state}"))
-        for warning in done.warnings:
+        for group in result.groups:
+            state = "created." if group.created else f"not created. {group.reason}"
+            click.echo(people.visible(f"Group {group.group} on {group.stream}: {state}"))
+        for warning in result.warnings:
             click.echo(people.visible(warning))
 
 

@@ -33,7 +33,7 @@ def work(name: str, rebuild: str | None) -> None:
     from pyesdb.worker.running import stopped_by
 
     raise_descriptor_limit()  # first: the application may open a database when it is imported
-    worker, settings = _imported(name), current()
+    worker, settings = _import_worker(name), current()
     target = settings.url or settings.data
     # this has no effect if the application has configured logging
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
@@ -46,7 +46,7 @@ def work(name: str, rebuild: str | None) -> None:
     click.echo(f"rebuilt {rebuild}")
 
 
-def _imported(name: str) -> "Worker | AsyncWorker":
+def _import_worker(name: str) -> "Worker | AsyncWorker":
     from pyesdb.worker import AsyncWorker, Worker
 
     module, _, attribute = name.partition(":")
@@ -54,15 +54,15 @@ def _imported(name: str) -> "Worker | AsyncWorker":
         raise click.UsageError(f"{name!r} is not MODULE:NAME, such as booking.worker:worker")
     sys.path.insert(0, os.getcwd())
     try:
-        found = getattr(importlib.import_module(module), attribute, None)
+        worker = getattr(importlib.import_module(module), attribute, None)
     except ModuleNotFoundError as error:
         if not f"{module}.".startswith(f"{error.name}."):
             raise  # the application's own import failed, and the traceback shows where
         raise click.UsageError(
             f"there is no module {module!r}: run the command in your application's directory"
         ) from None
-    if not isinstance(found, (Worker, AsyncWorker)):
+    if not isinstance(worker, (Worker, AsyncWorker)):
         raise click.UsageError(
             f"module {module!r} has no Worker or AsyncWorker named {attribute!r}"
         )
-    return found
+    return worker

@@ -13,20 +13,22 @@ if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster
 
 F = TypeVar("F", bound=Callable[..., Any])
-_GIVEN = "pyesdb.cluster_options"
+_META_KEY = "pyesdb.cluster_options"
 
 
-def _take(context: click.Context, parameter: click.Parameter, value: str | bool | None) -> None:
+def _store_option(
+    context: click.Context, parameter: click.Parameter, value: str | bool | None
+) -> None:
     if value == "":  # an unset variable in a script
         raise click.BadParameter(
             "the value is empty. Specify a value, or omit the option", context, parameter
         )
     if value:
-        context.meta.setdefault(_GIVEN, {})[parameter.name] = value
+        context.meta.setdefault(_META_KEY, {})[parameter.name] = value
 
 
 def _option(name: str, **attributes: Any) -> Callable[[F], F]:
-    return click.option(name, expose_value=False, callback=_take, **attributes)
+    return click.option(name, expose_value=False, callback=_store_option, **attributes)
 
 
 _OPTIONS = (
@@ -89,16 +91,16 @@ def cluster_given(tls_cert: str | None, tls_key: str | None) -> "Cluster | None"
 
     With a certificate, the nodes use TLS between each other.
     """
-    given: dict[str, str] = click.get_current_context().meta.get(_GIVEN, {})
-    words = {
+    options: dict[str, str] = click.get_current_context().meta.get(_META_KEY, {})
+    required = {
         "cluster": "--cluster NAME",
         "node": "--node NAME",
         "nodes": "--nodes LIST",
         "cluster_secret_file": "--cluster-secret-file FILE",
     }
-    if not given.keys() - {"cluster_secret_file"}:  # the environment may name it for all commands
+    if not options.keys() - {"cluster_secret_file"}:  # the environment may name it for all commands
         return None
-    if missing := [word for name, word in words.items() if name not in given]:
+    if missing := [usage for name, usage in required.items() if name not in options]:
         raise click.UsageError(f"a node of a cluster needs {' and '.join(missing)}, too")
     if find_spec("nats") is None:
         raise click.UsageError(
@@ -107,30 +109,30 @@ def cluster_given(tls_cert: str | None, tls_key: str | None) -> "Cluster | None"
     from pyesdb.cluster.certificates import Tls
     from pyesdb.cluster.members import check_zone, cluster_of, parse_members
 
-    file = Path(given["cluster_secret_file"])
+    file = Path(options["cluster_secret_file"])
     try:
         secret = file.read_text("utf-8").strip()
     except (OSError, UnicodeDecodeError) as error:
         raise click.UsageError(f"--cluster-secret-file {file} cannot be read: {error}") from None
-    replicas = given.get("replicas")
+    replicas = options.get("replicas")
     if replicas is not None and not (replicas.isascii() and replicas.isdigit()):
         raise click.UsageError(f"--replicas must be a number, not {replicas!r:.20}")
-    found = cluster_of(
-        given["cluster"],
-        given["node"],
-        parse_members(given["nodes"]),
+    cluster = cluster_of(
+        options["cluster"],
+        options["node"],
+        parse_members(options["nodes"]),
         secret,
         None if replicas is None else int(replicas[:6]),
     )
-    found = found._replace(take_over="take_over" in given)
-    if "zone" in given:
-        found = found._replace(zone=check_zone(given["zone"]))
+    cluster = cluster._replace(take_over="take_over" in options)
+    if "zone" in options:
+        cluster = cluster._replace(zone=check_zone(options["zone"]))
     if tls_cert is None:
-        if "tls_ca" in given:
+        if "tls_ca" in options:
             raise click.UsageError(
                 "--tls-ca applies only to nodes with a certificate: add --tls-cert"
             )
-        return found
-    authority = Path(given["tls_ca"]) if "tls_ca" in given else None
+        return cluster
+    authority = Path(options["tls_ca"]) if "tls_ca" in options else None
     tls = Tls(Path(tls_cert), Path(tls_key or tls_cert), authority)
-    return found._replace(tls=tls)
+    return cluster._replace(tls=tls)

@@ -12,7 +12,7 @@ from click.shell_completion import CompletionItem
 import pyesdb
 
 STREAMS_MAX = 200
-"""Names of streams that are offered at most. More letters narrow the choice."""
+"""The maximum number of stream names to offer. Typing more letters narrows the choice."""
 
 
 def store_ids(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
@@ -22,14 +22,14 @@ def store_ids(context: click.Context, _: click.Parameter, word: str) -> list[Com
 
 def removed_ids(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
     """The ids in the trash that start with a word."""
-    found = _from_database(context, lambda db, _: sorted({row.store_id for row in db.trash()}))
-    return [item for item in found if item.value.startswith(word)]
+    items = _from_database(context, lambda db, _: sorted({row.store_id for row in db.trash()}))
+    return [item for item in items if item.value.startswith(word)]
 
 
 def template_names(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
     """The names of templates that start with a word."""
-    found = _from_database(context, lambda db, _: list(db.templates()))
-    return [item for item in found if item.value.startswith(word)]
+    items = _from_database(context, lambda db, _: list(db.templates()))
+    return [item for item in items if item.value.startswith(word)]
 
 
 def stream_names(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
@@ -47,7 +47,7 @@ def subscription_names(
     """The names of subscriptions that start with a word, in the store that --store names."""
 
     def names(db: pyesdb.Database, store_id: str | None) -> list[str]:
-        return [each.name for each in db.store(store_id).subscriptions()]
+        return [info.name for info in db.store(store_id).subscriptions()]
 
     return [item for item in _from_database(context, names) if item.value.startswith(word)]
 
@@ -56,7 +56,7 @@ def one_of(words: Sequence[str]) -> Callable[[click.Context, click.Parameter, st
     """Return a completer for a fixed set of words."""
 
     def complete(_: click.Context, __: click.Parameter, word: str) -> list[str]:
-        return [each for each in words if each.startswith(word)]
+        return [candidate for candidate in words if candidate.startswith(word)]
 
     return complete
 
@@ -74,7 +74,10 @@ def files(_: click.Context, __: click.Parameter, word: str) -> list[CompletionIt
 def _from_database(
     context: click.Context, names: Callable[[pyesdb.Database, str | None], list[str]]
 ) -> list[CompletionItem]:
-    """Read candidates from the database. An error yields none: completion shows no errors."""
+    """Read candidates from the database.
+
+    An error yields no candidates. Its message would appear inside the line that is being typed.
+    """
     settings = context.obj  # Settings, or None if the line has none of the common options
     target = getattr(settings, "url", None) or getattr(settings, "data", None)
     config = getattr(settings, "config", None)

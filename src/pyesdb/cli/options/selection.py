@@ -9,18 +9,18 @@ import pyesdb
 from pyesdb.model.filters import filter_selector
 
 F = TypeVar("F", bound=Callable[..., Any])
-_GIVEN = "pyesdb.selection"
+_META_KEY = "pyesdb.selection"
 
 
 def selection_options(command: F) -> F:
     """Add the options. `selection` returns their values; the command gets no parameter."""
-    for name, letters, text in reversed(OPTIONS):
+    for name, metavar, text in reversed(OPTIONS):
         command = click.option(
             name,
             multiple=True,
             expose_value=False,
-            callback=_keep,
-            metavar=letters,
+            callback=_store_option,
+            metavar=metavar,
             help=text,
         )(command)
     return command
@@ -39,18 +39,20 @@ OPTIONS = (
 )
 
 
-def _keep(context: click.Context, parameter: click.Parameter, value: tuple[str, ...]) -> None:
+def _store_option(
+    context: click.Context, parameter: click.Parameter, value: tuple[str, ...]
+) -> None:
     if value and parameter.name:
-        context.meta.setdefault(_GIVEN, {})[parameter.name] = value
+        context.meta.setdefault(_META_KEY, {})[parameter.name] = value
 
 
 def selected() -> dict[str, Sequence[str]]:
     """The options of this command line that select events, with their values."""
-    given: dict[str, Sequence[str]] = click.get_current_context().meta.get(_GIVEN, {})
-    return {f"--{name}": values for name, values in given.items()}
+    filters: dict[str, Sequence[str]] = click.get_current_context().meta.get(_META_KEY, {})
+    return {f"--{name}": values for name, values in filters.items()}
 
 
 def selection() -> pyesdb.Selector | None:
     """The selector of this command line: an event must match all options. None: everything."""
-    given = click.get_current_context().meta.get(_GIVEN, {})
-    return filter_selector(given, lambda why: click.UsageError(f"--{why}"))
+    filters = click.get_current_context().meta.get(_META_KEY, {})
+    return filter_selector(filters, lambda why: click.UsageError(f"--{why}"))

@@ -67,7 +67,7 @@ def _keep_directory(context: click.Context, parameter: click.Parameter, value: A
 
 
 def _keep_folder(context: click.Context, parameter: click.Parameter, value: Any) -> None:
-    """Keep a directory that the command fills by itself, so it cannot be a server."""
+    """Keep a directory in which the command creates files. It cannot be a server's address."""
     _keep_directory(context, parameter, value)
     if folder := context.ensure_object(Settings).data:  # also if it came before the command
         check_not_an_address(folder)
@@ -100,7 +100,10 @@ NO_DATABASE = "it uses no database. Omit --url"
 
 
 def refuse_url(why: str) -> Callable[[F], F]:
-    """Refuse --url, before or after the name of the command, and say what to do."""
+    """Refuse --url, before or after the name of the command.
+
+    The option exists but is hidden, so that the error can say where to run the command.
+    """
 
     def check(context: click.Context, _: click.Parameter, value: Any) -> None:
         if value is not None or context.ensure_object(Settings).url:
@@ -173,14 +176,14 @@ def is_remote() -> bool:
 
 
 def directory_here(given: str | None = None) -> str | None:
-    """The directory of a command that needs its files; None: the environment names it."""
-    found = given or current().data
-    target = target_of(found)
-    if found is None and is_address(target):
+    """Return the directory for a command that needs local files, or None for the environment's."""
+    directory = given or current().data
+    target = target_of(directory)
+    if directory is None and is_address(target):
         raise click.UsageError(f"PYESDB_URL names a server, but {ON_ITS_MACHINE} DIRECTORY")
     if target is not None:
         check_not_an_address(target)
-    return found
+    return directory
 
 
 @contextmanager
@@ -189,7 +192,7 @@ def database(
 ) -> Generator[pyesdb.Database]:
     """Open the database of this command line. Only commands that write pass `create=True`.
 
-    `local`: the command needs its files.
+    `local`: the command needs the database's files, so a server is refused.
     """
     settings = current()
     if local:
@@ -204,7 +207,7 @@ def database(
 
 # -- the settings of a store
 
-_GIVEN = "pyesdb.given_settings"
+_META_KEY = "pyesdb.given_settings"
 _METAVAR: dict[text.Kind, str] = {
     "duration": "DURATION", "size": "BYTES", "int": "NUMBER", "list": "A,B", "text": "TEXT",
 }  # fmt: skip
@@ -230,26 +233,26 @@ def setting_options(command: F) -> F:
 
 
 def given_settings(*, clearing: bool = False) -> Any:
-    """The settings that this command line gives, as arguments of create_store(**...) and others.
+    """Return the settings on this command line, as keyword arguments for `create_store` etc.
 
-    `clearing`: include settings that are None, which resets them to the layer below. A new store
-    has nothing to reset. Raises InvalidConfig, before a database is opened or created.
+    `clearing`: include settings that are None, which resets them to their inherited values. A new
+    store has nothing to reset. Raises InvalidConfig, before a database is opened or created.
     """
-    given: dict[str, Any] = dict(click.get_current_context().meta.get(_GIVEN, {}))
-    checked(given, clearing=True)
-    return given if clearing else {k: v for k, v in given.items() if v is not None}
+    settings: dict[str, Any] = dict(click.get_current_context().meta.get(_META_KEY, {}))
+    checked(settings, clearing=True)
+    return settings if clearing else {k: v for k, v in settings.items() if v is not None}
 
 
 def _setting_option(setting: Setting) -> Callable[[F], F]:
-    words = text.choices(setting.name)
+    choices = text.choices(setting.name)
     return click.option(
         flag(setting.name),
         setting.name,
         multiple=True,
         expose_value=False,
         callback=_keep_setting,
-        metavar="|".join(words) or _METAVAR[text.KINDS[setting.name]],
-        shell_complete=one_of(words),
+        metavar="|".join(choices) or _METAVAR[text.KINDS[setting.name]],
+        shell_complete=one_of(choices),
         help=f"{setting.about[0].upper()}{setting.about[1:]}.",
     )
 
@@ -264,11 +267,11 @@ def _keep_setting(
 ) -> None:
     """Keep one value. A list takes any number of options, each with one or more values."""
     name = parameter.name or ""
-    found = [_parsed(name, value) for value in values]
-    if found and text.KINDS[name] == "list" and None not in found:
-        _set_once(context, name, [item for each in found for item in each])
+    parsed_values = [_parse_setting(name, value) for value in values]
+    if parsed_values and text.KINDS[name] == "list" and None not in parsed_values:
+        _set_once(context, name, [item for items in parsed_values for item in items])
     else:
-        for value in found:
+        for value in parsed_values:
             _set_once(context, name, value)
 
 
@@ -277,17 +280,17 @@ def _keep_pairs(context: click.Context, parameter: click.Parameter, pairs: tuple
         key, equals, value = pair.partition("=")
         if not equals or not key:
             raise click.BadParameter(f"{pair!r} is not KEY=VALUE", context, parameter)
-        _set_once(context, key, _parsed(key, value))
+        _set_once(context, key, _parse_setting(key, value))
 
 
 def _set_once(context: click.Context, name: str, value: Any) -> None:
-    given: dict[str, Any] = context.meta.setdefault(_GIVEN, {})
-    if name in given:
+    settings: dict[str, Any] = context.meta.setdefault(_META_KEY, {})
+    if name in settings:
         raise click.UsageError(f"{name} is given twice. Specify it once", context)
-    given[name] = value
+    settings[name] = value
 
 
-def _parsed(name: str, value: str) -> Any:
+def _parse_setting(name: str, value: str) -> Any:
     """Parse a setting. An unknown name is rejected later, by the call that gets the setting."""
     if value == "null" or (value == "none" and text.KINDS.get(name) not in ("text", "list")):
         return None

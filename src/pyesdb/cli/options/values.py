@@ -61,12 +61,12 @@ class _Duration(ParamType):
     def convert(self, value: Any, param: Any, ctx: Any) -> float:
         """Return the seconds of a duration, more than 0."""
         try:
-            found = text.duration(str(value), "it")
+            seconds = text.duration(str(value), "it")
         except pyesdb.InvalidConfig as error:
             self.fail(str(error), param, ctx)
-        if not 0 < found < _DURATION_MAX_S:
+        if not 0 < seconds < _DURATION_MAX_S:
             self.fail(f"it must be more than 0 and less than {_DURATION_MAX_S:,} s", param, ctx)
-        return found
+        return seconds
 
 
 class _DurationWithUnit(_Duration):
@@ -74,12 +74,12 @@ class _DurationWithUnit(_Duration):
 
     def convert(self, value: Any, param: Any, ctx: Any) -> float:
         """Return the seconds of a duration that has a unit."""
-        found = super().convert(value, param, ctx)
+        seconds = super().convert(value, param, ctx)
         if str(value).strip().replace(".", "", 1).isdigit():
             self.fail(
                 f"{value} has no unit: use {value}d for days, {value}h, {value}min", param, ctx
             )
-        return found
+        return seconds
 
 
 class _Time(ParamType):

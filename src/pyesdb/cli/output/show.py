@@ -49,12 +49,12 @@ def encoded(document: object) -> str:
                 parts += [f'"{name}": {text.one_line(bytes(value))}' for name, value in pairs]
             else:
                 parts.append(_dumps(dict(pairs))[1:-1])
-        found = f"{{{', '.join(parts)}}}"
+        json_text = f"{{{', '.join(parts)}}}"
     else:
-        found = _dumps(document)
+        json_text = _dumps(document)
     if (sys.stdout.encoding or "").lower() not in ("utf-8", "utf8"):
-        found = _NOT_ASCII.sub(lambda wide: json.dumps(wide[0])[1:-1], found)
-    return text.visible(found)  # \u009b means the same in JSON, and a terminal ignores it
+        json_text = _NOT_ASCII.sub(lambda match: json.dumps(match[0])[1:-1], json_text)
+    return text.visible(json_text)  # \u009b means the same in JSON, and a terminal ignores it
 
 
 def _is_stored(field: tuple[str, Any]) -> bool:
@@ -101,14 +101,14 @@ def table(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
 
     Numbers are aligned to the right. `text.cell` formats times and escapes control characters.
     """
-    found = [list(row) for row in rows]
-    texts = [[text.cell(value) for value in row] for row in found]
-    right = [all(map(text.is_number, column)) for column in zip(*found, strict=True)]
+    values = [list(row) for row in rows]
+    texts = [[text.cell(value) for value in row] for row in values]
+    right_aligned = [all(map(text.is_number, column)) for column in zip(*values, strict=True)]
     console = terminal()
     if console is None:
-        _columns(headers, texts, right or [False] * len(headers))
+        _print_columns(headers, texts, right_aligned or [False] * len(headers))
     else:
-        _draw(console, headers, texts, right)
+        _draw(console, headers, texts, right_aligned)
 
 
 def documents(found: Iterable[Document], *columns: str) -> None:
@@ -129,30 +129,30 @@ def _draw(
         return
     widths = [max(map(len, column)) for column in zip(headers, *rows, strict=True)]
     if sum(min(width, SHORT) + 1 for width in widths) > console.width:
-        _stack(console, headers, rows)
+        _print_stacked(console, headers, rows)
         return
     from rich.table import Table
 
-    drawn = Table(box=None, header_style="bold", pad_edge=False)
+    rich_table = Table(box=None, header_style="bold", pad_edge=False)
     for header, is_right, column in zip(headers, right, zip(*rows, strict=True), strict=True):
-        drawn.add_column(
+        rich_table.add_column(
             header,
             overflow="fold",
             justify="right" if is_right else "left",
             no_wrap=max(map(len, column)) <= SHORT,
         )
     for row in rows:
-        drawn.add_row(*map(_styled, row))
-    console.print(drawn)
+        rich_table.add_row(*map(_styled, row))
+    console.print(rich_table)
 
 
-def _stack(console: Any, headers: Sequence[str], rows: list[list[str]]) -> None:
+def _print_stacked(console: Any, headers: Sequence[str], rows: list[list[str]]) -> None:
     """Print each row as a block of lines, for a terminal that is too narrow for the columns."""
-    wide = max(map(len, headers))
+    width = max(map(len, headers))
     for first, *others in rows:
         console.print(_styled(first), soft_wrap=True)
         for header, word in zip(headers[1:], others, strict=True):
-            parts = "  ", (f"{header:<{wide}}", "bold"), "  ", (word, text.style(word))
+            parts = "  ", (f"{header:<{width}}", "bold"), "  ", (word, text.style(word))
             console.print(_literal(*parts), soft_wrap=True)
 
 
@@ -161,7 +161,7 @@ def _styled(word: str) -> Any:
 
 
 def _literal(*parts: str | tuple[str, str]) -> Any:
-    """Join words, each maybe with a style, into a text that rich prints without interpreting it."""
+    """Join optionally styled strings into a `Text`, in which rich parses no markup or emoji."""
     from rich.text import Text
 
     return Text.assemble(*parts)
@@ -191,7 +191,7 @@ def event(recorded: pyesdb.RecordedEvent) -> None:
         metadata=spaced(raw_metadata(recorded) or b"{}"),
         content_type=recorded.content_type,
     )
-    if is_json(recorded.content_type) and _decodes(recorded):
+    if is_json(recorded.content_type) and _is_valid_json(recorded):
         document.data = msgspec.Raw(recorded.data)
     else:
         document.data_base64 = base64_of(recorded.data)
@@ -201,20 +201,20 @@ def event(recorded: pyesdb.RecordedEvent) -> None:
 def snapshot(found: pyesdb.Snapshot) -> Snapshot:
     """Return the document of a snapshot: `data` when it is JSON, else `data_base64`."""
     metadata = spaced(stored_metadata(found))
-    if _decodes(found):
+    if _is_valid_json(found):
         return Snapshot.of(found, metadata=metadata, data=msgspec.Raw(found.data))
     return Snapshot.of(found, metadata=metadata, data=UNSET, data_base64=base64_of(found.data))
 
 
 def spaced(metadata: bytes) -> Any:
-    """Stored metadata as the field of a document: with its digits, and spaced like the others."""
+    """Format stored metadata with the spacing of other fields. Numbers keep their digits."""
     return msgspec.Raw(msgspec.json.format(metadata, indent=0))
 
 
-def _decodes(found: pyesdb.RecordedEvent | pyesdb.Snapshot) -> bool:
+def _is_valid_json(record: pyesdb.RecordedEvent | pyesdb.Snapshot) -> bool:
     """Whether data is valid JSON. Earlier versions did not check data that was declared as JSON."""
     try:
-        found.json()
+        record.json()
     except pyesdb.InvalidEvent:
         return False
     return True
@@ -226,7 +226,7 @@ def event_line(recorded: pyesdb.RecordedEvent, console: Any) -> None:
     stream = text.visible(recorded.stream)
     place = f"{recorded.position:>8}  {moment}  {stream}@{recorded.version}"
     data = f"<{len(recorded.data):,} bytes of {recorded.content_type}>"
-    if is_json(recorded.content_type) and _decodes(recorded):
+    if is_json(recorded.content_type) and _is_valid_json(recorded):
         data = text.readable(recorded.data)
     tags = text.visible("".join(f" #{tag}" for tag in recorded.tags))
     kind = text.visible(recorded.type)
@@ -237,7 +237,7 @@ def event_line(recorded: pyesdb.RecordedEvent, console: Any) -> None:
     console.print(_literal(*parts), soft_wrap=True)
 
 
-def _columns(headers: Sequence[str], rows: list[list[str]], right: Sequence[bool]) -> None:
+def _print_columns(headers: Sequence[str], rows: list[list[str]], right: Sequence[bool]) -> None:
     widths = [max(map(len, column)) for column in zip(headers, *rows, strict=True)]
     for row in ([header.upper() for header in headers], *rows):
         cells = (
@@ -257,5 +257,5 @@ def _encode(value: object) -> object:
 
 def fields(document: msgspec.Struct) -> dict[str, Any]:
     """The fields of a document that are printed."""
-    found = msgspec.structs.asdict(document)
-    return {name: value for name, value in found.items() if value is not UNSET}
+    values = msgspec.structs.asdict(document)
+    return {name: value for name, value in values.items() if value is not UNSET}

@@ -23,7 +23,7 @@ _STYLES = {
     "stopped": "yellow", "deleted": "yellow",
     "problem": "bold red", "failed": "bold red", "tombstoned": "red",
 }  # fmt: skip
-"""The colour of a word that is a whole cell."""
+"""The colours of table cells that consist of one of these words."""
 
 
 def not_erased(store_id: str) -> str:
@@ -42,7 +42,7 @@ def one_line(stored: bytes) -> str:
 
 
 def readable(stored: bytes) -> str:
-    """Stored JSON for people: numbers with their digits, and letters in place of their escapes."""
+    """Format stored JSON for people. Numbers keep their digits; Unicode escapes are decoded."""
     if b"\\u" in stored:
         stored = msgspec.json.encode(decode_exactly(stored, "data"))
     return visible(msgspec.json.format(stored, indent=0).decode())
@@ -81,10 +81,10 @@ def cell(value: object) -> str:
 
 def coloured(word: str, width: int = 0) -> str:
     """A word in its colour, padded. click.echo removes the colour if this is not a terminal."""
-    padded, named = f"{word:<{width}}", style(word)
-    if not named or os.environ.get("NO_COLOR"):
+    padded, style_name = f"{word:<{width}}", style(word)
+    if not style_name or os.environ.get("NO_COLOR"):
         return padded
-    return click.style(padded, fg=named.split()[-1], bold="bold" in named)
+    return click.style(padded, fg=style_name.split()[-1], bold="bold" in style_name)
 
 
 def style(word: str) -> str:

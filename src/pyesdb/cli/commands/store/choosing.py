@@ -51,14 +51,14 @@ class ChosenStores:
 
     def for_each(self, db: pyesdb.Database, act: Callable[[str], None]) -> int:
         """Call `act` with each store's id, and return the exit code of the first failure."""
-        found = self.ids or list(db.list_stores(prefix=self.prefix, tags=self.tags or None))
-        if not found:
+        ids = self.ids or list(db.list_stores(prefix=self.prefix, tags=self.tags or None))
+        if not ids:
             message = "No store matches the filters. `pyesdb store list` shows the stores."
             report_warning(message, RuntimeWarning, as_json=current().json)
-        failed = Failures()
-        for store_id in found:
+        failures = Failures()
+        for store_id in ids:
             try:
                 act(store_id)
             except pyesdb.PyesdbError as error:
-                failed.add(error, store_id="" if self.ids else store_id)
-        return failed.code
+                failures.add(error, store_id="" if self.ids else store_id)
+        return failures.code

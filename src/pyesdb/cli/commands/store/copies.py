@@ -71,18 +71,18 @@ def backup(
     if everything:
         if store_id is not None or directory is None:
             raise click.UsageError("use --all with --dir DIRECTORY, without STORE_ID and PATH")
-        return _all(directory, keep or KEEP, every)
+        return _back_up_all(directory, keep or KEEP, every)
     if store_id is None or path is None or any(o is not None for o in (directory, keep, every)):
         raise click.UsageError(
             "specify STORE_ID and PATH, or --all --dir DIRECTORY with its options"
         )
-    with _source() as db, progress(f"backing up {store_id}") as bar:
-        made = db.backup_store(store_id, path, on_progress=bar.at)
+    with _open_source() as db, progress(f"backing up {store_id}") as bar:
+        info = db.backup_store(store_id, path, on_progress=bar.at)
     show.say(
-        f"{made.store_id} up to position {made.position:,}: {made.bytes:,} bytes in {made.path}",
-        Backup.of(made, store=made.store_id),
+        f"{info.store_id} up to position {info.position:,}: {info.bytes:,} bytes in {info.path}",
+        Backup.of(info, store=info.store_id),
     )
-    if made.stale:
+    if info.stale:
         _warn_of_stale_backup()
     return exits.OK
 
@@ -93,7 +93,7 @@ def _warn_of_stale_backup() -> None:
 
 
 @contextmanager
-def _source() -> Generator[pyesdb.Database]:
+def _open_source() -> Generator[pyesdb.Database]:
     """The database to back up. Unlike other commands, a backup reads a stopped node's directory."""
     with ExitStack() as stack:
         try:
@@ -107,35 +107,35 @@ def _source() -> Generator[pyesdb.Database]:
         yield db
 
 
-def _all(directory: str, keep: int, every: float | None) -> int:
+def _back_up_all(directory: str, keep: int, every: float | None) -> int:
     from pyesdb.operations import back_up
 
     while True:
-        with _source() as db, progress("backing up") as bar:
+        with _open_source() as db, progress("backing up") as bar:
             rows = back_up(db, directory, keep=keep, on_progress=bar.at)
-            lacking = _lacking(db)
+            warning = _catalog_warning(db)
         for row in rows:
             _print_row(row)
         if any(row.info and row.info.stale and not row.error for row in rows):
             _warn_of_stale_backup()
-        if lacking:
-            report_warning(lacking, RuntimeWarning, as_json=current().json)
+        if warning:
+            report_warning(warning, RuntimeWarning, as_json=current().json)
         if missing := [row.store_id for row in rows if row.info is None]:
             names = ", ".join(missing[:5]) + (", ..." if len(missing) > 5 else "")
-            words = f"{len(missing):,} of {people.counted(len(rows), 'store')} without a backup"
-            click.echo(people.visible(f"{words}: {names}"), err=True)
+            summary = f"{len(missing):,} of {people.counted(len(rows), 'store')} without a backup"
+            click.echo(people.visible(f"{summary}: {names}"), err=True)
         if every is None:
             return exits.FAILED if any(row.error for row in rows) else exits.OK
         time.sleep(every)
 
 
-def _lacking(db: pyesdb.Database) -> str:
-    """What a round through a server cannot record, as a warning; "" if it is complete."""
+def _catalog_warning(db: pyesdb.Database) -> str:
+    """Return a warning about catalog data that a backup through this server omits, or ""."""
     from pyesdb.operations.catalog_record import summarize
 
     try:
         summary = summarize(db)
-    except pyesdb.PyesdbError:  # the round has reported it
+    except pyesdb.PyesdbError:  # the backup has already reported this error
         return ""
     if summary is None:
         return "Templates, access tokens and erasures are not recorded. Upgrade the server."
@@ -199,7 +199,7 @@ def _restore_everything(directory: Path) -> int:
             f"{directory} has no backups. Specify the directory that was passed as --dir to `store "
             "backup`"
         )
-    failed = Failures()
+    failures = Failures()
     with database(create=True) as db:
         work = Restore(db, directory)
         try:
@@ -210,31 +210,31 @@ def _restore_everything(directory: Path) -> int:
                         store = work.restore_store(path, bar.at)
                     _print_restored(store)
                 except pyesdb.PyesdbError as error:
-                    failed.add(error)
+                    failures.add(error)
             work.finish()
-        finally:  # the operator must learn of tokens that are valid now, also after an error
+        finally:  # even after an error, the operator must see which tokens are valid again
             _print_catalog(work)
-    return failed.code
+    return failures.code
 
 
 def _print_catalog(work: "Restore") -> None:
     """List templates and tokens. Under --json they go to stderr: stdout has only stores."""
-    done, as_json = work.outcome, current().json
+    outcome, as_json = work.outcome, current().json
     written = work.record.written.isoformat(timespec="seconds") if work.record else ""
 
-    def say(words: str, **fields: object) -> None:
+    def say(message: str, **fields: object) -> None:
         if as_json:
             click.echo(show.encoded({"code": "restored", **fields, "as_of": written}), err=True)
         else:
-            click.echo(people.visible(words))
+            click.echo(people.visible(message))
 
-    for name, settings in done.templates.items():
+    for name, settings in outcome.templates.items():
         say(f"template {name} is restored", template=name, settings=settings)
-    for token in done.tokens:
+    for token in outcome.tokens:
         rights = f"may {','.join(token.may)} on {' '.join(token.stores)}"
-        words = f"access token {token.name} is restored as of {written}: {rights}"
-        say(words, token=token.name, stores=token.stores, may=token.may)
-    for warning in done.warnings:
+        message = f"access token {token.name} is restored as of {written}: {rights}"
+        say(message, token=token.name, stores=token.stores, may=token.may)
+    for warning in outcome.warnings:
         report_warning(warning, RuntimeWarning, as_json=as_json)
 
 
@@ -261,12 +261,12 @@ def copy(source: str, target: str, as_of: int | datetime | None) -> None:
     TARGET is a clone, an earlier state (--as-of), or a selection. A partial copy (--stream,
     --type...) has new versions and positions; ids and times stay.
     """
-    chosen = selection()
+    selector = selection()
     with database() as db:
         if isinstance(as_of, int):
             warn_of_position(as_of, db.store_stats(source).position)
-        made = db.copy_store(source, target, select=chosen, as_of=as_of)
-        stats = made.stats()
+        store = db.copy_store(source, target, select=selector, as_of=as_of)
+        stats = store.stats()
     show.say(
         f"{target} has {people.counted(stats.events, 'event')} of {source}",
         Copied.of(stats, store=target, source=source),

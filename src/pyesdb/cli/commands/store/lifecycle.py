@@ -81,8 +81,8 @@ def erase(store_id: str, incarnation: int | None, missing_ok: bool, yes: bool) -
 def trash() -> None:
     """List the stores in the trash, with their expiry."""
     with database(read_only=True) as db:
-        found = db.trash()
-    rows = [Trashed.of(row, store=row.store_id) for row in found]
+        entries = db.trash()
+    rows = [Trashed.of(row, store=row.store_id) for row in entries]
     show.documents(rows, "store", "removed", "expires", "bytes")
 
 
@@ -104,25 +104,28 @@ def update(
     The value `none` resets a setting to its inherited value. --tag selects stores, whereas --tags
     replaces their tags.
     """
-    chosen = ChosenStores.of(store_id, prefix, with_tags)
-    given = given_settings(clearing=True)
-    if not given and template is None:
+    stores = ChosenStores.of(store_id, prefix, with_tags)
+    settings = given_settings(clearing=True)
+    if not settings and template is None:
         raise click.UsageError("specify at least one setting, like --timeout 30, or --template")
-    moved: dict[str, Any] = (
+    template_change: dict[str, Any] = (
         {} if template is None else {"template": None if template == "none" else template}
     )
 
     def change(store_id: str) -> None:
-        found = db.update_store(store_id, **given, **moved)
-        rows = {key: Setting(value=getattr(found, key), origin=found.origin(key)) for key in given}
+        config = db.update_store(store_id, **settings, **template_change)
+        rows = {
+            key: Setting(value=getattr(config, key), origin=config.origin(key)) for key in settings
+        }
         texts = [f"{k}={text.setting(k, row.value)} ({row.origin})" for k, row in rows.items()]
-        texts += [f"template={name or 'none'}" for name in moved.values()]
+        texts += [f"template={name or 'none'}" for name in template_change.values()]
         show.say(
-            f"{store_id}: {', '.join(texts)}", StoreSettings(store=store_id, settings=rows, **moved)
+            f"{store_id}: {', '.join(texts)}",
+            StoreSettings(store=store_id, settings=rows, **template_change),
         )
 
     with database() as db:
-        return chosen.for_each(db, change)
+        return stores.for_each(db, change)
 
 
 @click.command(cls=show.JsonCommand, prints=StoreState)
@@ -141,13 +144,13 @@ def thaw(store_id: str | None, prefix: str | None, with_tags: Sequence[str]) -> 
     return _set_status(ChosenStores.of(store_id, prefix, with_tags), StoreStatus.RUNNING)
 
 
-def _set_status(chosen: ChosenStores, status: StoreStatus) -> int:
+def _set_status(stores: ChosenStores, status: StoreStatus) -> int:
     def change(store_id: str) -> None:
         (db.freeze_store if status is StoreStatus.FROZEN else db.thaw_store)(store_id)
         show.say(f"{store_id} is {status}", StoreState(store=store_id, status=status))
 
     with database() as db:
-        return chosen.for_each(db, change)
+        return stores.for_each(db, change)
 
 
 @click.command(cls=show.JsonCommand, prints=Cleaned)

@@ -21,12 +21,12 @@ def stats(store_ids: Sequence[str]) -> int:
     It counts events, streams, bytes, snapshots and subscriptions. Without STORE_ID, it lists all
     stores. Bytes are the size of the encoded events, which max_bytes limits.
     """
-    failed, found = Failures(), list[Stats]()
+    failures, rows = Failures(), list[Stats]()
     with database(read_only=True) as db:
         for store_id in store_ids or db.list_stores():
             try:
-                found.append(Stats.of(db.store_stats(store_id), store=store_id))
+                rows.append(Stats.of(db.store_stats(store_id), store=store_id))
             except pyesdb.PyesdbError as error:
-                failed.add(error)
-    show.documents(found, *Stats.__struct_fields__)
-    return failed.code
+                failures.add(error)
+    show.documents(rows, *Stats.__struct_fields__)
+    return failures.code

@@ -54,11 +54,11 @@ def store() -> None:
 @database_options
 def create(store_id: str, exist_ok: bool, template: str | None) -> None:
     """Create an event store, and the database if there is none."""
-    given = given_settings()
+    settings = given_settings()
     check_store_id(store_id)
     with database(create=template is None) as db:
-        made = db.create_store(store_id, exist_ok=exist_ok, template=template, **given)
-        info = made.info()
+        new_store = db.create_store(store_id, exist_ok=exist_ok, template=template, **settings)
+        info = new_store.info()
     show.say(
         f"{info.store_id} is {info.status}",
         Store.of(info, store=info.store_id),
@@ -104,18 +104,18 @@ def list_stores(
 ) -> int:
     """List the event stores."""
     with database(read_only=True) as db:
-        found = list(db.list_stores(prefix=prefix, tags=tags or None, system=system).values())
+        infos = list(db.list_stores(prefix=prefix, tags=tags or None, system=system).values())
         if status is not None:
-            found = [info for info in found if info.status == status]
+            infos = [info for info in infos if info.status == status]
         if idle_for is not None:
             from pyesdb.operations.cleanup import idle_stores
 
-            failed = Failures()
-            idle = idle_stores(db, found, timedelta(seconds=idle_for), failed.add)
+            failures = Failures()
+            idle = idle_stores(db, infos, timedelta(seconds=idle_for), failures.add)
             rows = [Store.of(info, store=info.store_id, written=at) for info, at in idle]
             show.documents(rows, "store", "status", "created", "written")
-            return failed.code
-    rows = [Store.of(info, store=info.store_id) for info in found]
+            return failures.code
+    rows = [Store.of(info, store=info.store_id) for info in infos]
     show.documents(rows, "store", "status", "created")
     return exits.OK
 
@@ -126,8 +126,8 @@ def list_stores(
 def status(store_id: str) -> None:
     """Print the status of a store, one word like running or frozen."""
     with database(read_only=True) as db:
-        answer = db.get_store_status(store_id)
-    show.say(str(answer), StoreState(store=store_id, status=answer))
+        store_status = db.get_store_status(store_id)
+    show.say(str(store_status), StoreState(store=store_id, status=store_status))
 
 
 @store.command(cls=show.JsonCommand, prints=StoreSettings)
@@ -136,19 +136,19 @@ def status(store_id: str) -> None:
 def config(store_id: str) -> None:
     """Print the effective settings of a store, each with its origin."""
     with database(read_only=True) as db:
-        found = db.get_store_config(store_id)
-    effective = {key: getattr(found, key) for key in pyesdb.StoreSettings.__annotations__}
+        store_config = db.get_store_config(store_id)
+    effective = {key: getattr(store_config, key) for key in pyesdb.StoreSettings.__annotations__}
     if current().json:
-        rows = {k: Setting(value=v, origin=found.origin(k)) for k, v in effective.items()}
-        place = found.data_dir or UNSET  # a server tells it to administrators only
-        show.line(StoreSettings(store=store_id, data_dir=place, settings=rows))
+        rows = {k: Setting(value=v, origin=store_config.origin(k)) for k, v in effective.items()}
+        data_dir = store_config.data_dir or UNSET  # a server reveals it only to administrators
+        show.line(StoreSettings(store=store_id, data_dir=data_dir, settings=rows))
         return
     show.table(
         ("setting", "value", "origin"),
-        ((k, text.setting(k, v), found.origin(k)) for k, v in effective.items()),
+        ((k, text.setting(k, v), store_config.origin(k)) for k, v in effective.items()),
     )
-    if found.data_dir:
-        click.echo(text.visible(f"data_dir: {found.data_dir}"))
+    if store_config.data_dir:
+        click.echo(text.visible(f"data_dir: {store_config.data_dir}"))
 
 
 @store.command(cls=show.JsonCommand, prints=Scavenged)
@@ -168,30 +168,30 @@ def scavenge(
 
     The store stays in use meanwhile.
     """
-    chosen = ChosenStores.of(store_id, prefix, with_tags)
+    stores = ChosenStores.of(store_id, prefix, with_tags)
     with database() as db:
-        return chosen.for_each(db, lambda each: _scavenge(db, each, rewrite))
+        return stores.for_each(db, lambda chosen_id: _scavenge(db, chosen_id, rewrite))
 
 
 def _scavenge(db: pyesdb.Database, store_id: str, rewrite: bool | None) -> None:
     with progress(f"scavenging {store_id}") as bar:
-        done = db.store(store_id).scavenge(on_progress=bar.at, rewrite=rewrite)
-    removed = text.counted(done.events, "event")
-    summary = f"{store_id}: {removed} removed, {done.bytes:,} bytes freed"
-    if done.held_by:
-        names = ", ".join(text.visible(name) for name in done.held_by)
+        result = db.store(store_id).scavenge(on_progress=bar.at, rewrite=rewrite)
+    removed = text.counted(result.events, "event")
+    summary = f"{store_id}: {removed} removed, {result.bytes:,} bytes freed"
+    if result.held_by:
+        names = ", ".join(text.visible(name) for name in result.held_by)
         summary += (
             f"; subscriptions still need hidden events: {names} (let their consumers handle "
             "these events, or see `pyesdb sub status`, `sub discard`, `sub remove`)"
         )
-    elif done.kept_by_cluster:
+    elif result.kept_by_cluster:
         summary += "; a node may still have the removed data: repeat this when all nodes run"
-    elif not done.erased:
+    elif not result.erased:
         summary += (
             "; traces of removed events are left in the store's files: run it again with "
             "--rewrite, while no backup or long read is running"
         )
     show.say(
         summary,
-        Scavenged.of(done, store=store_id),
+        Scavenged.of(result, store=store_id),
     )

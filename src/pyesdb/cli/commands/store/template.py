@@ -29,10 +29,10 @@ def template() -> None:
 @database_options
 def save(name: str) -> None:
     """Save NAME with exactly these settings. Stores that use it get the new values."""
-    given = given_settings()
+    settings = given_settings()
     check_template_name(name)
     with database(create=True) as db:
-        db.save_template(name, **given)
+        db.save_template(name, **settings)
         saved = db.templates()[name]
     show.say(f"{name}: {_text(saved)}", Template(template=name, settings=saved))
 
@@ -42,12 +42,12 @@ def save(name: str) -> None:
 def list_templates() -> None:
     """List the templates."""
     with database(read_only=True) as db:
-        found = db.templates()
+        templates = db.templates()
     if current().json:
-        for name, settings in found.items():
+        for name, settings in templates.items():
             show.line(Template(template=name, settings=settings))
         return
-    show.table(("template", "settings"), ((name, _text(s)) for name, s in found.items()))
+    show.table(("template", "settings"), ((name, _text(s)) for name, s in templates.items()))
 
 
 @template.command("show", cls=show.JsonCommand, prints=Template)
@@ -56,15 +56,15 @@ def list_templates() -> None:
 def show_one(name: str) -> None:
     """Print what a template sets."""
     with database(read_only=True) as db:
-        found = db.templates().get(name)
-    if found is None:
+        settings = db.templates().get(name)
+    if settings is None:
         raise click.UsageError(
             f"there is no template {name!r}: `pyesdb store template list` shows the templates"
         )
     if current().json:
-        show.line(Template(template=name, settings=found))
+        show.line(Template(template=name, settings=settings))
     else:
-        show.table(("setting", "value"), ((k, text.setting(k, v)) for k, v in found.items()))
+        show.table(("setting", "value"), ((k, text.setting(k, v)) for k, v in settings.items()))
 
 
 @template.command(cls=show.JsonCommand, prints=TemplateRemoved)

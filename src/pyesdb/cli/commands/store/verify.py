@@ -31,18 +31,18 @@ def verify(
     """
     if everything + bool(store_ids) + (prefix is not None or bool(with_tags)) != 1:
         raise click.UsageError("specify store ids, or --all, or --prefix and --tag (one or both)")
-    chosen = None if everything else ChosenStores(store_ids, prefix, with_tags)
+    stores = None if everything else ChosenStores(store_ids, prefix, with_tags)
     verdicts: list[bool] = []
 
     def check(store_id: str) -> None:
         with progress(f"verifying {store_id}") as bar:
-            found = _verify(db, store_id, bar.at)
-        _show(store_id, found)
-        verdicts.append(found.ok)
+            result = _verify(db, store_id, bar.at)
+        _show(store_id, result)
+        verdicts.append(result.ok)
 
     with database(read_only=True) as db:
-        chosen = chosen or ChosenStores(list(db.list_stores(system=True)), None, ())
-        return chosen.for_each(db, check) or (exits.OK if all(verdicts) else exits.FAILED)
+        stores = stores or ChosenStores(list(db.list_stores(system=True)), None, ())
+        return stores.for_each(db, check) or (exits.OK if all(verdicts) else exits.FAILED)
 
 
 def _verify(
@@ -52,27 +52,25 @@ def _verify(
         from pyesdb.operations import verify_catalog
 
         return verify_catalog(db, on_progress=on_progress)
-    found = db.store(store_id).verify(on_progress=on_progress)
-    if (
-        found.ok and not is_remote()
-    ):  # a read-only handle does not remove the note that the store has failed
+    result = db.store(store_id).verify(on_progress=on_progress)
+    if result.ok and not is_remote():  # a read-only handle does not clear the store's damage marker
         damage.clear(Path(db.get_store_config(store_id).data_dir, "store.db"))
-    return found
+    return result
 
 
-def _show(store_id: str, found: pyesdb.VerifyResult) -> None:
+def _show(store_id: str, result: pyesdb.VerifyResult) -> None:
     if current().json:
-        show.line(Verified.of(found, store=store_id))
+        show.line(Verified.of(result, store=store_id))
         return
-    verdict = text.coloured("ok") if found.ok else f"{len(found.problems):,} problems"
+    verdict = text.coloured("ok") if result.ok else f"{len(result.problems):,} problems"
     click.echo(
-        f"{store_id}: {verdict} ({found.events:,} events, {found.streams:,} streams, "
-        f"{found.entries:,} entries)"
+        f"{store_id}: {verdict} ({result.events:,} events, {result.streams:,} streams, "
+        f"{result.entries:,} entries)"
     )
     advice = ""
-    for problem in found.problems:
+    for problem in result.problems:
         click.echo(text.visible(f"  {problem.where}: {problem.what}"))
-    for problem in found.problems:
+    for problem in result.problems:
         if problem.advice != advice:
             advice = problem.advice
             click.echo(text.visible(f"  what to do: {advice}"))
