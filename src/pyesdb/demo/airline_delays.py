@@ -108,35 +108,37 @@ def delays_per_airline(run: Run) -> Step:
     with closing(sqlite3.connect(_file(run))) as connection:
         rows = connection.execute("SELECT * FROM delays").fetchall()
     seconds = watch.seconds
-    found = {(store, place): (number, minutes) for store, place, number, minutes in rows}
-    csv = {
-        (store_id(carrier), place): (number, run.expected.delay_minutes[carrier, place])
-        for (carrier, place), number in run.expected.arrivals.items()
+    delays = {
+        (store, destination): (number, minutes) for store, destination, number, minutes in rows
     }
-    arrivals = sum(number for number, _ in found.values())
-    wrong = "" if found == csv else f"{len(dict(found.items() ^ csv.items()))} rows differ"
+    csv = {
+        (store_id(carrier), destination): (number, run.expected.delay_minutes[carrier, destination])
+        for (carrier, destination), number in run.expected.arrivals.items()
+    }
+    arrivals = sum(number for number, _ in delays.values())
+    mismatch = "" if delays == csv else f"{len(dict(delays.items() ^ csv.items()))} rows differ"
     return Step(
         "Delays per airline, a read model in SQLite",
-        f"{arrivals:,} arrivals in {len(found)} rows, projected while the flights were loaded; "
+        f"{arrivals:,} arrivals in {len(delays)} rows, projected while the flights were loaded; "
         f"{len(run.rebuilt)} airlines rebuilt meanwhile; caught up in {seconds:.2f} s",
         '@projection.on("FlightArrived") ... projection.run(store, "delays.db")',
-        _worst(run, found),
+        _most_delayed(run, delays),
         {
             "arrivals": arrivals,
-            "rows": len(found),
+            "rows": len(delays),
             "rebuilt": len(run.rebuilt),
             "seconds": seconds,
         },
-        run.delays_failed or wrong,
+        run.delays_failed or mismatch,
     )
 
 
-def _worst(run: Run, found: dict[tuple[str, str], tuple[int, int]]) -> list[str]:
+def _most_delayed(run: Run, delays: dict[tuple[str, str], tuple[int, int]]) -> list[str]:
     """The airlines with the highest mean delay."""
     means: list[tuple[float, str, int]] = []
     for carrier in run.flying:
-        own = [row for (store, _), row in found.items() if store == store_id(carrier)]
-        flights, minutes = sum(n for n, _ in own), sum(minutes for _, minutes in own)
+        rows = [row for (store, _), row in delays.items() if store == store_id(carrier)]
+        flights, minutes = sum(n for n, _ in rows), sum(minutes for _, minutes in rows)
         if flights:
             means.append((minutes / flights, carrier, flights))
     return [

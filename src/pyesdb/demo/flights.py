@@ -1,7 +1,8 @@
 """Turns rows of flights.csv into events, in order of time.
 
-Time is UTC. The clocks in the data are local: departures to New York, arrivals to the destination.
-So no clock is used directly:
+Event times are UTC. The clock times in the data are local: New York's for departures, and the
+destination's for arrivals. A time zone for each airport would need tzdata, which a wheel cannot
+rely on. So no clock time is used directly:
 
     scheduled   time_hour (UTC in the data) + minute
     planned     the day's midnight in New York, as time_hour - hour: the plan of a day is known then
@@ -98,19 +99,19 @@ def day(minute: int) -> int:
 
 def in_order(flights: list[Flight]) -> list[Occurrence]:
     """All occurrences of these flights, in order of time."""
-    found: list[Occurrence] = []
+    occurrences: list[Occurrence] = []
     for row, flight in enumerate(flights):
-        found.append(Occurrence(flight.planned, flight.stream, row, 0))
+        occurrences.append(Occurrence(flight.planned, flight.stream, row, 0))
         if flight.departed is None:
-            found.append(Occurrence(flight.scheduled, flight.stream, row, 4))
+            occurrences.append(Occurrence(flight.scheduled, flight.stream, row, 4))
             continue
-        found.append(Occurrence(flight.departed, flight.stream, row, 1))
+        occurrences.append(Occurrence(flight.departed, flight.stream, row, 1))
         if flight.arrived is None:
-            found.append(Occurrence(flight.departed, flight.stream, row, 3))
+            occurrences.append(Occurrence(flight.departed, flight.stream, row, 3))
         else:
-            found.append(Occurrence(flight.arrived, flight.stream, row, 2))
-    found.sort()
-    return found
+            occurrences.append(Occurrence(flight.arrived, flight.stream, row, 2))
+    occurrences.sort()
+    return occurrences
 
 
 def event(flight: Flight, occurrence: Occurrence) -> pyesdb.NewEvent:

@@ -58,13 +58,13 @@ def count(path: Path) -> Expected:
 
 def departures_before(path: Path, moment: datetime) -> Counter[str]:
     """Count departures before a moment, by carrier."""
-    found: Counter[str] = Counter()
+    departures: Counter[str] = Counter()
     for row in _rows(path):
         if row["dep_delay"].lstrip("-").isdigit():
             hour = datetime.strptime(row["time_hour"], "%Y-%m-%dT%H:%M:%S%z")
-            late = timedelta(minutes=int(row["sched_dep_time"]) % 100 + int(row["dep_delay"]))
-            found[row["carrier"]] += hour + late < moment
-    return found
+            offset = timedelta(minutes=int(row["sched_dep_time"]) % 100 + int(row["dep_delay"]))
+            departures[row["carrier"]] += hour + offset < moment
+    return departures
 
 
 def _rows(path: Path) -> Iterator[dict[str, str]]:

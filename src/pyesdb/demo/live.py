@@ -80,13 +80,16 @@ class Consumers:
     def _run(self, store_id: str, report: Report) -> None:
         """Consume until the end. The user may remove or freeze the store, and restore it later."""
         while not self._stop.is_set():
-            with suppress(pyesdb.PyesdbError), self._db.store(store_id).consume(report.name) as c:
+            with (
+                suppress(pyesdb.PyesdbError),
+                self._db.store(store_id).consume(report.name) as consumer,
+            ):
                 while not self._stop.is_set():
-                    event = c.get(timeout=0 if report.pause_s else WAIT_S)
+                    event = consumer.get(timeout=0 if report.pause_s else WAIT_S)
                     if event is None:
                         self._stop.wait(report.pause_s)
                     else:
-                        self._handle(c, report, event)
+                        self._handle(consumer, report, event)
             self._stop.wait(WAIT_S)
 
     def _handle(
@@ -103,15 +106,15 @@ class Consumers:
 
 
 def tidy(db: pyesdb.Database, store_ids: list[str]) -> None:
-    """Free the space of expired events, and discard expired parked events, which prevent that."""
+    """Scavenge expired events, and discard the expired parked events that block a scavenge."""
     for store_id in store_ids:
         with suppress(pyesdb.PyesdbError):  # the user has changed the store
             store = db.store(store_id)
             for name in store.scavenge(rewrite=False).held_by:
                 expired = [
-                    one.event.position
-                    for one in store.parked(name)
-                    if one.event.version < store.stream_info(one.event.stream).first_version
+                    parked.event.position
+                    for parked in store.parked(name)
+                    if parked.event.version < store.stream_info(parked.event.stream).first_version
                 ]
                 store.discard_parked(name, expired)
 
@@ -122,20 +125,20 @@ def _print_link(link: str) -> None:
 
 def run(path: Path | None, *, year: bool, keep: bool, port: int) -> int:
     """Run until Ctrl-C. Returns the exit code."""
-    chosen, settings = source.chosen(path, year=year), current()
+    dataset, settings = source.chosen(path, year=year), current()
     reporter = Reporter(as_json=settings.json)
-    planned, names = flights.read(chosen.path), source.airlines()
+    planned, names = flights.read(dataset.path), source.airlines()
     carriers = sorted(planned, key=lambda carrier: (-len(planned[carrier]), carrier))
     store_ids = [source.store_id(carrier) for carrier in carriers]
     with directory(settings.data, keep=keep) as data, pyesdb.open(data) as db:
-        claim(db, chosen, live=True)
-        reporter.say(f"PyESDB demo: {chosen.title}, live", "bold")
+        claim(db, dataset, live=True)
+        reporter.say(f"PyESDB demo: {dataset.title}, live", "bold")
         reporter.say(f"in {data}")
         for carrier, store_id in zip(carriers, store_ids, strict=True):
             db.create_store(
                 store_id, exist_ok=True, description=names.get(carrier, carrier), max_age=KEEP_S
             )
-        replay, consumers = Replay(db, planned, chosen.name), Consumers(db)
+        replay, consumers = Replay(db, planned, dataset.name), Consumers(db)
         reporter.say("Loading the first days ...")
         replay.catch_up()
         with (

@@ -22,7 +22,7 @@ def create_stores(run: Run) -> Step:
         run.db.create_store(store_id(carrier), exist_ok=True, description=name)
     seconds = watch.seconds
     stores = set(run.db.list_stores()) - {"default"}
-    wanted = {OPERATIONS, *map(store_id, run.airlines)}
+    expected = {OPERATIONS, *map(store_id, run.airlines)}
     return Step(
         "Create an event store for each airline",
         f"{len(stores)} stores, {len(stores - before)} of them created in {seconds:.2f} s "
@@ -30,7 +30,7 @@ def create_stores(run: Run) -> Step:
         'db.create_store("airline-ua", exist_ok=True)',
         [", ".join([*sorted(stores)[:4], "...", *sorted(stores)[-3:]])],
         {"stores": len(stores), "created": len(stores - before), "seconds": seconds},
-        "" if stores == wanted else f"stores: {sorted(stores ^ wanted)}",
+        "" if stores == expected else f"stores: {sorted(stores ^ expected)}",
     )
 
 
@@ -80,14 +80,14 @@ def count_everything(run: Run) -> Step:
     watch = Watch()
     for carrier in run.flying:
         run.counted[carrier] = _read(run, carrier)
-    total = sum(found.types.total() for found in run.counted.values())
+    total = sum(counts.types.total() for counts in run.counted.values())
     figure = watch.rate(total, "events")
     lines = [f"{'':28}" + "".join(f"{name[6:]:>11}" for name in TYPES)]
-    for carrier, found in run.counted.items():
-        numbers = "".join(f"{found.types[name]:>11,}" for name in TYPES)
+    for carrier, counts in run.counted.items():
+        numbers = "".join(f"{counts.types[name]:>11,}" for name in TYPES)
         lines.append(f"{carrier}  {run.airlines.get(carrier, ''):24.24}{numbers}")
-    wrong = _differences(run)
-    if not wrong:
+    mismatches = _differences(run)
+    if not mismatches:
         lines.append(
             "equal to the csv by airline and type; positions without a gap, every aircraft in "
             "order of time"
@@ -102,39 +102,39 @@ def count_everything(run: Run) -> Step:
             "seconds": watch.seconds,
             "airlines": {carrier: dict(c.types) for carrier, c in run.counted.items()},
         },
-        "; ".join(wrong),
+        "; ".join(mismatches),
     )
 
 
 def _read(run: Run, carrier: str) -> Counted:
-    found = Counted()
-    types: Counter[str] = found.types
+    counts = Counted()
+    types: Counter[str] = counts.types
     latest: dict[str, datetime] = {}
     today = datetime.fromtimestamp(0, UTC)
     for number, event in enumerate(run.store(carrier).read_all(), start=1):
         types[event.type] += 1
-        found.streams[event.stream] += 1
+        counts.streams[event.stream] += 1
         time = event.time
-        found.first = found.first or time
+        counts.first = counts.first or time
         if time < today or time < latest.get(event.stream, today):
-            found.in_order = False
+            counts.in_order = False
         elif time - today >= DAY:
             today = start_of_day(time)
         latest[event.stream] = time
         if event.position != number:
-            found.gapless = False
-    found.last = max(latest.values(), default=None)
-    return found
+            counts.gapless = False
+    counts.last = max(latest.values(), default=None)
+    return counts
 
 
 def _differences(run: Run) -> list[str]:
-    wrong: list[str] = []
-    for carrier, found in run.counted.items():
-        if found.types != run.expected.types[carrier]:
-            wrong.append(f"{carrier}: stored {dict(found.types)}, csv has "
+    mismatches: list[str] = []
+    for carrier, counts in run.counted.items():
+        if counts.types != run.expected.types[carrier]:
+            mismatches.append(f"{carrier}: stored {dict(counts.types)}, csv has "
                          f"{dict(run.expected.types[carrier])}")  # fmt: skip
-        if not found.in_order:
-            wrong.append(f"{carrier}: not in order of time")
-        if not found.gapless:
-            wrong.append(f"{carrier}: positions have gaps")
-    return wrong
+        if not counts.in_order:
+            mismatches.append(f"{carrier}: not in order of time")
+        if not counts.gapless:
+            mismatches.append(f"{carrier}: positions have gaps")
+    return mismatches

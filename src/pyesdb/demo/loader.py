@@ -20,7 +20,7 @@ from pyesdb.demo import flights
 from pyesdb.demo.source import given, store_id
 
 EVENTS_MAX = 2_000
-"""Events in one append: about 0.6 MiB, far below the limits of a call (10,000 events, 4 MiB)."""
+"""The maximum events per append: about 0.6 MiB, far below the limits (10,000 events, 4 MiB)."""
 
 
 class FlightBatch(NamedTuple):
@@ -34,7 +34,7 @@ class FlightBatch(NamedTuple):
 def batches(planned: list[flights.Flight], after: int, days: int = 1) -> Iterator[FlightBatch]:
     """The events after number `after`, in batches of a day, as if the airline reported every night.
 
-    `days`: or of several days.
+    `days`: the number of days in a batch.
 
     Each stream appears once in a batch, with all its events in a row. So the store has every
     aircraft in strict order of time, and all of them in order of days.

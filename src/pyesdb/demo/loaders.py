@@ -74,14 +74,14 @@ def _loaders(data: Path | str, source: Path, *flags: str) -> Generator[list[Proc
 
 
 def _reports(processes: list[Process]) -> Iterator[tuple[int, int]]:
-    """Yield the events stored so far, and how many loaders have ended or wait to append last."""
-    arrived: SimpleQueue[tuple[int, dict[str, Any] | None]] = SimpleQueue()
+    """Yield the number of stored events, and of loaders that ended or hold their last append."""
+    queue: SimpleQueue[tuple[int, dict[str, Any] | None]] = SimpleQueue()
     for number, process in enumerate(processes):
-        Thread(target=_read_reports, args=(number, process, arrived), daemon=True).start()
+        Thread(target=_read_reports, args=(number, process, queue), daemon=True).start()
     stored = [0] * len(processes)
     idle, ended = set[int](), set[int]()
     while len(ended) < len(processes):
-        number, report = arrived.get()
+        number, report = queue.get()
         if report is None:
             ended.add(number)
         else:
@@ -92,9 +92,9 @@ def _reports(processes: list[Process]) -> Iterator[tuple[int, int]]:
 
 
 def _read_reports(
-    number: int, process: Process, arrived: SimpleQueue[tuple[int, dict[str, Any] | None]]
+    number: int, process: Process, queue: SimpleQueue[tuple[int, dict[str, Any] | None]]
 ) -> None:
     for line in process.stdout or ():
         if line.endswith("\n"):
-            arrived.put((number, json.loads(line)))
-    arrived.put((number, None))
+            queue.put((number, json.loads(line)))
+    queue.put((number, None))

@@ -48,8 +48,8 @@ def follow_an_aircraft(run: Run) -> Step:
 def _busiest(run: Run) -> tuple[str, str]:
     sizes = {
         (carrier, stream): size
-        for carrier, found in run.counted.items()
-        for stream, size in found.streams.items()
+        for carrier, counts in run.counted.items()
+        for stream, size in counts.streams.items()
         if stream != UNASSIGNED
     }
     return max(sizes, key=lambda key: (sizes[key], key))
@@ -87,38 +87,41 @@ def _delay(minutes: int) -> str:
 
 def delays_by_tag(run: Run) -> Step:
     """Arrival delays at the busiest destination per airline, read through the tag index."""
-    places: Counter[str] = Counter()
-    for (_, place), arrivals in run.expected.arrivals.items():
-        places[place] += arrivals
-    place = max(places, key=lambda name: (places[name], name))
-    chosen = select.tags(f"destination:{place}") & select.event_type("FlightArrived")
+    destinations: Counter[str] = Counter()
+    for (_, destination), arrivals in run.expected.arrivals.items():
+        destinations[destination] += arrivals
+    destination = max(destinations, key=lambda name: (destinations[name], name))
+    selector = select.tags(f"destination:{destination}") & select.event_type("FlightArrived")
     watch = Watch()
-    found = {carrier: _delays(run.store(carrier), chosen) for carrier in run.flying}
-    count = sum(number for number, _ in found.values())
+    delays = {carrier: _delays(run.store(carrier), selector) for carrier in run.flying}
+    count = sum(number for number, _ in delays.values())
     figure = watch.rate(count, "arrivals")
     lines = [
         f"{carrier}  {run.airlines.get(carrier, ''):26.26} {number:>7,} arrivals, "
         f"mean delay {minutes / number:+6.1f} min"
-        for carrier, (number, minutes) in found.items()
+        for carrier, (number, minutes) in delays.items()
         if number
     ]
     csv = {
-        carrier: (run.expected.arrivals[carrier, place], run.expected.delay_minutes[carrier, place])
+        carrier: (
+            run.expected.arrivals[carrier, destination],
+            run.expected.delay_minutes[carrier, destination],
+        )
         for carrier in run.flying
     }
     return Step(
-        f"Find the delays at {place} by tag, in {len(found)} stores",
+        f"Find the delays at {destination} by tag, in {len(delays)} stores",
         f"{figure}, by index",
-        f'store.read_all(select=select.tags("destination:{place}") & '
+        f'store.read_all(select=select.tags("destination:{destination}") & '
         'select.event_type("FlightArrived"))',
         lines,
-        {"destination": place, "arrivals": count, "seconds": watch.seconds},
-        "" if found == csv else f"arrivals and minutes: stored {found}, csv {csv}",
+        {"destination": destination, "arrivals": count, "seconds": watch.seconds},
+        "" if delays == csv else f"arrivals and minutes: stored {delays}, csv {csv}",
     )
 
 
-def _delays(store: Store, chosen: Selector) -> tuple[int, int]:
-    delays = [event.json()["delay_minutes"] for event in store.read_all(select=chosen)]
+def _delays(store: Store, selector: Selector) -> tuple[int, int]:
+    delays = [event.json()["delay_minutes"] for event in store.read_all(select=selector)]
     return len(delays), sum(delays)
 
 
@@ -131,9 +134,9 @@ def world_as_of(run: Run) -> Step:
     for carrier in run.flying:
         store = run.store(carrier)
         position = position_before(store, moment)
-        then = Counter(event.type for event in store.read_all(as_of=position))
-        departed[carrier] = then["FlightDeparted"]
-        counts += then
+        store_counts = Counter(event.type for event in store.read_all(as_of=position))
+        departed[carrier] = store_counts["FlightDeparted"]
+        counts += store_counts
     seconds = watch.seconds
     csv = independent_count.departures_before(run.source.path, moment)
     airborne = counts["FlightDeparted"] - counts["FlightArrived"] - counts["FlightDiverted"]
@@ -150,9 +153,9 @@ def world_as_of(run: Run) -> Step:
 
 def _middle(run: Run) -> datetime:
     """The start of the middle day of the flights; of the second day if there are two."""
-    found = run.counted.values()
-    first = min(one.first for one in found if one.first)
-    last = max(one.last for one in found if one.last)
+    all_counts = run.counted.values()
+    first = min(counts.first for counts in all_counts if counts.first)
+    last = max(counts.last for counts in all_counts if counts.last)
     return start_of_day(max(first + (last - first) / 2, min(first + DAY, last)))
 
 

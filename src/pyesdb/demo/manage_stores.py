@@ -39,29 +39,29 @@ def race_for_gates(run: Run) -> Step:
 def _race(store: pyesdb.Store, gate: str, dispatchers: ThreadPoolExecutor) -> list[str]:
     """The flights that got the gate. The condition of the append must allow only one."""
     start = Barrier(len(FLIGHTS))
-    here = select.tags(gate)
-    if held := _holder(store.read_all(select=here)):
-        store.append(None, NewEvent("GateReleased", {"flight": held}, tags=[gate]))
+    selector = select.tags(gate)
+    if previous_holder := _holder(store.read_all(select=selector)):
+        store.append(None, NewEvent("GateReleased", {"flight": previous_holder}, tags=[gate]))
 
     def dispatch(flight: str) -> bool:
-        seen = store.read_all(select=here)
+        seen = store.read_all(select=selector)
         holder = _holder(seen)
         start.wait(timeout=60)
         if holder is not None:
             return False
-        taken = NewEvent("GateAssigned", {"flight": flight}, tags=[gate, f"flight:{flight}"])
+        event = NewEvent("GateAssigned", {"flight": flight}, tags=[gate, f"flight:{flight}"])
         try:
-            store.append(None, taken, condition=AppendCondition(here, after=seen.head))
+            store.append(None, event, condition=AppendCondition(selector, after=seen.head))
         except ConditionFailed:
             return False
         return True
 
-    got = dispatchers.map(dispatch, FLIGHTS)
-    return [flight for flight, won in zip(FLIGHTS, got, strict=True) if won]
+    outcomes = dispatchers.map(dispatch, FLIGHTS)
+    return [flight for flight, won in zip(FLIGHTS, outcomes, strict=True) if won]
 
 
 def _holder(events: pyesdb.Events) -> str | None:
-    """The flight that has a gate, by the events of the gate."""
+    """Return the flight that holds a gate, according to the gate's events."""
     flight = None
     for event in events:
         flight = event.json()["flight"] if event.type == "GateAssigned" else None
@@ -71,19 +71,19 @@ def _holder(events: pyesdb.Events) -> str | None:
 def remove_an_airline(run: Run) -> Step:
     """Remove the store of an airline. Every caller must see that, and no other store may change."""
     carrier = MERGED if MERGED in run.flying else run.flying[-1]
-    gone = run.removed = store_id(carrier)
-    others = [name for name in run.db.list_stores() if name != gone]
+    removed = run.removed = store_id(carrier)
+    others = [name for name in run.db.list_stores() if name != removed]
     before = {name: _head(run.db, name) for name in others}
-    handle = run.db.store(gone)
+    handle = run.db.store(removed)
     aircraft = len(list(handle.streams()))
     watch = Watch()
-    run.db.remove_store(gone)
+    run.db.remove_store(removed)
     seconds = watch.seconds
-    wrong = [
+    mismatches = [
         what
         for what, ok in {
-            "still listed": gone not in run.db.list_stores(),
-            "still found": _raises(lambda: run.db.store(gone).info(), pyesdb.StoreNotFound),
+            "still listed": removed not in run.db.list_stores(),
+            "still found": _raises(lambda: run.db.store(removed).info(), pyesdb.StoreNotFound),
             "old handle works": _raises(lambda: handle.exists("x"), pyesdb.StoreRemoved),
             "other stores changed": before == {name: _head(run.db, name) for name in others},
         }.items()
@@ -91,17 +91,17 @@ def remove_an_airline(run: Run) -> Step:
     ]
     return Step(
         f"Remove an airline: {run.airlines.get(carrier)}",
-        f"{gone}, {run.counted[carrier].types.total():,} events in {aircraft:,} streams, gone in "
-        f"{seconds:.2f} s; {len(others)} other stores untouched",
-        f'db.remove_store("{gone}")',
+        f"{removed}, {run.counted[carrier].types.total():,} events in {aircraft:,} streams, gone "
+        f"in {seconds:.2f} s; {len(others)} other stores untouched",
+        f'db.remove_store("{removed}")',
         [
             (
-                f'db.store("{gone}").info() raises StoreNotFound, and an older handle raises '
+                f'db.store("{removed}").info() raises StoreNotFound, and an older handle raises '
                 "StoreRemoved"
             )
         ],
-        {"store": gone, "others": len(others), "seconds": seconds},
-        "; ".join(wrong),
+        {"store": removed, "others": len(others), "seconds": seconds},
+        "; ".join(mismatches),
     )
 
 
@@ -122,10 +122,10 @@ def read_the_audit(run: Run) -> Step:
     """Print which stores were created and removed, and when, from the events of the catalog."""
     kinds = Counter(event.type for event in run.db.audit())
     trail = list(run.db.audit(store_id=run.removed))
-    wanted = [store_id(carrier) for carrier in run.airlines] + [OPERATIONS]
+    expected = [store_id(carrier) for carrier in run.airlines] + [OPERATIONS]
     missing = [
         name
-        for name in wanted
+        for name in expected
         if "StoreCreated" not in {event.type for event in run.db.audit(store_id=name)}
     ]
     removed = [event for event in trail if event.type == "StoreRemoved"]

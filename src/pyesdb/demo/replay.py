@@ -39,8 +39,8 @@ class Replay:
 
     def advance(self, minutes: int) -> None:
         """Append the events of the next minutes. Time in which nothing happens is skipped."""
-        following = min(airline.minute_of(airline.done) for airline in self._airlines)
-        self._minute = max(self._minute + minutes, following)
+        next_minute = min(airline.minute_of(airline.done) for airline in self._airlines)
+        self._minute = max(self._minute + minutes, next_minute)
         self.catch_up()
 
 

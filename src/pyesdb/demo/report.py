@@ -11,7 +11,7 @@ from pyesdb.cli.output import show
 
 @dataclass
 class Step:
-    """The outcome of one step. `wrong` names the differences; empty: there were none."""
+    """The outcome of one step. `wrong` describes any mismatch, and is otherwise empty."""
 
     title: str
     figure: str
@@ -39,11 +39,11 @@ class Reporter:
 
     def steps(self, outcomes: Iterable[Step]) -> int:
         """Print each step when it is done. Return how many found a mismatch."""
-        wrong = 0
+        mismatches = 0
         for number, outcome in enumerate(outcomes, start=1):
             self.step(number, outcome)
-            wrong += bool(outcome.wrong)
-        return wrong
+            mismatches += bool(outcome.wrong)
+        return mismatches
 
     def step(self, number: int, step: Step) -> None:
         """Print a finished step."""

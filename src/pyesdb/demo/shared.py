@@ -60,9 +60,9 @@ class Run:
     counted: dict[str, Counted] = field(default_factory=dict[str, Counted])
     removed: str = ""
     rebuilt: set[str] = field(default_factory=set[str])
-    """Airlines whose delays were projected anew while flights were loaded."""
+    """The airlines whose projection was rebuilt during the load."""
     delays_failed: str = ""
-    """The error that ended the projection of delays meanwhile."""
+    """The error that ended the projection during the load, if any."""
 
     def store(self, carrier: str) -> pyesdb.Store:
         """The store of an airline."""
@@ -106,8 +106,8 @@ def claim(db: pyesdb.Database, source: Source, *, live: bool = False) -> bool:
     if OPERATIONS in stores:
         first = db.store(OPERATIONS).read(MARKER, missing_ok=True).first()
         if first is not None:
-            return _same(first, source, live=live)
-    if set(stores) - {OPERATIONS, "default"} or not _empty(db, stores):
+            return _check_same_demo(first, source, live=live)
+    if set(stores) - {OPERATIONS, "default"} or not _is_empty(db, stores):
         raise click.UsageError(
             "this directory is a database, but not the demo's. Use a new directory for --data"
         )
@@ -122,7 +122,7 @@ def claim(db: pyesdb.Database, source: Source, *, live: bool = False) -> bool:
     return False
 
 
-def _same(first: pyesdb.RecordedEvent, source: Source, *, live: bool) -> bool:
+def _check_same_demo(first: pyesdb.RecordedEvent, source: Source, *, live: bool) -> bool:
     if first.json().get("live", False) != live:
         raise click.UsageError(
             f"this directory contains a demo that ran {'without' if live else 'with'} --live. Use "
@@ -136,7 +136,7 @@ def _same(first: pyesdb.RecordedEvent, source: Source, *, live: bool) -> bool:
     )
 
 
-def _empty(db: pyesdb.Database, stores: Iterable[str]) -> bool:
+def _is_empty(db: pyesdb.Database, stores: Iterable[str]) -> bool:
     return all(db.store(name).read_all(limit=1).first() is None for name in stores)
 
 
@@ -165,5 +165,5 @@ def directory(given: str | None, *, keep: bool) -> Generator[Path]:
     elif keep:
         yield Path(tempfile.mkdtemp(prefix="pyesdb-demo-"))
     else:
-        with tempfile.TemporaryDirectory(prefix="pyesdb-demo-") as made:
-            yield Path(made)
+        with tempfile.TemporaryDirectory(prefix="pyesdb-demo-") as temporary:
+            yield Path(temporary)

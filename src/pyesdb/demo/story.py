@@ -43,44 +43,50 @@ def tell(path: Path | None, *, year: bool, keep: bool, cluster: bool, live_port:
         from pyesdb.demo import three_nodes  # it needs more packages
 
         return three_nodes.tell(path, year=year, keep=keep)
-    chosen = source.chosen(path, year=year)
+    dataset = source.chosen(path, year=year)
     settings = current()
     reporter = Reporter(as_json=settings.json)
     watch = Watch()
-    expected = count_source(chosen.path)
+    expected = count_source(dataset.path)
     with (
         directory(settings.data, keep=keep) as data,
         tempfile.TemporaryDirectory(prefix="pyesdb-demo-read-model-") as scratch,
         pyesdb.open(data) as db,
     ):
-        again = claim(db, chosen)
-        reporter.say(f"PyESDB demo: {expected.flights:,} {chosen.title}", "bold")
+        again = claim(db, dataset)
+        reporter.say(f"PyESDB demo: {expected.flights:,} {dataset.title}", "bold")
         reporter.say(f"in {data}{', again' if again else ''}")
         airlines = {code: code for code in expected.types} | source.airlines()
-        run = Run(db, data, chosen, expected, airlines, reporter, Path(scratch), again)
-        wrong = reporter.steps(step(run) for step in STEPS)
-    kept = data if settings.data or keep else None
-    _end(reporter, watch.seconds, wrong, kept)
-    return exits.FAILED if wrong else exits.OK
+        run = Run(db, data, dataset, expected, airlines, reporter, Path(scratch), again)
+        mismatches = reporter.steps(step(run) for step in STEPS)
+    kept_dir = data if settings.data or keep else None
+    _print_summary(reporter, watch.seconds, mismatches, kept_dir)
+    return exits.FAILED if mismatches else exits.OK
 
 
-def _end(reporter: Reporter, seconds: float, wrong: int, kept: Path | None) -> None:
-    where = kept or "DIR"
+def _print_summary(
+    reporter: Reporter, seconds: float, mismatches: int, kept_dir: Path | None
+) -> None:
+    where = kept_dir or "DIR"
     figure = f"all {len(STEPS)} steps agree with the csv, in {seconds:.1f} s"
-    if wrong:
-        figure = f"{wrong} of {len(STEPS)} steps found a MISMATCH, in {seconds:.1f} s"
+    if mismatches:
+        figure = f"{mismatches} of {len(STEPS)} steps found a MISMATCH, in {seconds:.1f} s"
     step = Step(
         "What to try next",
         figure,
         'with pyesdb.open("my-data") as db: ...',
         [
-            *([] if kept else ["pyesdb demo --data DIR      # keeps the stores; then:"]),
+            *([] if kept_dir else ["pyesdb demo --data DIR      # keeps the stores; then:"]),
             f"pyesdb store list --data {where}",
             f"pyesdb streams --limit 5 --store airline-ua --data {where}",
             f"pyesdb read --all --tag destination:LAX --limit 5 --store airline-ua --data {where}",
         ],
-        {"seconds": seconds, "wrong_steps": wrong, "data": str(kept) if kept else None},
-        "see above" if wrong else "",
+        {
+            "seconds": seconds,
+            "wrong_steps": mismatches,
+            "data": str(kept_dir) if kept_dir else None,
+        },
+        "see above" if mismatches else "",
     )
     reporter.step(len(STEPS) + 1, step)
     reporter.say(f"\nTo watch the flights arrive in your browser: {_command()} demo --live", "bold")
@@ -88,6 +94,6 @@ def _end(reporter: Reporter, seconds: float, wrong: int, kept: Path | None) -> N
 
 def _command() -> str:
     """Return how to run pyesdb. After `make demo`, its environment is not on the PATH."""
-    started = sys.argv[0]
-    is_off_path = Path(started).name == "pyesdb" and shutil.which("pyesdb") != started
-    return started if is_off_path else "pyesdb"
+    program = sys.argv[0]
+    is_off_path = Path(program).name == "pyesdb" and shutil.which("pyesdb") != program
+    return program if is_off_path else "pyesdb"

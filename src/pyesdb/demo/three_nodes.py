@@ -1,7 +1,7 @@
 """`pyesdb demo --cluster`: the flights in three nodes, one of which is killed half-way.
 
-The nodes are processes of this machine, each with its own directory. The killed one is that to
-which the loaders are connected. It loses its log server, too, like a machine without power.
+The nodes are local processes, each with its own directory. The demo kills the node that the loaders
+are connected to, and its log server too, as a power failure would.
 """
 
 import time
@@ -22,11 +22,13 @@ from pyesdb.demo.source import store_id
 from pyesdb.operations.cluster import copies
 
 DAYS = 7
-"""One append has the flights of a week."""
+"""One append holds a week of flights. Appends are costly here: two nodes sync and three apply each
+of them, all on one machine.
+"""
 TIMEOUT_S = 60.0
 """Appends wait for new leaders, which takes longer on a busy machine."""
 PATIENCE_S = 120.0
-"""How long the node that was away may take to catch up."""
+"""How long the restarted node may take to catch up."""
 
 
 @dataclass
@@ -38,7 +40,7 @@ class Outage:
     killed_at: int | None = None
     again_at: int | None = None
     pause: float = 0.0
-    """The longest time without a stored event, which is that of the change of leaders."""
+    """The longest gap between two appends, which is the time that the failover takes."""
     _latest: float = field(default_factory=time.monotonic)
 
     def at(self, stored: int) -> None:
@@ -68,30 +70,30 @@ class Outage:
 def tell(path: Path | None, *, year: bool, keep: bool) -> int:
     """Run the demo of a cluster. Returns the exit code."""
     find_program()  # before any file is made
-    chosen = source.chosen(path, year=year)
+    dataset = source.chosen(path, year=year)
     settings = current()
     reporter = Reporter(as_json=settings.json)
     watch = Watch()
-    expected = count_source(chosen.path)
+    expected = count_source(dataset.path)
     with directory(settings.data, keep=keep) as data:
         cluster = LocalCluster(data)
-        reporter.say(f"PyESDB demo: {expected.flights:,} {chosen.title}, in three nodes", "bold")
+        reporter.say(f"PyESDB demo: {expected.flights:,} {dataset.title}, in three nodes", "bold")
         reporter.say(f"in {data}")
         try:
             starting = Watch()
             cluster.start()
             seconds = starting.seconds
-            # else the events may be counted on the node that has just come back, and is late
+            # otherwise the restarted node might answer while it still lags
             with pyesdb.open(f"{cluster.url}?consistency=linearizable", timeout=TIMEOUT_S) as db:
-                again = claim(db, chosen)
+                again = claim(db, dataset)
                 airlines = {code: code for code in expected.types} | source.airlines()
-                run = Run(db, data, chosen, expected, airlines, reporter, data, again)
-                wrong = reporter.steps(_steps(run, cluster, seconds))
+                run = Run(db, data, dataset, expected, airlines, reporter, data, again)
+                mismatches = reporter.steps(_steps(run, cluster, seconds))
         finally:
             cluster.stop()
-    kept = data if settings.data or keep else None
-    _end(reporter, watch.seconds, wrong, kept)
-    return exits.FAILED if wrong else exits.OK
+    kept_dir = data if settings.data or keep else None
+    _print_summary(reporter, watch.seconds, mismatches, kept_dir)
+    return exits.FAILED if mismatches else exits.OK
 
 
 def _steps(run: Run, cluster: LocalCluster, seconds: float) -> Iterator[Step]:
@@ -130,11 +132,13 @@ def _load(run: Run, cluster: LocalCluster) -> Step:
 
         loaders.to_the_end(cluster.url, run.source.path, report, "--days", str(DAYS))
     figure = watch.rate(todo, "events")
-    if outage.again_at is None:  # a small load was over before
+    if outage.again_at is None:  # a small load ends before the restart is due
         outage.start_again(todo)
     cluster.wait_until_ready()
     after = run.stored()
-    wrong = "" if after == run.expected.events else f"stored {after:,} of {run.expected.events:,}"
+    mismatch = (
+        "" if after == run.expected.events else f"stored {after:,} of {run.expected.events:,}"
+    )
     return Step(
         "Load the flights, kill the node that receives them, start it again",
         figure,
@@ -154,7 +158,7 @@ def _load(run: Run, cluster: LocalCluster) -> Step:
             "pause": outage.pause,
             "total": after,
         },
-        wrong,
+        mismatch,
     )
 
 
@@ -162,25 +166,25 @@ def _compare(run: Run, cluster: LocalCluster) -> Step:
     """Wait until all nodes have all entries, and compare their chains."""
     watch = Watch()
     while True:
-        found = {node.name: _chains(node) for node in cluster.nodes}
-        equal = len({tuple(sorted(chains.items())) for chains in found.values()}) == 1
+        by_node = {node.name: _chains(node) for node in cluster.nodes}
+        equal = len({tuple(sorted(chains.items())) for chains in by_node.values()}) == 1
         if equal or watch.seconds > PATIENCE_S:
             break
         time.sleep(0.1)
-    some = [store_id(carrier) for carrier in run.flying][:5]
+    sample = [store_id(carrier) for carrier in run.flying][:5]
     names = [node.name for node in cluster.nodes]
     missing = 0, "none"
     lines = [f"{'':12}{'entries':>9}" + "".join(f"{f'chain on {name}':>19}" for name in names)]
-    for store in some:
-        cells = [found[name].get(store, missing) for name in names]
+    for store in sample:
+        cells = [by_node[name].get(store, missing) for name in names]
         chains = "".join(f"{chain[:16]:>19}" for _, chain in cells)
         lines.append(f"{store:12}{cells[0][0]:>9,}{chains}")
-    stores = len(found[names[0]])
+    stores = len(by_node[names[0]])
     return Step(
         "Compare the nodes: a chain is a hash over everything that a store has applied",
         f"{stores} stores on {len(names)} nodes, equal after {watch.seconds:.2f} s",
         "pyesdb cluster status --url pyesdb://HOST-A",
-        [*lines, f"... and {stores - len(some)} more"],
+        [*lines, f"... and {stores - len(sample)} more"],
         {"stores": stores, "equal": equal, "seconds": watch.seconds},
         "" if equal else "the nodes do not have the same entries",
     )
@@ -202,8 +206,8 @@ def _count(run: Run, cluster: LocalCluster) -> Step:
             events = db.store(store_id(carrier)).read_all()
             types[carrier] = Counter(event.type for event in events)
     total: Counter[str] = Counter()
-    for found in types.values():
-        total += found
+    for tally in types.values():
+        total += tally
     differing = [carrier for carrier in run.flying if types[carrier] != run.expected.types[carrier]]
     return Step(
         f"Read everything back from node {node.name}, which was killed",
@@ -214,21 +218,27 @@ def _count(run: Run, cluster: LocalCluster) -> Step:
                       total.most_common()),
             f"equal to an independent count of the csv, for each of {len(types)} airlines",
         ] if not differing else [],
-        {"events": total.total(), "airlines": {code: dict(found) for code, found in types.items()}},
+        {"events": total.total(), "airlines": {code: dict(tally) for code, tally in types.items()}},
         f"other events than in the csv: {', '.join(differing)}" if differing else "",
     )  # fmt: skip
 
 
-def _end(reporter: Reporter, seconds: float, wrong: int, kept: Path | None) -> None:
+def _print_summary(
+    reporter: Reporter, seconds: float, mismatches: int, kept_dir: Path | None
+) -> None:
     figure = f"all steps agree with the csv, in {seconds:.1f} s"
-    if wrong:
-        figure = f"{wrong} steps found a MISMATCH, in {seconds:.1f} s"
+    if mismatches:
+        figure = f"{mismatches} steps found a MISMATCH, in {seconds:.1f} s"
     step = Step(
         "What to try next",
         figure,
-        f"pyesdb cluster dev --data {kept or 'DIR'}",
+        f"pyesdb cluster dev --data {kept_dir or 'DIR'}",
         [("start the nodes, kill some of them, and check: pyesdb cluster status --url ADDRESS")],
-        {"seconds": seconds, "wrong_steps": wrong, "data": str(kept) if kept else None},
-        "see above" if wrong else "",
+        {
+            "seconds": seconds,
+            "wrong_steps": mismatches,
+            "data": str(kept_dir) if kept_dir else None,
+        },
+        "see above" if mismatches else "",
     )
     reporter.step(5, step)
