@@ -1,7 +1,7 @@
 """Appending: all checks first, then the write. After the first write nothing can be refused.
 
-Most appends are of one event to a stream that exists and needs no attention. `append_one` decides
-them in one piece, exactly as `append` would. A test compares the two.
+Most appends add one event to an active stream without retention. `append_one` is a fast path for
+them, with the same results as `append`. A test compares the two.
 """
 
 from hashlib import blake2b
@@ -29,7 +29,7 @@ from pyesdb.model.outcomes import Appended, Refused, encode_outcome
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
 _NESTED_MAX = 200
-"""How deep JSON is decoded here: far below the recursion limit of any interpreter."""
+"""The maximum depth of indexed JSON. It is far below the recursion limit of any interpreter."""
 _PLACE = Layout(">qqqqq")
 
 
@@ -65,7 +65,7 @@ def append_one(tx: Tx, command: AppendEvents, known: Known) -> tuple[Appended, b
         return None
     if command.condition is not None and matching_position(tx, command.condition) is not None:
         return None
-    state, number = tx.state, stream.id
+    state, stream_id = tx.state, stream.id
     stream.last = version = stream.last + 1
     state.position = stream.last_position = position = state.position + 1
     stream.last_id = event_id
@@ -78,10 +78,10 @@ def append_one(tx: Tx, command: AppendEvents, known: Known) -> tuple[Appended, b
             tag_id = tx.tag_id(tag)
             tx.new_event_tags += (tag_id, position)
             tx.newest[tag_id] = position
-    digest = stored_digest(part.digest, number, version, position, now, 1)
+    digest = stored_digest(part.digest, stream_id, version, position, now, 1)
     tx.new_events += (
         position,
-        number,
+        stream_id,
         version,
         type_,
         event_id,
@@ -94,7 +94,7 @@ def append_one(tx: Tx, command: AppendEvents, known: Known) -> tuple[Appended, b
         digest,
         None,
     )
-    outcome = Appended(((number, 1, version, position),))
+    outcome = Appended(((stream_id, 1, version, position),))
     encoded = encode_outcome(outcome)
     tx.new_records += (id_, command.digest, now, encoded)
     if id_ > tx.newest_record:
@@ -105,45 +105,47 @@ def append_one(tx: Tx, command: AppendEvents, known: Known) -> tuple[Appended, b
 
 def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
     """Check and write an append to one or more streams, all or nothing."""
-    refusal = _limits(tx, command)
+    refusal = _check_limits(tx, command)
     if refusal:
         return refusal
-    if command.many and (refusal := _tombstones(tx, command)):
+    if command.many and (refusal := _check_tombstones(tx, command)):
         return refusal
     earlier: list[Result] = []
     refusals: list[Refused] = []
-    fresh = repeated = False
+    has_new_events = has_duplicate = False
     parts, begins = command.appends, set(command.begins or ())
     joined = join(parts) if command.many else parts
     for part in joined:
-        check = _beginning if part.stream in begins else _expectation
-        found = check(tx, part, tx.streams.get(part.stream))
-        if isinstance(found, Refused):
-            return found
-        if found:
-            repeated = True
-            earlier.append(found[0])
+        check = _check_first_version if part.stream in begins else _check_expected
+        outcome = check(tx, part, tx.streams.get(part.stream))
+        if isinstance(outcome, Refused):
+            return outcome
+        if outcome:
+            has_duplicate = True
+            earlier.append(outcome[0])
             if part.expected >= NO_STREAM:
-                refusals.append(wrong_version(part.stream, part.expected, _last(tx, part.stream)))
+                refusals.append(
+                    wrong_version(part.stream, part.expected, _last_version(tx, part.stream))
+                )
         elif part.events:
-            fresh = True
+            has_new_events = True
         else:
             earlier.append(_write(tx, part))  # no events: it only returns the result
-    if repeated and not fresh:
+    if has_duplicate and not has_new_events:
         results = earlier if joined is parts else split(tx, parts, joined, earlier)
         return Appended(tuple(results), command.many, duplicate=True)
     if refusals:
         return refusals[0]
-    refusal = None if joined is parts else _later_parts(tx, parts, begins)
-    if refusal := refusal or _conflict(tx, command):
+    refusal = None if joined is parts else _check_later_parts(tx, parts, begins)
+    if refusal := refusal or _check_conflicts(tx, command):
         return refusal
-    _begin(tx, joined, begins)
+    _set_first_versions(tx, joined, begins)
     if command.tracking:
         tx.run("set_tracked", *command.tracking)
     return Appended(tuple([_write(tx, part) for part in command.appends]), command.many)
 
 
-def _limits(tx: Tx, command: AppendEvents) -> Refused | None:
+def _check_limits(tx: Tx, command: AppendEvents) -> Refused | None:
     settings = tx.settings
     count = size = 0
     for part in command.appends:
@@ -160,7 +162,7 @@ def _limits(tx: Tx, command: AppendEvents) -> Refused | None:
     return None
 
 
-def _tombstones(tx: Tx, command: AppendEvents) -> Refused | None:
+def _check_tombstones(tx: Tx, command: AppendEvents) -> Refused | None:
     for part in command.appends:
         stream = tx.stream(part.stream)
         if stream is not None and stream.state == TOMBSTONED:
@@ -168,15 +170,15 @@ def _tombstones(tx: Tx, command: AppendEvents) -> Refused | None:
     return None
 
 
-def _last(tx: Tx, name: str) -> int:
+def _last_version(tx: Tx, name: str) -> int:
     stream = tx.stream(name)
     return -1 if stream is None else stream.last
 
 
-def _expectation(
+def _check_expected(
     tx: Tx, part: StreamAppend, stream: Stream | None
 ) -> Refused | list[Result] | None:
-    """A refusal; or the earlier result if the stream has these very events; or None to continue."""
+    """Return a refusal, the original result of a duplicate append, or None to continue."""
     expected = part.expected
     if stream is None or stream.unused:
         return None if expected in (ANY, NO_STREAM) else wrong_version(part.stream, expected, -1)
@@ -189,7 +191,7 @@ def _expectation(
             return None
     if expected in (ANY, EXISTS):
         if part.events and stream.last_id == part.events[-1][1]:
-            return _earlier(tx, part, stream, stream.last - len(part.events) + 1)
+            return _find_duplicate(tx, part, stream, stream.last - len(part.events) + 1)
         return None
     if expected == stream.last:
         return None
@@ -197,21 +199,23 @@ def _expectation(
     if expected == NO_STREAM:  # its first events, the first visible ones, or the last ones
         starts = {0, stream.first, stream.last - len(part.events) + 1}
     for start in sorted(starts):
-        if part.events and (found := _earlier(tx, part, stream, start)):
-            return found
+        if part.events and (duplicate := _find_duplicate(tx, part, stream, start)):
+            return duplicate
     return wrong_version(part.stream, expected, stream.last)
 
 
-def _beginning(tx: Tx, part: StreamAppend, stream: Stream | None) -> Refused | list[Result] | None:
-    """Like `_expectation`, for a part whose first event must get the version after `expected`."""
+def _check_first_version(
+    tx: Tx, part: StreamAppend, stream: Stream | None
+) -> Refused | list[Result] | None:
+    """Like `_check_expected`, for a part that must start at the version after `expected`."""
     if stream is None or stream.unused:
         return None
     if stream.state == DELETED and part.expected != stream.last:  # NO_STREAM would revive it
         return wrong_version(part.stream, part.expected, stream.last)
-    return _expectation(tx, part, stream)
+    return _check_expected(tx, part, stream)
 
 
-def _begin(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]) -> None:
+def _set_first_versions(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]) -> None:
     """Let new streams begin after `expected`, as if a scavenge had removed the earlier events."""
     for part in parts:
         if part.stream in begins:
@@ -222,28 +226,28 @@ def _begin(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]) -> None:
                 tx.touch(part.stream, stream)
 
 
-def _later_parts(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]) -> Refused | None:
+def _check_later_parts(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]) -> Refused | None:
     """Check each part against the version that its stream has after the parts before it."""
-    written: dict[str, int] = {}
+    last_versions: dict[str, int] = {}
     for part in parts:
-        name, last = part.stream, written.get(part.stream)
+        name, last = part.stream, last_versions.get(part.stream)
         if last is not None:
             if part.expected not in (ANY, EXISTS, last):
                 return wrong_version(name, part.expected, last)
         elif name in begins:
             last = part.expected
         else:
-            found = _expectation(tx, replace(part, events=[]), tx.stream(name))
-            if isinstance(found, Refused):
-                return found
-            last = _last(tx, name)
+            outcome = _check_expected(tx, replace(part, events=[]), tx.stream(name))
+            if isinstance(outcome, Refused):
+                return outcome
+            last = _last_version(tx, name)
         if part.events:
-            written[name] = last + len(part.events)
+            last_versions[name] = last + len(part.events)
     return None
 
 
-def _earlier(tx: Tx, part: StreamAppend, stream: Stream, start: int) -> list[Result] | None:
-    """The result of the append that stored these very events, starting at version `start`.
+def _find_duplicate(tx: Tx, part: StreamAppend, stream: Stream, start: int) -> list[Result] | None:
+    """The result of the append that stored identical events, starting at version `start`.
 
     Equal ids are not enough: an id may come from a business key and be given to several events.
     """
@@ -266,42 +270,42 @@ def _content(event: Record) -> tuple[object, ...]:
     return kind, time, content_type, data, metadata, encode_tags(tags)
 
 
-def _conflict(tx: Tx, command: AppendEvents) -> Refused | None:
+def _check_conflicts(tx: Tx, command: AppendEvents) -> Refused | None:
     """The last checks: the tracked position, the condition, the quotas of the store."""
     refusal = None
     if command.tracking:
-        refusal = _tracking(tx, *command.tracking)
+        refusal = _check_tracking(tx, *command.tracking)
     if command.condition and refusal is None:
-        refusal = _condition(tx, command.condition)
+        refusal = _check_condition(tx, command.condition)
     if tx.has_quotas and refusal is None:
-        refusal = _quotas(tx, command)
+        refusal = _check_quotas(tx, command)
     return refusal
 
 
-def _tracking(tx: Tx, source: str, position: int) -> Refused | None:
-    found = tx.all("tracked", source)
-    if found and position <= found[0][0]:
-        return refuse("tracking_conflict", source=source, position=position, recorded=found[0][0])
+def _check_tracking(tx: Tx, source: str, position: int) -> Refused | None:
+    rows = tx.all("tracked", source)
+    if rows and position <= rows[0][0]:
+        return refuse("tracking_conflict", source=source, position=position, recorded=rows[0][0])
     return None
 
 
-def _condition(tx: Tx, condition: Condition) -> Refused | None:
-    found = matching_position(tx, condition)
-    if isinstance(found, Refused) or found is None:
-        return found
-    return refuse("condition_failed", position=found)
+def _check_condition(tx: Tx, condition: Condition) -> Refused | None:
+    position = matching_position(tx, condition)
+    if isinstance(position, Refused) or position is None:
+        return position
+    return refuse("condition_failed", position=position)
 
 
-def _quotas(tx: Tx, command: AppendEvents) -> Refused | None:
+def _check_quotas(tx: Tx, command: AppendEvents) -> Refused | None:
     settings, state = tx.settings, tx.state
     if settings.max_events is not None:
-        value = state.events + sum(len(part.events) for part in command.appends)
-        if value > settings.max_events:
-            return over_limit("max_events", settings.max_events, value)
+        total = state.events + sum(len(part.events) for part in command.appends)
+        if total > settings.max_events:
+            return over_limit("max_events", settings.max_events, total)
     if settings.max_bytes is not None:
-        value = state.bytes + sum(part.size for part in command.appends)
-        if value > settings.max_bytes:
-            return over_limit("max_bytes", settings.max_bytes, value)
+        total = state.bytes + sum(part.size for part in command.appends)
+        if total > settings.max_bytes:
+            return over_limit("max_bytes", settings.max_bytes, total)
     if settings.max_streams is not None:
         new = len({p.stream for p in command.appends if p.events and tx.stream(p.stream) is None})
         if new and state.streams + new > settings.max_streams:
@@ -312,7 +316,7 @@ def _quotas(tx: Tx, command: AppendEvents) -> Refused | None:
 def _write(tx: Tx, part: StreamAppend) -> Result:
     stream = tx.streams.get(part.stream)
     if not part.events:
-        return (-1, 0, -1, -1) if stream is None else _nothing(stream)
+        return (-1, 0, -1, -1) if stream is None else _empty_result(stream)
     if stream is None:
         stream = tx.add_stream(part.stream)
     state = tx.state
@@ -356,30 +360,30 @@ def _write(tx: Tx, part: StreamAppend) -> Result:
     state.bytes += part.size
     stream.last = version
     stream.last_id = part.events[-1][1]
-    keep = tx.settings.max_count if stream.max_count is None else stream.max_count
-    if keep is not None or stream.state == DELETED:
-        _show(tx, part.stream, stream, keep)
+    max_count = tx.settings.max_count if stream.max_count is None else stream.max_count
+    if max_count is not None or stream.state == DELETED:
+        _update_visibility(tx, part.stream, stream, max_count)
     return id_, count, version, position
 
 
-def _nothing(stream: Stream) -> Result:
+def _empty_result(stream: Stream) -> Result:
     visible = stream.state == ACTIVE
     return stream.id, 0, stream.last if visible else -1, stream.last_position if visible else -1
 
 
-def _show(tx: Tx, name: str, stream: Stream, keep: int | None) -> None:
-    """Update the visible range after an append: revive a deleted stream, keep `keep` events."""
+def _update_visibility(tx: Tx, name: str, stream: Stream, max_count: int | None) -> None:
+    """Update the visible range after an append: revive a deleted stream and apply `max_count`."""
     changed = stream.state == DELETED
     stream.state = ACTIVE
-    if keep is not None and stream.last + 1 - keep > stream.first:
-        stream.first = stream.last + 1 - keep
+    if max_count is not None and stream.last + 1 - max_count > stream.first:
+        stream.first = stream.last + 1 - max_count
         changed = True
     if changed:
         tx.touch(name, stream)
 
 
 def payload_rows(paths: tuple[str, ...], data: bytes, position: int) -> list[tuple[str, str, int]]:
-    """The index rows of an event's JSON data. Deeply nested data has none, on every interpreter."""
+    """The index rows of an event's JSON data. Deeply nested data is never indexed."""
     if data.count(b"[") + data.count(b"{") > _NESTED_MAX and deeper_than(data, _NESTED_MAX):
         return []
     try:

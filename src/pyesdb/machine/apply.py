@@ -30,13 +30,13 @@ from pyesdb.model import commands as c
 from pyesdb.model.outcomes import Appended, Done, Outcome, Refused, encode_outcome
 
 _SEALING = (c.Seal, c.Adopt, c.RaiseMachine, c.Close)
-"""What a sealed store accepts."""
+"""The commands that a sealed store accepts."""
 _REQUIRED = (*_SEALING, c.Configure)
-"""What the catalog requires. Copies are recognised by their revision, not by their recorded id.
-So no other command with that id can keep one from taking effect.
+"""The commands that the catalog requires. Duplicates are recognised by revision instead of by id,
+so another command with the same id cannot block them.
 """
 _CONTROL = (*_REQUIRED, c.Barrier, c.Tidy)
-"""What a frozen store accepts."""
+"""The commands that a frozen store accepts."""
 _ENTRY = Layout(">qq")
 
 
@@ -49,28 +49,31 @@ def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
     position = tx.state.position
     prefetch(tx, entry.commands)
     newest = tx.newest_record  # ids start with their time, so a new id is usually larger
-    old = [command.id for command in entry.commands if command.id <= newest]
-    known = deduplication.load(tx, old, recent=tx.may_carry(old)) if old else {}
-    few_new = not known and len(entry.commands) <= FEW
+    old_ids = [command.id for command in entry.commands if command.id <= newest]
+    records = deduplication.load(tx, old_ids, recent=tx.may_carry(old_ids)) if old_ids else {}
+    few_new = not records and len(entry.commands) <= FEW
     outcomes: list[Outcome] = []
     parts: list[bytes] = []
     for command in entry.commands:
-        done = None
+        decision = None
         if tx.plain and isinstance(command, c.AppendEvents):
-            done = append_one(tx, command, known)
-        if done is None:
-            done = _decided(tx, command, known)
-        outcome, encoded = done
+            decision = append_one(tx, command, records)
+        if decision is None:
+            decision = _recall_or_decide(tx, command, records)
+        outcome, encoded = decision
         outcomes.append(outcome)
         parts += (command.id, command.digest, encoded)
-    before = tx.state.commands
+    previous_count = tx.state.commands
     tx.state.commands += len(entry.commands)
-    if before // deduplication.PRUNE_EVERY != tx.state.commands // deduplication.PRUNE_EVERY:
+    if (
+        previous_count // deduplication.PRUNE_EVERY
+        != tx.state.commands // deduplication.PRUNE_EVERY
+    ):
         deduplication.prune(tx)
     if event_keys.CURSOR in tx.meta:
         event_keys.prune_keys(tx, position)
     tx.state.chain = chained(tx.state.chain, entry.seq, tx.now, parts)
-    tx.finish(new_appends=few_new and all(isinstance(found, Appended) for found in outcomes))
+    tx.finish(new_appends=few_new and all(isinstance(result, Appended) for result in outcomes))
     return outcomes
 
 
@@ -82,22 +85,26 @@ def chained(chain: bytes, seq: int, time: int, parts: list[bytes]) -> bytes:
     return blake2b(b"".join((chain, _ENTRY.pack(seq, time), *parts)), digest_size=16).digest()
 
 
-def _decided(tx: Tx, command: c.Command, known: deduplication.Known) -> tuple[Outcome, bytes]:
-    """The outcome of a command, recorded or new, and the same encoded."""
-    if command.id in known and not isinstance(command, _REQUIRED):
-        outcome = deduplication.recall(known, command)
+def _recall_or_decide(
+    tx: Tx, command: c.Command, records: deduplication.Known
+) -> tuple[Outcome, bytes]:
+    """Return the recorded or new outcome of a command, and its encoding."""
+    if command.id in records and not isinstance(command, _REQUIRED):
+        outcome = deduplication.recall(records, command)
         if isinstance(outcome, Refused) and outcome.code == "command_mismatch":
-            outcome = event_keys.recall_events(tx, known, command) or outcome
+            outcome = event_keys.recall_events(tx, records, command) or outcome
         if outcome is not None:
             return outcome, encode_outcome(outcome)
-    return _fresh(tx, command, known)
+    return _decide_and_record(tx, command, records)
 
 
-def _fresh(tx: Tx, command: c.Command, known: deduplication.Known) -> tuple[Outcome, bytes]:
+def _decide_and_record(
+    tx: Tx, command: c.Command, records: deduplication.Known
+) -> tuple[Outcome, bytes]:
     if tx.now > command.expires:
         expired = refuse("deadline_exceeded")
         return expired, encode_outcome(expired)
-    outcome = _blocked(tx, command) if tx.sealed or tx.frozen else None
+    outcome = _check_writable(tx, command) if tx.sealed or tx.frozen else None
     if outcome is None:
         outcome = decide(tx, command)
     if (
@@ -106,10 +113,10 @@ def _fresh(tx: Tx, command: c.Command, known: deduplication.Known) -> tuple[Outc
         and tx.meta["machine"] >= PASSING_LIMITS_SINCE
     ):
         outcome = refuse(outcome.code, **outcome.fields, expires=command.expires)
-    return outcome, deduplication.add(tx, known, command, outcome)
+    return outcome, deduplication.add(tx, records, command, outcome)
 
 
-def _blocked(tx: Tx, command: c.Command) -> Outcome | None:
+def _check_writable(tx: Tx, command: c.Command) -> Outcome | None:
     if tx.sealed and not isinstance(command, _SEALING):
         return refuse("store_removed", expires=command.expires)
     if tx.frozen and not isinstance(command, _CONTROL):

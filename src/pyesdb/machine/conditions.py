@@ -1,7 +1,7 @@
 """Append conditions (DCB): is there a matching event after a position? Uses indexes only.
 
 Invariant: the number of rows that a condition examines is bounded, and the bound depends only on
-the file. An append must not hold the store for longer.
+the file. This limits how long an append can block the store.
 """
 
 from typing import Any
@@ -27,7 +27,7 @@ class _Budget:
 
 
 def matching_position(tx: Tx, condition: Condition) -> int | Refused | None:
-    """The position of a matching event, None if there is none, a refusal over the row limit."""
+    """Return the position of a matching event, or None. Refuse if the row limit is exceeded."""
     after = condition.after
     if after >= tx.state.position:
         return None
@@ -38,12 +38,12 @@ def matching_position(tx: Tx, condition: Condition) -> int | Refused | None:
         tx.flush()
     budget = _Budget()
     for clause in clauses:
-        found = _matching(tx, clause, after, budget)
-        if found is not None:
-            return found
+        position = _find_match(tx, clause, after, budget)
+        if position is not None:
+            return position
         if budget.left < 0:
-            most = limits.CONDITION_SCAN_MAX
-            return over_limit("condition_scan", most, most - budget.left)
+            limit = limits.CONDITION_SCAN_MAX
+            return over_limit("condition_scan", limit, limit - budget.left)
     return None
 
 
@@ -67,7 +67,7 @@ def _may_match_buffered(tx: Tx, clause: Clause) -> bool:
     return all(newest.get(tx.tags.get(tag, 0), 0) >= first for tag in clause.tags)
 
 
-def _matching(tx: Tx, clause: Clause, after: int, budget: _Budget) -> int | None:
+def _find_match(tx: Tx, clause: Clause, after: int, budget: _Budget) -> int | None:
     streams = types = None
     if clause.streams is not None:
         streams = [s.id for s in map(tx.stream, clause.streams) if s is not None]
@@ -77,23 +77,23 @@ def _matching(tx: Tx, clause: Clause, after: int, budget: _Budget) -> int | None
         return None  # a name that no event has
     if clause.tags:
         tags = [tx.tags[tag] for tag in clause.tags]
-        return _by_tags(tx, tags, types, streams, after, budget)
+        return _find_by_tags(tx, tags, types, streams, after, budget)
     if streams is not None:
-        return _by_streams(tx, clause, types, after, budget)
+        return _find_by_streams(tx, clause, types, after, budget)
     if types is not None:
         for type_ in types:
-            if found := _one(tx, "type_after", type_, after):
-                return found
+            if position := _query_position(tx, "type_after", type_, after):
+                return position
         return None
-    return _one(tx, "event_after", after)
+    return _query_position(tx, "event_after", after)
 
 
-def _one(tx: Tx, name: str, *args: Any) -> int | None:
-    found = tx.all(name, *args)
-    return found[0][0] if found else None
+def _query_position(tx: Tx, name: str, *args: Any) -> int | None:
+    rows = tx.all(name, *args)
+    return rows[0][0] if rows else None
 
 
-def _by_tags(
+def _find_by_tags(
     tx: Tx,
     tags: list[int],
     types: list[int] | None,
@@ -104,18 +104,18 @@ def _by_tags(
     """Walk the positions of the rarest tag, and look up the other tags."""
     counts = [(0, tags[0])]
     if len(tags) > 1:
-        counts = sorted((_count(tx, tag, after, _NARROW, budget), tag) for tag in tags)
+        counts = sorted((_count_tag(tx, tag, after, _NARROW, budget), tag) for tag in tags)
         if counts[0][0] >= _NARROW:
-            most = max(1, budget.left + 1)
-            counts = sorted((_count(tx, tag, after, most, budget), tag) for tag in tags)
-    driver, others = counts[0][1], [tag for _, tag in counts[1:]]
+            limit = max(1, budget.left + 1)
+            counts = sorted((_count_tag(tx, tag, after, limit, budget), tag) for tag in tags)
+    rarest, other_tags = counts[0][1], [tag for _, tag in counts[1:]]
     last = after
     while True:
-        page = tx.all("tag_positions", driver, last, 1000)
+        page = tx.all("tag_positions", rarest, last, 1000)
         if not budget.spend(len(page)):
             return None
         for (position,) in page:
-            if all(tx.all("has_tag", tag, position) for tag in others) and _fits(
+            if all(tx.all("has_tag", tag, position) for tag in other_tags) and _has_type_and_stream(
                 tx, position, types, streams
             ):
                 return position
@@ -124,23 +124,25 @@ def _by_tags(
         last = page[-1][0]
 
 
-def _count(tx: Tx, tag: int, after: int, most: int, budget: _Budget) -> int:
-    """How many events have a tag, within the budget for counting. Without budget, ids decide."""
+def _count_tag(tx: Tx, tag: int, after: int, limit: int, budget: _Budget) -> int:
+    """Count a tag's events. Once the budget is spent, return `limit`, so tags are ordered by id."""
     if budget.counting <= 0:
-        return most
-    found = tx.all("count_tag", tag, after, min(most, budget.counting))[0][0]
-    budget.counting -= found
-    return found
+        return limit
+    count = tx.all("count_tag", tag, after, min(limit, budget.counting))[0][0]
+    budget.counting -= count
+    return count
 
 
-def _fits(tx: Tx, position: int, types: list[int] | None, streams: list[int] | None) -> bool:
+def _has_type_and_stream(
+    tx: Tx, position: int, types: list[int] | None, streams: list[int] | None
+) -> bool:
     if types is None and streams is None:
         return True
     type_, stream = tx.all("event_kind", position)[0]
     return (types is None or type_ in types) and (streams is None or stream in streams)
 
 
-def _by_streams(
+def _find_by_streams(
     tx: Tx, clause: Clause, types: list[int] | None, after: int, budget: _Budget
 ) -> int | None:
     """Walk the events of the streams backwards, down to position `after`."""

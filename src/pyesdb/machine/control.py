@@ -25,27 +25,27 @@ def configure(tx: Tx, command: Configure) -> Done:
     Raises NewerFormat for settings that only a later release knows.
     """
     if command.revision > tx.meta.get("revision", 0):
-        _take(tx, command)
+        _apply_settings(tx, command)
     return Done(tx.meta["revision"])
 
 
-def _take(tx: Tx, command: Configure | Adopt) -> None:
+def _apply_settings(tx: Tx, command: Configure | Adopt) -> None:
     """Replace the settings, and the revision and the freeze that belong to them."""
-    settings = _known(command.settings)
-    before = tx.settings.indexed_payload
-    _set(tx, _rows(command.revision, settings, frozen=command.frozen))
-    if before != settings.indexed_payload:
-        tidy.index(tx, before, settings.indexed_payload)
+    settings = _parse_settings(command.settings)
+    previous_paths = tx.settings.indexed_payload
+    _set_meta_rows(tx, _settings_rows(command.revision, settings, frozen=command.frozen))
+    if previous_paths != settings.indexed_payload:
+        tidy.index(tx, previous_paths, settings.indexed_payload)
 
 
-def _known(settings: Mapping[str, Any]) -> Settings:
+def _parse_settings(settings: Mapping[str, Any]) -> Settings:
     try:
         return msgspec.convert(settings, Settings)
     except msgspec.ValidationError as error:
         raise NewerFormat(f"settings of a later release: {error}" + UPGRADE) from None
 
 
-def _rows(revision: int, settings: Settings, *, frozen: bool) -> dict[str, int | bytes]:
+def _settings_rows(revision: int, settings: Settings, *, frozen: bool) -> dict[str, int | bytes]:
     encoded = msgspec.msgpack.encode(settings)
     return {"settings": encoded, "revision": revision, "frozen": int(frozen)}
 
@@ -56,10 +56,10 @@ def first_rows(
     frozen: bool,  # noqa: FBT001  (as in `Configure`)
 ) -> dict[str, int | bytes]:
     """The settings of a new store, as rows of the table `meta` in a file without entries."""
-    return _rows(revision, _known(settings), frozen=frozen)
+    return _settings_rows(revision, _parse_settings(settings), frozen=frozen)
 
 
-def _set(tx: Tx, rows: Mapping[str, Any]) -> None:
+def _set_meta_rows(tx: Tx, rows: Mapping[str, Any]) -> None:
     for key, value in rows.items():
         tx.set_meta(key, value)
 
@@ -75,13 +75,13 @@ def seal(tx: Tx, command: Seal) -> Done:
 def adopt(tx: Tx, command: Adopt) -> Done:
     """Give a copied file the identity and the settings of another store.
 
-    Its source may have been sealed. Revisions begin anew. A repetition changes nothing.
+    Its source may have been sealed. Revisions restart. A repetition changes nothing.
     """
     if store_in(tx.meta) == (command.identity.get("database"), command.identity["incarnation"]):
         return Done()
-    tx.set_meta(PREVIOUS, _previous(tx.meta, command.identity))
-    _set(tx, {**command.identity, "sealed": 0, SEALING: 0})
-    _take(tx, command)
+    tx.set_meta(PREVIOUS, _format_previous(tx.meta, command.identity))
+    _set_meta_rows(tx, {**command.identity, "sealed": 0, SEALING: 0})
+    _apply_settings(tx, command)
     return Done()
 
 
@@ -91,15 +91,17 @@ def store_in(meta: Mapping[str, Any]) -> tuple[object, object]:
 
 
 def previous_incarnations(meta: Mapping[str, Any]) -> tuple[int, ...]:
-    """Former incarnations of a restored store, whose history this one continues."""
+    """Previous incarnations of a restored store, whose history this one continues."""
     return tuple(map(int, str(meta.get(PREVIOUS, "")).split()))
 
 
-def _previous(meta: Mapping[str, Any], identity: Mapping[str, int | str]) -> str:
+def _format_previous(meta: Mapping[str, Any], identity: Mapping[str, int | str]) -> str:
     if any(meta.get(key) != identity.get(key) for key in ("database", "store")):
         return ""
-    own = meta["incarnation"], identity["incarnation"]
-    return " ".join(map(str, sorted({*previous_incarnations(meta), own[0]} - {own[1]})))
+    old_and_new = meta["incarnation"], identity["incarnation"]
+    return " ".join(
+        map(str, sorted({*previous_incarnations(meta), old_and_new[0]} - {old_and_new[1]}))
+    )
 
 
 def raise_machine(tx: Tx, command: RaiseMachine) -> Done:

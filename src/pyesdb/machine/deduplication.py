@@ -15,20 +15,20 @@ from pyesdb.model.outcomes import Appended, Outcome, Refused, decode_outcome, en
 Known = dict[bytes, list[tuple[bytes, bytes]]]
 """Command id -> (content digest, encoded outcome), as far as recorded."""
 
-_PASSING = ("store_frozen", "store_removed")
+_TRANSIENT_CODES = ("store_frozen", "store_removed")
 PRUNE_EVERY = 1000
-"""After how many commands `prune` is due."""
+"""The number of commands between two runs of `prune`."""
 _PRUNE_ROWS = 2000
 _END = b"\xff" * 17, b""
-"""More than the id and the digest of any record."""
+"""Sorts after the id and digest of every record."""
 
 
 def load(tx: Tx, ids: Sequence[bytes], *, recent: bool = True) -> Known:
     """Read the recorded outcomes of commands. `recent`: also scan the recent events for them."""
-    known: Known = {}
+    records: Known = {}
     for id_, digest, outcome in tx.find("records" if recent else "indexed_records", ids):
-        known.setdefault(id_, []).append((digest, outcome))
-    return known
+        records.setdefault(id_, []).append((digest, outcome))
+    return records
 
 
 def recall(known: Known, command: Command) -> Outcome | None:
@@ -36,7 +36,7 @@ def recall(known: Known, command: Command) -> Outcome | None:
     rows = known.get(command.id)
     if not rows:
         return None
-    refused: Outcome | None = None
+    refusal: Outcome | None = None
     for digest, encoded in rows:
         outcome = decode_outcome(encoded)
         if not isinstance(outcome, Refused):
@@ -45,18 +45,18 @@ def recall(known: Known, command: Command) -> Outcome | None:
             if isinstance(outcome, Appended):
                 return Appended(outcome.results, outcome.many, duplicate=True)
             return outcome
-        if digest == command.digest and _answers(outcome, command):
-            refused = outcome
-    return refused
+        if digest == command.digest and _applies_to(outcome, command):
+            refusal = outcome
+    return refusal
 
 
-def _answers(refused: Refused, command: Command) -> bool:
-    """Whether a refusal is also that of this command, which has the same id and content.
+def _applies_to(refusal: Refused, command: Command) -> bool:
+    """Whether a recorded refusal applies to a command with the same id and content.
 
     A refusal that records an expiry answers only copies of the refused call, not a new call.
     """
-    is_passing = refused.code in _PASSING or "expires" in refused.fields
-    return not is_passing or refused.fields.get("expires") == command.expires
+    is_transient = refusal.code in _TRANSIENT_CODES or "expires" in refusal.fields
+    return not is_transient or refusal.fields.get("expires") == command.expires
 
 
 def add(tx: Tx, known: Known, command: Command, outcome: Outcome) -> bytes:
@@ -74,7 +74,10 @@ def add(tx: Tx, known: Known, command: Command, outcome: Outcome) -> bytes:
 
 
 def prune(tx: Tx) -> None:
-    """Examine the next 2000 records in order of id, and delete the old ones."""
+    """Examine the next 2000 records in order of id, and delete the old ones.
+
+    This needs no index on time, and causes no long pause.
+    """
     cursor = tx.meta.get("prune_after", b"")
     last = tx.all("later_record", cursor, _PRUNE_ROWS - 1)
     oldest = tx.now - tx.settings.dedup_window

@@ -68,36 +68,36 @@ class Deliveries:
     # -- settling and releasing
 
     def settle(self, consumer: bytes, acks: tuple[int, ...], nacks: tuple[c.Nack, ...]) -> int:
-        """Apply acks and nacks of a consumer. Returns how many of these events it did hold."""
-        own = [p for p in acks if p in self.held and self.held[p][1] == consumer]
-        if own:
-            self.tx.find("drop_owed", own, self.found.id)
-        known = set(own)
-        acknowledged = [self.held.pop(position)[0] for position in sorted(known)]
-        counted = len(known)
-        if counted < len(acks):
-            self.settle_late(consumer, [p for p in acks if p not in known])
+        """Apply acks and nacks of a consumer. Returns how many of the events it held."""
+        held_acks = [p for p in acks if p in self.held and self.held[p][1] == consumer]
+        if held_acks:
+            self.tx.find("drop_owed", held_acks, self.found.id)
+        acked_positions = set(held_acks)
+        acknowledged = [self.held.pop(position)[0] for position in sorted(acked_positions)]
+        settled_count = len(acked_positions)
+        if settled_count < len(acks):
+            self.settle_late(consumer, [p for p in acks if p not in acked_positions])
         streams: list[int] = []
-        for nack in sorted(nacks, key=lambda nack: -nack.position):  # so that none affects another
-            kept = self.held.get(nack.position)
-            if kept is None or kept[1] != consumer:
+        for nack in sorted(nacks, key=lambda nack: -nack.position):  # no nack affects the next
+            delivery = self.held.get(nack.position)
+            if delivery is None or delivery[1] != consumer:
                 continue
             del self.held[nack.position]
-            counted += 1
-            streams.append(kept[0])
-            self._nack(nack, kept)
+            settled_count += 1
+            streams.append(delivery[0])
+            self._nack(nack, delivery)
         self.set_heads(streams)
         if acknowledged:
             self.found.acknowledged(acknowledged)
-        return counted
+        return settled_count
 
     def settle_late(self, consumer: bytes, acks: list[int]) -> None:
         """Apply acks of events whose lease had ended, parked or not.
 
-        If another consumer holds such an event now, it keeps it, as `DONE`, until it settles or
-        loses the event; later events of the stream wait for that. An ack of a consumer that never
-        held the event is ignored: another consumer holds it for the first time. A deferred event
-        stays deferred, because a later delivery has asked for that.
+        If another consumer holds such an event now, the event is marked `DONE`. It stays in flight,
+        and blocks its stream, until that consumer settles or loses it. An ack of a consumer that
+        never held the event is ignored: another consumer holds it for the first time. A deferred
+        event stays deferred, because a later delivery has asked for that.
         """
         done: list[int] = []
         streams: list[int] = []
@@ -114,8 +114,8 @@ class Deliveries:
         self.many("drop_owed", done)
         self.set_heads(streams)
 
-    def _nack(self, nack: c.Nack, kept: tuple[int, bytes, int]) -> None:
-        stream, _, attempt = kept
+    def _nack(self, nack: c.Nack, delivery: tuple[int, bytes, int]) -> None:
+        stream, _, attempt = delivery
         if nack.action == "skip" or attempt == DONE:
             self.tx.find("drop_owed", [nack.position], self.found.id)
             return
@@ -142,22 +142,22 @@ class Deliveries:
         self.tx.run("set_delivery", PARKED, self.tx.now, reason, self.found.id, position)
 
     def requeue_following(self, firsts: dict[int, int]) -> None:
-        """Take back the events in flight after a position of a stream. No attempt counts."""
+        """Requeue each stream's in-flight events past a position, without counting an attempt."""
         if not self.rules.in_order:
             return
-        taken = [
+        requeued = [
             position
             for position, (stream, _, _) in self.held.items()
             if position > firsts.get(stream, position)
         ]
-        done = [position for position in taken if self.held[position][2] == DONE]
+        done = [position for position in requeued if self.held[position][2] == DONE]
         self.many("drop_owed", done)
-        self.many("give_back", [p for p in taken if p not in done], WAITING)
-        for position in taken:
+        self.many("give_back", [p for p in requeued if p not in done], WAITING)
+        for position in requeued:
             del self.held[position]
 
     def release(self, rows: list[tuple[int, int, int]], reason: str | None, *, alone: bool) -> None:
-        """Requeue the events of a consumer that left. With a reason it was lost: attempts count.
+        """Requeue the events of a consumer that left. If it was lost (`reason`), attempts count.
 
         A consumer that was lost with several events may not have started all of them. So these are
         not parked before each was tried once more, alone.
@@ -171,17 +171,17 @@ class Deliveries:
         if reason is None:
             self.many("give_back", [row[0] for row in rows], self.queued)
         else:
-            most = self.rules.max_retries + (not alone)
-            poison = [position for position, _, attempt in rows if attempt > most]
-            again = [position for position, _, attempt in rows if attempt <= most]
-            self.many("give_up_lost", again, self.queued, reason)
+            max_retries = self.rules.max_retries + (not alone)
+            poison = [position for position, _, attempt in rows if attempt > max_retries]
+            retries = [position for position, _, attempt in rows if attempt <= max_retries]
+            self.many("give_up_lost", retries, self.queued, reason)
             for position in poison:
                 self._park(position, reason)
-        firsts: dict[int, int] = {}
+        first_positions: dict[int, int] = {}
         for position, stream, _ in rows:
             self.held.pop(position, None)
-            firsts[stream] = min(position, firsts.get(stream, position))
-        self.requeue_following(firsts)
+            first_positions[stream] = min(position, first_positions.get(stream, position))
+        self.requeue_following(first_positions)
         self.set_heads(streams)
 
 
@@ -208,8 +208,8 @@ class ClaimHandler(Deliveries):
 
     def due(self) -> bool:
         """Deliver due events. Returns whether new ones may be delivered, too."""
-        most = self.free + len(self.held)
-        rows = self.tx.all("due_deliveries", self.found.id, self.tx.now, most)
+        limit = self.free + len(self.held)
+        rows = self.tx.all("due_deliveries", self.found.id, self.tx.now, limit)
         rows = [row for row in rows if self.may_receive(row[1])]
         lost = [row for row in rows if row[4] != NO_CONSUMER]
         if lost and not self.command.together:
@@ -246,27 +246,31 @@ class ClaimHandler(Deliveries):
         barrier = earliest(*self.found.queue(stream)[2:])
         run: list[tuple[Any, ...]] = []
         for row in self.tx.all("waiting_run", self.found.id, stream, self.free):
-            position, _, _, _, lost, due = row
-            barred = barrier is not None and position > barrier
-            if barred or (lost != NO_CONSUMER and not self.command.together) or due > self.tx.now:
+            position, _, _, _, lost_by, due = row
+            blocked = barrier is not None and position > barrier
+            if (
+                blocked
+                or (lost_by != NO_CONSUMER and not self.command.together)
+                or due > self.tx.now
+            ):
                 break
             run.append(row)
         self._redeliver_rows(run)
 
     def new(self) -> tuple[int, list[int]]:
-        """Deliver new events. Returns how many selected ones are taken, and which of them wait."""
+        """Deliver new events. Returns the number of accepted positions, and those not delivered."""
         command, id_ = self.command, self.found.id
         positions = [p for p in command.positions if self.found.cursor < p <= command.scanned_to]
         streams: dict[int, int] = dict(self.tx.find("event_streams", positions))  # type: ignore[arg-type]
         blocked: set[int] = set()
         if self.rules.in_order:
-            name = "streams_behind" if self.rules.parks_streams else "streams_queued"
-            wanted = sorted(set(streams.values()))
-            blocked = {row[0] for row in self.tx.find(name, wanted, id_)}
+            statement = "streams_behind" if self.rules.parks_streams else "streams_queued"
+            stream_ids = sorted(set(streams.values()))
+            blocked = {row[0] for row in self.tx.find(statement, stream_ids, id_)}
         lease = self.tx.now + self.rules.ack_timeout
         rows: list[Any] = []
         waiting: list[int] = []
-        taken = 0
+        taken_count = 0
         for position in command.positions:
             stream = streams.get(position)
             if stream is None:  # before the cursor, or reclaimed
@@ -283,13 +287,13 @@ class ClaimHandler(Deliveries):
                 self.free -= 1
             else:
                 break
-            taken += 1
+            taken_count += 1
         if rows:
             self.tx.insert("add_deliveries", _COLUMNS, rows)
-        return taken, waiting
+        return taken_count, waiting
 
     def cursor(self, taken: int) -> int:
-        """The new cursor after that many selected events were taken."""
+        """The new cursor after `taken` selected events were accepted."""
         command = self.command
         reached = command.scanned_to
         if taken < len(command.positions):
@@ -300,68 +304,70 @@ class ClaimHandler(Deliveries):
 def claim(tx: Tx, command: c.Claim) -> Done | Refused:
     """Settle events of the consumer, then deliver to it: due events first, then new ones.
 
-    New events are taken only if the consumer selected them from the current cursor. The outcome:
-    epoch, cursor, number of settled events, [position, attempt, reason] of each redelivery, how
-    many selected positions are taken, which of these are not delivered, whether the next due event
-    must be delivered alone.
+    New events are accepted only if the consumer selected them from the current cursor.
+
+    The outcome has the epoch, the cursor, the number of settled events, [position, attempt, reason]
+    of each redelivery, the number of accepted positions, which of these were not delivered, and
+    whether the next due event must be delivered alone. It omits the delivered positions, because it
+    is stored for `dedup_window`.
     """
     positions = command.positions
-    if refusal := _too_many(positions):
+    if refusal := _check_claim_size(positions):
         return refusal
     if any(later <= earlier for earlier, later in pairwise(positions)):
         return refuse("request_error")
-    found = numbered(tx, command.subscription)
-    if isinstance(found, Refused):
-        return found
-    epoch = found.kept.epoch
+    subscription = numbered(tx, command.subscription)
+    if isinstance(subscription, Refused):
+        return subscription
+    epoch = subscription.kept.epoch
     if command.epoch != epoch:
-        return Done([epoch, found.cursor, 0, [], 0, [], False])
+        return Done([epoch, subscription.cursor, 0, [], 0, [], False])
     tx.flush()
-    handler = ClaimHandler(found, command)
-    if untidy(tx, found.id):  # the claim does some of it, so a consumer that tries again helps
+    handler = ClaimHandler(subscription, command)
+    if untidy(tx, subscription.id):  # each claim runs a step, so retries advance the work
         work(tx)
-        return Done([epoch, found.cursor, handler.counted, [], 0, [], False])
-    wake(found)
+        return Done([epoch, subscription.cursor, handler.counted, [], 0, [], False])
+    wake(subscription)
     taken, waiting = 0, list[int]()
-    cursor = found.cursor
+    cursor = subscription.cursor
     if handler.due() and command.cursor == cursor:
         taken, waiting = handler.new()
         cursor = handler.cursor(taken)
-        if cursor != found.cursor:
-            tx.run("set_cursor", cursor, found.id)
-    again = sorted(handler.again)
-    return Done([epoch, cursor, handler.counted, again, taken, waiting, handler.alone])
+        if cursor != subscription.cursor:
+            tx.run("set_cursor", cursor, subscription.id)
+    redeliveries = sorted(handler.again)
+    return Done([epoch, cursor, handler.counted, redeliveries, taken, waiting, handler.alone])
 
 
-def _too_many(positions: tuple[int, ...]) -> Refused | None:
+def _check_claim_size(positions: tuple[int, ...]) -> Refused | None:
     limit = limits.CLAIM_EVENTS_MAX
     return over_limit("claim_events", limit, len(positions)) if len(positions) > limit else None
 
 
 def settle(tx: Tx, command: c.Settle) -> Done | Refused:
-    """Apply acks and nacks of a consumer. The outcome is how many counted."""
-    found = numbered(tx, command.subscription)
-    if isinstance(found, Refused):
-        return found
-    if command.epoch != found.kept.epoch:
+    """Apply acks and nacks of a consumer. The outcome is the number of settled events."""
+    subscription = numbered(tx, command.subscription)
+    if isinstance(subscription, Refused):
+        return subscription
+    if command.epoch != subscription.kept.epoch:
         return Done(0)
     if not command.nacks:
-        dropped = tx.find("drop_acked", command.acks, found.id, command.consumer)
-        found.acknowledged(stream for _, stream in dropped)
+        dropped = tx.find("drop_acked", command.acks, subscription.id, command.consumer)
+        subscription.acknowledged(stream for _, stream in dropped)
         if len(dropped) < len(command.acks):
             held = {position for position, _ in dropped}
             late = [position for position in command.acks if position not in held]
-            Deliveries(found).settle_late(command.consumer, late)
+            Deliveries(subscription).settle_late(command.consumer, late)
         return Done(len(dropped))
-    return Done(Deliveries(found).settle(command.consumer, command.acks, command.nacks))
+    return Done(Deliveries(subscription).settle(command.consumer, command.acks, command.nacks))
 
 
 def gone(tx: Tx, command: c.Gone) -> Done | Refused:
     """Release the events of a consumer that left. Their attempts count unless it left cleanly."""
-    found = numbered(tx, command.subscription)
-    if isinstance(found, Refused):
-        return found
-    deliveries = Deliveries(found)
+    subscription = numbered(tx, command.subscription)
+    if isinstance(subscription, Refused):
+        return subscription
+    deliveries = Deliveries(subscription)
     rows = [
         (position, stream, attempt)
         for position, (stream, consumer, attempt) in deliveries.held.items()
@@ -373,48 +379,48 @@ def gone(tx: Tx, command: c.Gone) -> Done | Refused:
 
 def tick(tx: Tx, command: c.Tick) -> Done | Refused:
     """Release events with expired leases. They are due again, and their attempts count."""
-    found = numbered(tx, command.subscription)
-    if isinstance(found, Refused):
-        return found
-    late = tx.all("late_deliveries", found.id, tx.now)
-    if late:
-        deliveries = Deliveries(found)
-        holding: dict[bytes, int] = {}
+    subscription = numbered(tx, command.subscription)
+    if isinstance(subscription, Refused):
+        return subscription
+    expired = tx.all("late_deliveries", subscription.id, tx.now)
+    if expired:
+        deliveries = Deliveries(subscription)
+        held_counts: dict[bytes, int] = {}
         for _, consumer, _ in deliveries.held.values():
-            holding[consumer] = holding.get(consumer, 0) + 1
+            held_counts[consumer] = held_counts.get(consumer, 0) + 1
         for alone in (True, False):
             rows = [
                 (position, stream, attempt)
-                for position, stream, consumer, attempt in late
-                if (holding[consumer] == 1) is alone and position in deliveries.held
+                for position, stream, consumer, attempt in expired
+                if (held_counts[consumer] == 1) is alone and position in deliveries.held
             ]
             deliveries.release(rows, LATE, alone=alone)
-    return Done(len(late))
+    return Done(len(expired))
 
 
 def unpark(tx: Tx, command: c.Unpark) -> Done | Refused:
     """Deliver parked events again, from attempt 1, or drop them.
 
-    The outcome: how many, and the position to continue after, or None at the end.
+    The outcome is the number of events, and the position to continue after (None at the end).
     """
-    found = named(tx, command.name)
-    if isinstance(found, Refused):
-        return found
-    if dropping(tx, found.id):
+    subscription = named(tx, command.name)
+    if isinstance(subscription, Refused):
+        return subscription
+    if dropping(tx, subscription.id):
         return Done([0, None])
     if command.positions is None:
-        most = min(command.limit, limits.CLAIM_EVENTS_MAX)
-        rows = tx.all("parked_deliveries", found.id, command.after, most)
-        following = rows[-1][0] if len(rows) == most else None
+        limit = min(command.limit, limits.CLAIM_EVENTS_MAX)
+        rows = tx.all("parked_deliveries", subscription.id, command.after, limit)
+        next_after = rows[-1][0] if len(rows) == limit else None
     else:
-        if refusal := _too_many(command.positions):
+        if refusal := _check_claim_size(command.positions):
             return refusal
-        rows, following = tx.find("parked_at", command.positions, found.id), None
-    deliveries = Deliveries(found)
+        rows, next_after = tx.find("parked_at", command.positions, subscription.id), None
+    deliveries = Deliveries(subscription)
     positions = [row[0] for row in rows]
     if command.replay:
         deliveries.many("replay_deliveries", positions, deliveries.queued)
     else:
         deliveries.many("drop_owed", positions)
     deliveries.set_heads(row[1] for row in rows)
-    return Done([len(rows), following])
+    return Done([len(rows), next_after])

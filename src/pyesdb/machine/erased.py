@@ -2,7 +2,7 @@
 
 A stream without events still has a number, versions that are never reused, and perhaps a tombstone.
 Its name may identify a person. A caller that knows the name finds the stream by the digest, but the
-name cannot be read from the file. The mark in front cannot occur in a name that a user gives.
+name cannot be read from the file. The prefix `MARK` cannot occur in a user's stream name.
 """
 
 from collections.abc import Mapping

@@ -26,7 +26,7 @@ from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 CURSOR = "prune_keys_after"
 """The row of `meta` where `prune_keys` continues. It exists once a store has had a key."""
 PRUNE_EVERY = 1000
-"""After how many events `prune_keys` is due."""
+"""The number of events between two runs of `prune_keys`."""
 _END = b"\xff" * 17
 
 
@@ -94,9 +94,9 @@ def _recognize(
         refusal = _recognize_in_streams(tx, command, parts)
     else:
         _find_by_key(tx, events)
-        refusal = _mismatch(events)
+        refusal = _check_mismatch(events)
     if refusal is None and events and all(event.place for event in events):
-        return Appended(tuple(map(_first_result, parts)), command.many, duplicate=True)
+        return Appended(tuple(map(_original_result, parts)), command.many, duplicate=True)
     return refusal
 
 
@@ -129,8 +129,8 @@ def _find_by_request(
     tx: Tx, command: AppendEvents, request: bytes, parts: Sequence[Sequence[_Event]]
 ) -> None:
     """Find the events that the same request stored without keys, before machine version 4."""
-    known = deduplication.load(tx, [request], recent=tx.may_carry([request]))
-    for _, encoded in known.get(request, ()):
+    records = deduplication.load(tx, [request], recent=tx.may_carry([request]))
+    for _, encoded in records.get(request, ()):
         if isinstance(outcome := decode_outcome(encoded), Appended):
             for part, events, result in zip(command.appends, parts, outcome.results, strict=False):
                 stream_id, count, last, _ = result
@@ -140,7 +140,7 @@ def _find_by_request(
                     event.is_key_used = True
 
 
-def _mismatch(events: Sequence[_Event]) -> Refused | None:
+def _check_mismatch(events: Sequence[_Event]) -> Refused | None:
     for event in events:
         if event.is_key_used and event.place is None:
             return refuse("command_mismatch", event_id=event.record[1].hex())
@@ -176,7 +176,7 @@ def _recognize_in_stream(
         return deleted(name)
     if expected in (ANY, EXISTS):
         _find_by_key(tx, events)
-        return _mismatch(events)
+        return _check_mismatch(events)
     if expected < stream.last:
         _find_after(tx, events, stream, expected)
     return None
@@ -184,10 +184,10 @@ def _recognize_in_stream(
 
 def _find_after(tx: Tx, events: Sequence[_Event], stream: Stream, expected: int) -> None:
     """Set the places if the events directly follow the expected version, however old they are."""
-    firsts = {expected + 1}
+    starts = {expected + 1}
     if expected == NO_STREAM:  # a deleted stream begins again after its hidden events
-        firsts = {stream.first} if stream.state == DELETED else {0, stream.first}
-    if any(_find_at_version(tx, events, stream.id, first) for first in sorted(firsts)):
+        starts = {stream.first} if stream.state == DELETED else {0, stream.first}
+    if any(_find_at_version(tx, events, stream.id, first) for first in sorted(starts)):
         return
     _find_by_key(tx, events)  # the events may have been deleted
     versions = [event.place.version if event.place else None for event in events]
@@ -196,7 +196,7 @@ def _find_after(tx: Tx, events: Sequence[_Event], stream: Stream, expected: int)
             event.place = None
 
 
-def _first_result(events: Sequence[_Event]) -> Result:
+def _original_result(events: Sequence[_Event]) -> Result:
     """The result for stored events. It counts the last ones whose positions are consecutive."""
     places = [event.place for event in reversed(events) if event.place]
     if not places:
@@ -210,7 +210,7 @@ def _first_result(events: Sequence[_Event]) -> Result:
 def _append_new(tx: Tx, command: AppendEvents, parts: Sequence[list[_Event]]) -> Appended | Refused:
     outcome = append(tx, command)
     if isinstance(outcome, Appended) and not outcome.duplicate:
-        _record(tx, parts, outcome.results)
+        _record_keys(tx, parts, outcome.results)
     return outcome
 
 
@@ -231,14 +231,14 @@ def _append_unstored(
     written, results = iter(outcome.results), list[Result]()
     for events, unstored in zip(parts, new, strict=True):
         if events and not unstored:
-            stream, _, version, position = _first_result(events)
+            stream, _, version, position = _original_result(events)
             results.append((stream, 0, version, position))
         else:
             results.append(next(written))
     return replace(outcome, results=tuple(results))
 
 
-def _record(tx: Tx, parts: Sequence[Sequence[_Event]], results: Sequence[Result]) -> None:
+def _record_keys(tx: Tx, parts: Sequence[Sequence[_Event]], results: Sequence[Result]) -> None:
     values: list[bytes | int] = []
     for events, (stream, count, version, position) in zip(parts, results, strict=True):
         for offset, event in enumerate(events, 1 - count):
@@ -250,7 +250,10 @@ def _record(tx: Tx, parts: Sequence[Sequence[_Event]], results: Sequence[Result]
 
 
 def prune_keys(tx: Tx, position_before: int) -> None:
-    """Delete old keys after an entry. Two are examined for each new event, so pruning keeps up."""
+    """Delete old keys after an entry. Two are examined for each new event, so pruning keeps up.
+
+    Lookups ignore old keys, so pruning affects outcomes only after `dedup_window` is raised.
+    """
     rounds = tx.state.position // PRUNE_EVERY - position_before // PRUNE_EVERY
     if rounds:
         cursor = tx.meta[CURSOR]

@@ -26,12 +26,12 @@ _GONE = ("stream_deleted", "stream_tombstoned")
 
 
 def forget(tx: Tx, command: Forget) -> Done:
-    """Erase unused names and texts. The outcome is how many."""
+    """Erase unused names and texts. The outcome is their number."""
     tx.flush()
-    count = sum(_stream(tx, id_, command.id) for id_ in command.streams)
-    count += sum(_name(tx, _TYPE, id_, tx.types) for id_ in command.types)
-    count += sum(_name(tx, _TAG, id_, tx.tags) for id_ in command.tags)
-    count += sum(_record(tx, *key) for key in command.records)
+    count = sum(_erase_stream_name(tx, id_, command.id) for id_ in command.streams)
+    count += sum(_erase_name(tx, _TYPE, id_, tx.types) for id_ in command.types)
+    count += sum(_erase_name(tx, _TAG, id_, tx.tags) for id_ in command.tags)
+    count += sum(_erase_record(tx, *key) for key in command.records)
     if count:
         tx.set_meta(FORGOTTEN, tx.meta.get(FORGOTTEN, 0) + count)
     return Done(count)
@@ -43,57 +43,57 @@ def cleaned(tx: Tx, command: Cleaned) -> Done:
     return Done()
 
 
-def _stream(tx: Tx, id_: int, key: bytes) -> bool:
+def _erase_stream_name(tx: Tx, id_: int, key: bytes) -> bool:
     """Replace the name of a stream by a digest, and delete its custom metadata."""
-    found = tx.all("stream_left", id_)
-    if not found or found[0][1] == ACTIVE or found[0][0].startswith(MARK) or found[0][2]:
+    rows = tx.all("stream_left", id_)
+    if not rows or rows[0][1] == ACTIVE or rows[0][0].startswith(MARK) or rows[0][2]:
         return False
-    name = found[0][0]
+    name = rows[0][0]
     if KEY not in tx.meta:
         tx.set_meta(KEY, key)
-    hidden = erased_name(name, tx.meta)
+    digest = erased_name(name, tx.meta)
     # the first release did not find an erased name, and created the stream again
-    older = tx.all("stream_named", hidden)
-    if older:
-        tx.run("rename_stream", f"{hidden}-{older[0][0]}", older[0][0])
-    tx.run("erase_stream", hidden, older[0][1] if older else found[0][1], id_)
+    duplicates = tx.all("stream_named", digest)
+    if duplicates:
+        tx.run("rename_stream", f"{digest}-{duplicates[0][0]}", duplicates[0][0])
+    tx.run("erase_stream", digest, duplicates[0][1] if duplicates else rows[0][1], id_)
     if name in tx.streams:  # a later command of this entry may revive it
         tx.streams[name].erased = True
     return True
 
 
-def _name(tx: Tx, statements: _Statements, id_: int, known: dict[str, int]) -> bool:
+def _erase_name(tx: Tx, statements: _Statements, id_: int, cached_ids: dict[str, int]) -> bool:
     """Delete a type or tag that no event has."""
     unused, rename, drop = statements
-    found = tx.all(unused, id_)
-    if not found:
+    rows = tx.all(unused, id_)
+    if not rows:
         return False
-    name, last = found[0]
-    if last and name.startswith(MARK):
+    name, has_highest_id = rows[0]
+    if has_highest_id and name.startswith(MARK):
         return False
-    if last:
+    if has_highest_id:
         tx.run(rename, f"{MARK}{id_}", id_)
     else:
         tx.run(drop, id_)
-    known.pop(name, None)
+    cached_ids.pop(name, None)
     return True
 
 
-def _record(tx: Tx, id_: bytes, digest: bytes) -> bool:
+def _erase_record(tx: Tx, id_: bytes, digest: bytes) -> bool:
     """Delete a recorded outcome past its window, else erase the texts in it."""
-    found = tx.all("record", id_, digest)
-    if not found:
+    rows = tx.all("record", id_, digest)
+    if not rows:
         return False
-    time, encoded = found[0]
+    time, encoded = rows[0]
     if time < tx.now - tx.settings.dedup_window:
-        if isinstance(decode_outcome(encoded), Appended):  # only then an event may carry it
+        if isinstance(decode_outcome(encoded), Appended):  # events carry only such records
             tx.index_recent()
         tx.run("drop_record", id_, digest)
         return True
-    without = encode_outcome(_without_texts(decode_outcome(encoded)))
-    if without == encoded:
+    redacted = encode_outcome(_without_texts(decode_outcome(encoded)))
+    if redacted == encoded:
         return False
-    tx.run("set_record", without, id_, digest)
+    tx.run("set_record", redacted, id_, digest)
     return True
 
 
@@ -113,17 +113,17 @@ def names_deleted_stream(encoded: bytes) -> bool:
 def _without_texts(outcome: Outcome) -> Outcome:
     match outcome:
         case Refused():
-            quoted = {name: "" for name in NAMES if name in outcome.fields}
-            return Refused(outcome.code, outcome.fields | quoted)
+            blanks = {name: "" for name in NAMES if name in outcome.fields}
+            return Refused(outcome.code, outcome.fields | blanks)
         case Done():
-            return Done(_without(outcome.value))
+            return Done(_blank_texts(outcome.value))
         case Appended():
             return outcome
 
 
-def _without(value: Any) -> Any:
+def _blank_texts(value: Any) -> Any:
     if isinstance(value, (str, bytes)):
         return value[:0]
     if isinstance(value, (list, tuple)):
-        return [_without(part) for part in value]  # pyright: ignore[reportUnknownVariableType]
+        return [_blank_texts(part) for part in value]  # pyright: ignore[reportUnknownVariableType]
     return value

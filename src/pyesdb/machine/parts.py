@@ -25,11 +25,11 @@ def join(parts: tuple[StreamAppend, ...]) -> tuple[StreamAppend, ...]:
         return parts
     joined: dict[str, StreamAppend] = {}
     for part in parts:
-        whole = joined.get(part.stream)
-        if whole is None or (not whole.events and whole.expected == ANY):
+        joined_part = joined.get(part.stream)
+        if joined_part is None or (not joined_part.events and joined_part.expected == ANY):
             joined[part.stream] = replace(part, events=list(part.events))
         else:
-            whole.events.extend(part.events)
+            joined_part.events.extend(part.events)
     return tuple(joined.values())
 
 
@@ -38,18 +38,18 @@ def split(
 ) -> list[Result]:
     """Return the result of each part of a repeated call. `stored` is for the joined parts."""
     latest: dict[str, Result] = {}
-    for whole, (stream, count, version, position) in zip(joined, stored, strict=True):
+    for joined_part, (stream, count, version, position) in zip(joined, stored, strict=True):
         before = _result(tx, stream, 0, version - count) if count else None
-        latest[whole.stream] = before or (stream, 0, version, position)
+        latest[joined_part.stream] = before or (stream, 0, version, position)
     results: list[Result] = []
     for part in parts:
         stream, _, version, position = latest[part.stream]
         count = len(part.events)
-        found = (
+        result = (
             _result(tx, stream, count, version + count) if count else (stream, 0, version, position)
         )
-        latest[part.stream] = found
-        results.append(found)
+        latest[part.stream] = result
+        results.append(result)
     return results
 
 

@@ -21,7 +21,7 @@ def close(tx: Tx, command: Close) -> Done:
     """Record that this entry is the last one of its period."""
     tx.set_meta(_CLOSED, tx.state.seq)
     tx.set_meta(_SUCCESSOR, command.successor)
-    tx.set_meta(_CLOSED_AS, _store(tx.meta))
+    tx.set_meta(_CLOSED_AS, _store_identity(tx.meta))
     return Done()
 
 
@@ -31,22 +31,22 @@ def last_close(meta: Mapping[str, Any]) -> tuple[int, str]:
     A restored or copied store begins another log. `Adopt` cannot drop these rows instead, because
     an earlier release may restore a file of machine version 2 that has them.
     """
-    is_own = meta.get(_CLOSED_AS) == _store(meta)
+    is_own = meta.get(_CLOSED_AS) == _store_identity(meta)
     return (meta[_CLOSED], meta[_SUCCESSOR]) if is_own else (0, "")
 
 
-def _store(meta: Mapping[str, Any]) -> str:
+def _store_identity(meta: Mapping[str, Any]) -> str:
     return f"{meta.get('database')} {meta.get('incarnation')}"
 
 
 def record_log(tx: Tx, command: RecordLog) -> Done:
-    """Replace the record of a log if it has the expected version. The outcome says if it had."""
+    """Replace the record of a log if it has the expected version. The outcome is True if so."""
     if LOG_RECORDS not in tx.meta:
         tx.run("create_log_records")
         tx.set_meta(LOG_RECORDS, 0)
-    if command.expected != _version(tx, command.incarnation):
+    if command.expected != _record_version(tx, command.incarnation):
         return Done(value=False)
-    if command.listed is not UNSET and command.listed != _version(tx, SHARED_LIST):
+    if command.listed is not UNSET and command.listed != _record_version(tx, SHARED_LIST):
         return Done(value=False)
     version = tx.meta[LOG_RECORDS] + 1
     tx.run("set_log_record", version, command.incarnation, command.record)
@@ -54,6 +54,6 @@ def record_log(tx: Tx, command: RecordLog) -> Done:
     return Done(value=True)
 
 
-def _version(tx: Tx, incarnation: int) -> int:
+def _record_version(tx: Tx, incarnation: int) -> int:
     rows = tx.all("log_record_version", incarnation)
     return rows[0][0] if rows else 0

@@ -12,18 +12,18 @@ from pyesdb.model.outcomes import Done
 
 
 def redact(tx: Tx, command: Redact) -> Done:
-    """Replace the data of events. The outcome is how many; data of another length is skipped."""
+    """Replace the data of events. Skip data of another length. The outcome is the count."""
     tx.flush()
     return Done(sum(_replace(tx, position, data) for position, data in command.events))
 
 
 def _replace(tx: Tx, position: int, data: bytes) -> bool:
-    found = tx.all("event_place", position)
-    if not found or found[0][2] != len(data):
+    places = tx.all("event_place", position)
+    if not places or places[0][2] != len(data):
         return False
-    stream, version, _ = found[0]
-    whole = tx.all("cut_whole_before", stream, version)[0][0]
-    first = 0 if whole is None else whole + 1
+    stream, version, _ = places[0]
+    previous_end = tx.all("cut_whole_before", stream, version)[0][0]
+    first = 0 if previous_end is None else previous_end + 1
     tx.run("set_event_data", data, position)
     rows = tx.all("events_to_sweep", stream, first, append_length(tx, stream, first))
     content = events_digest([record_of(row) for row in rows])

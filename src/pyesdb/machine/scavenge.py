@@ -1,8 +1,9 @@
 """Scavenge: reclaim hidden events in small logged steps, and keep the other events verifiable.
 
 Positions and versions of removed events are never reused. If an append loses events, its digest
-stays. Events that persistent subscriptions still need are kept (`needed`). Unused names are erased
-in the next step (`forgetting`).
+stays in the table `pruned`, with a digest of the remaining events. Events that persistent
+subscriptions still need are kept (`still_needed`). Unused names are erased in the next step
+(`forgetting`).
 """
 
 from typing import Any
@@ -51,7 +52,7 @@ def _sweep(
     rows = tx.all("places_to_sweep", stream.id, stream.swept, limit)
     rows = [row for row in rows if row[0] < stream.first]
     complete = len(rows) < limit
-    rows = rows[: _free(tx, name, stream, needed, rows)]
+    rows = rows[: _count_unneeded(tx, name, stream, needed, rows)]
     if not rows:
         return 0, 0, True
     cut = rows[-1][0] + 1
@@ -62,7 +63,7 @@ def _sweep(
     for start in range(0, len(rows), _ROWS):
         count = min(_ROWS, len(rows) - start)
         part = tx.all("events_to_sweep", stream.id, rows[start][0], count)
-        freed += sum(_drop(tx, row) for row in part)
+        freed += sum(_drop_event(tx, row) for row in part)
     stream.swept = min(cut if cut <= stream.last else stream.last + 1, stream.first)
     if stream.swept > stream.last:  # as after a reload: the stream has no last event
         stream.last_id, stream.last_position = b"", -1
@@ -73,14 +74,14 @@ def _sweep(
     return len(rows), freed, complete
 
 
-def _free(
+def _count_unneeded(
     tx: Tx, name: str, stream: Stream, needed: NeededEvents, rows: list[tuple[Any, ...]]
 ) -> int:
     """How many of these events, counted from the first, no subscription needs."""
     count = sum(position < needed.first for _, position, _ in rows)
     while count < len(rows):
-        most = min(_ROWS, len(rows) - count)
-        for row in tx.all("events_to_sweep", stream.id, rows[count][0], most):
+        limit = min(_ROWS, len(rows) - count)
+        for row in tx.all("events_to_sweep", stream.id, rows[count][0], limit):
             if needed.by(name, row[1], record_of(row)):
                 return count
             count += 1
@@ -91,37 +92,37 @@ def _keep_digests(tx: Tx, stream: Stream, rows: list[tuple[Any, ...]], cut: int)
     first = stream.swept
     for row in rows:
         if row[2] is not None:
-            _prune(tx, stream, first, row, kept=None)
+            _record_pruned(tx, stream, first, row, kept=None)
             first = row[0] + 1
     if first == cut:
         return
-    # an append that is cut: it keeps its events from `cut` on
-    kept = tx.all("events_to_sweep", stream.id, cut, append_length(tx, stream.id, cut))
-    records = [record_of(row) for row in kept]
-    version, position, created = kept[0][0], kept[0][1], kept[0][10]
+    # the cut splits an append, whose events from `cut` on remain
+    remaining = tx.all("events_to_sweep", stream.id, cut, append_length(tx, stream.id, cut))
+    records = [record_of(row) for row in remaining]
+    version, position, created = remaining[0][0], remaining[0][1], remaining[0][10]
     digest = events_digest(records)
-    left = stored_digest(digest, stream.id, version, position, created, len(kept))
-    _prune(tx, stream, first, kept[-1], kept=left)
+    remaining_digest = stored_digest(digest, stream.id, version, position, created, len(remaining))
+    _record_pruned(tx, stream, first, remaining[-1], kept=remaining_digest)
 
 
 def append_length(tx: Tx, stream: int, cut: int) -> int:
     """How many events, from a version on, belong to the same append."""
-    count, following = 0, cut
-    while rows := tx.all("places_to_sweep", stream, following, 1000):
+    count, next_version = 0, cut
+    while rows := tx.all("places_to_sweep", stream, next_version, 1000):
         for version, _, digest in rows:
             count += 1
-            following = version + 1
+            next_version = version + 1
             if digest is not None:
                 return count
     return count
 
 
-def _prune(
+def _record_pruned(
     tx: Tx, stream: Stream, first: int, last: tuple[Any, ...], *, kept: bytes | None
 ) -> None:
-    known = tx.all("pruned_at", last[1])
-    if known:
-        first = known[0][0]
+    rows = tx.all("pruned_at", last[1])
+    if rows:
+        first = rows[0][0]
     tx.run("set_pruned", last[1], stream.id, first, last[0], last[2], kept)
 
 
@@ -131,7 +132,7 @@ def record_of(row: tuple[Any, ...]) -> Record:
     return row[3], row[4], row[5], row[6], row[7], row[8], tags
 
 
-def _drop(tx: Tx, row: tuple[Any, ...]) -> int:
+def _drop_event(tx: Tx, row: tuple[Any, ...]) -> int:
     position, record = row[1], record_of(row)
     for tag in record[6]:
         tx.run("drop_event_tag", tag, position)
@@ -139,7 +140,7 @@ def _drop(tx: Tx, row: tuple[Any, ...]) -> int:
             tx.run("drop_recent_tag", tag, position)
         tx.forget_newest(tag, position)
     paths = tx.settings.indexed_payload
-    if tx.todo:  # also of an index that is being dropped: nothing of the event may stay
+    if tx.todo:  # include indexes that are being dropped, so no trace of the event remains
         paths = tuple(sorted({*paths, *unfinished_indexes(tx.meta)}))
     if paths and (record[3] is None or is_json(record[3])):
         for index_row in payload_rows(paths, record[4], position):

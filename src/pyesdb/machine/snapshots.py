@@ -18,11 +18,11 @@ def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
         )
     key = (command.stream, command.source, command.version)
     content = (command.content_type, command.data, command.metadata)
-    found = tx.all("snapshot", *key)
-    if found:
-        if found[0][:3] == content:
-            return Done(found[0][3])
-        return refuse("snapshot_conflict", **_named(command))
+    rows = tx.all("snapshot", *key)
+    if rows:
+        if rows[0][:3] == content:
+            return Done(rows[0][3])
+        return refuse("snapshot_conflict", **_key_fields(command))
     tx.run(
         "add_snapshot",
         command.source,
@@ -40,13 +40,13 @@ def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
 def delete(tx: Tx, command: DeleteSnapshot) -> Done | Refused:
     """Delete one snapshot, or all of a source and stream."""
     if command.version is None:
-        found = tx.all("drop_snapshots", command.stream, command.source)
+        rows = tx.all("drop_snapshots", command.stream, command.source)
     else:
-        found = tx.all("drop_snapshot", command.stream, command.source, command.version)
-    if not found:
-        return refuse("snapshot_not_found", **_named(command))
-    return Done(len(found))
+        rows = tx.all("drop_snapshot", command.stream, command.source, command.version)
+    if not rows:
+        return refuse("snapshot_not_found", **_key_fields(command))
+    return Done(len(rows))
 
 
-def _named(command: RecordSnapshot | DeleteSnapshot) -> dict[str, str | int | None]:
+def _key_fields(command: RecordSnapshot | DeleteSnapshot) -> dict[str, str | int | None]:
     return {"stream": command.stream, "source": command.source, "version": command.version}

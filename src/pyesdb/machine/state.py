@@ -7,7 +7,8 @@ from typing import Any
 import msgspec
 
 MACHINE_VERSION = 4
-"""The rules of this code. DESIGN.md says which rules came with which version.
+"""The newest machine version that this release implements. DESIGN.md says which rules came with
+which version.
 
 Files of older versions are readable. The first new entry raises them: to this version outside a
 cluster, and to the cluster's version inside one.
@@ -20,7 +21,7 @@ PASSING_LIMITS_SINCE = 4
 """The first version in which a refusal by a limit does not bind a new call with the same id."""
 FIRST_VERSION_RECORDED_SINCE = 4
 """From this version on, a store begins at the version that the catalog records for it. Nodes of
-earlier releases would ignore that record, and make another file."""
+earlier releases would ignore that record, and create a different file."""
 
 ACTIVE, DELETED, TOMBSTONED = 0, 1, 2
 
@@ -87,9 +88,9 @@ def decode_state(data: Any) -> State:
 def newest_state(
     ask: Callable[[str], Iterable[Sequence[Any]]], decode: Callable[[Any], State] = decode_state
 ) -> State:
-    """The state after the last entry of a store; `ask` gives the rows of a named statement.
+    """The state after the last entry of a store; `ask` returns the rows of a named statement.
 
-    An entry with events has its state beside the last of them, any other one in a table.
+    An entry stores its state in the row of its last event. Without events, it uses a table.
     """
     rows = [*ask("last_state"), *ask("last_event_state")]
     states = [decode(row[0]) for row in rows if row[0]]

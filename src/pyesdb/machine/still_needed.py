@@ -22,27 +22,28 @@ class NeededEvents:
     """The events that the subscriptions of a store need, at one moment of its file."""
 
     def __init__(self, ask: Ask) -> None:
-        self._ask = ask
+        self._query = ask
         cursor = ask("subscription_cursors")[0][0]
-        owed = ask("owed_positions")[0][0]
+        unacked = ask("owed_positions")[0][0]
         self.first = min(
-            POSITION_MAX if cursor is None else cursor + 1, POSITION_MAX if owed is None else owed
+            POSITION_MAX if cursor is None else cursor + 1,
+            POSITION_MAX if unacked is None else unacked,
         )
         """No subscription needs an event before this position."""
-        self._rows: list[tuple[int, str, Selector, int]] | None = None
+        self._subscriptions: list[tuple[int, str, Selector, int]] | None = None
 
     def by(self, stream: str, position: int, record: Record) -> list[str]:
         """The names of the subscriptions that need an event."""
         if position < self.first:
             return []
-        if self._rows is None:
-            self._rows = [
+        if self._subscriptions is None:
+            self._subscriptions = [
                 (id_, name, Selector(decode_clauses(clauses)), cursor)
-                for id_, name, clauses, cursor in self._ask("subscriptions")
+                for id_, name, clauses, cursor in self._query("subscriptions")
             ]
         return [
             name
-            for id_, name, selector, cursor in self._rows
+            for id_, name, selector, cursor in self._subscriptions
             if self._needs(id_, selector, cursor, stream, position, record)
         ]
 
@@ -50,7 +51,7 @@ class NeededEvents:
         self, id_: int, selector: Selector, cursor: int, stream: str, position: int, record: Record
     ) -> bool:
         if position <= cursor:
-            return bool(self._ask("owes", id_, position))
+            return bool(self._query("owes", id_, position))
 
         def document() -> Any:
             try:

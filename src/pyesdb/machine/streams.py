@@ -39,35 +39,41 @@ def delete(tx: Tx, command: DeleteStream) -> Done | Refused:
         return tombstoned(command.stream)
     if stream.state == DELETED and not command.tombstone:
         return deleted(command.stream)
-    if refusal := _expected(command, stream):
+    if refusal := _check_delete_version(command, stream):
         return refusal
     stream.state = TOMBSTONED if command.tombstone else DELETED
     stream.first = stream.last + 1
     tx.touch(command.stream, stream)
-    tx.run("drop_stream_snapshots", command.stream)
+    tx.run("drop_stream_snapshots", command.stream)  # a revived stream must not load its old state
     drop_deferred(tx, stream.id)
-    _revise(tx, stream)
+    _increment_revision(tx, stream)
     return Done()
 
 
 def _add_unused(tx: Tx, name: str) -> Stream | Refused:
-    """Add a stream without events. Like a deleted stream, it becomes active with an append."""
-    most = tx.settings.max_streams
-    if most is not None and tx.state.streams >= most:
-        return over_limit("max_streams", most, tx.state.streams + 1)
+    """Add a stream without events. Like a deleted stream, it becomes active with an append.
+
+    It has the state DELETED, because older clients and the SQL views would not know a new state.
+    """
+    limit = tx.settings.max_streams
+    if limit is not None and tx.state.streams >= limit:
+        return over_limit("max_streams", limit, tx.state.streams + 1)
     stream = tx.add_stream(name)
     stream.state = DELETED
     return stream
 
 
-def _revise(tx: Tx, stream: Stream) -> int | None:
-    """Count a change of a stream's metadata, and return the new revision."""
+def _increment_revision(tx: Tx, stream: Stream) -> int | None:
+    """Count a change of a stream's metadata, and return the new revision.
+
+    Revisions have their own table, because a file of machine version 2 cannot have the column.
+    """
     if tx.meta["machine"] < REVISIONS_SINCE:
         return None
     return tx.all("raise_revision", stream.id)[0][0]
 
 
-def _expected(command: DeleteStream, stream: Stream) -> Refused | None:
+def _check_delete_version(command: DeleteStream, stream: Stream) -> Refused | None:
     expected = command.expected
     if expected == ANY or expected == stream.last:
         return None
@@ -91,23 +97,25 @@ def usable(tx: Tx, name: str) -> Stream | Refused:
 
 
 def truncate(tx: Tx, command: TruncateStream) -> Done | Refused:
-    """Hide the events below a version, at most all that exist."""
+    """Hide the existing events below a version. Future events are never hidden."""
     stream = usable(tx, command.stream)
     if isinstance(stream, Refused):
         return stream
     if min(command.before, stream.last + 1) > stream.first:
         stream.first = min(command.before, stream.last + 1)
         tx.touch(command.stream, stream)
-        _revise(tx, stream)
+        _increment_revision(tx, stream)
     return Done()
 
 
-def _to_describe(tx: Tx, command: SetStreamMetadata) -> Stream | Refused:
+def _metadata_target(tx: Tx, command: SetStreamMetadata) -> Stream | Refused:
     """Return the stream whose metadata may be changed. A missing one is added after all checks."""
     name, stream = command.stream, tx.stream(command.stream)
-    found = usable(tx, name)
-    if isinstance(found, Refused) and (found.code == "stream_tombstoned" or not command.missing_ok):
-        return found
+    lookup = usable(tx, name)
+    if isinstance(lookup, Refused) and (
+        lookup.code == "stream_tombstoned" or not command.missing_ok
+    ):
+        return lookup
     if command.revision is not UNSET:
         rows = tx.all("stream_revision", stream.id) if stream else None
         actual = rows[0][0] if rows else 0
@@ -122,7 +130,7 @@ def set_metadata(tx: Tx, command: SetStreamMetadata) -> Done | Refused:
 
     The outcome is the new revision, unless the command is one that machine version 2 knows.
     """
-    stream = _to_describe(tx, command)
+    stream = _metadata_target(tx, command)
     if isinstance(stream, Refused):
         return stream
     stream.first = max(stream.first, min(command.before or 0, stream.last + 1))
@@ -137,7 +145,7 @@ def set_metadata(tx: Tx, command: SetStreamMetadata) -> Done | Refused:
     tx.flush()
     if "custom" in changes:
         tx.run("set_stream_custom", changes["custom"], stream.id)
-    revision = _revise(tx, stream)
+    revision = _increment_revision(tx, stream)
     return Done(revision if needs_version_3(command) else None)
 
 
@@ -149,8 +157,8 @@ def expire(tx: Tx, command: Expire) -> Done:
     """
     default = tx.settings.max_age
     tx.flush()
-    question = "aged_streams" if default is None else "all_streams"
-    rows = tx.all(question, command.after, command.limit)
+    statement = "aged_streams" if default is None else "all_streams"
+    rows = tx.all(statement, command.after, command.limit)
     tx.load_streams([name for _, name in rows])
     now = min(command.now, tx.now)
     for _, name in rows:
@@ -165,9 +173,9 @@ def _hide_before(tx: Tx, name: str, stream: Stream, created: int) -> None:
     low, high = stream.first, stream.last + 1
     while low < high:  # `created` never decreases along a stream
         middle = (low + high) // 2
-        found = tx.all("event_created", stream.id, middle)
-        if found and found[0][0] < created:
-            low = found[0][1] + 1
+        rows = tx.all("event_created", stream.id, middle)
+        if rows and rows[0][0] < created:
+            low = rows[0][1] + 1
         else:
             high = middle
     if low > stream.first:

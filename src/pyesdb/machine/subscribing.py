@@ -17,8 +17,8 @@ from pyesdb.model.subscriptions import Rules
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def _checked(settings: dict[str, Any]) -> Rules | Refused:
-    """The settings of a subscription; raises NewerFormat for those of a later release."""
+def _parse_rules(settings: dict[str, Any]) -> Rules | Refused:
+    """Parse a subscription's settings. Raises NewerFormat for settings of a later release."""
     try:
         rules = msgspec.convert(settings, Rules)
     except msgspec.ValidationError as error:
@@ -30,23 +30,23 @@ def _checked(settings: dict[str, Any]) -> Rules | Refused:
 
 def save(tx: Tx, command: c.SaveSubscription) -> Done | Refused:
     """Create a subscription. An identical one changes nothing."""
-    rules = _checked(command.settings)
+    rules = _parse_rules(command.settings)
     if isinstance(rules, Refused):
         return rules
-    found = named(tx, command.name)
-    if isinstance(found, Subscription):
+    subscription = named(tx, command.name)
+    if isinstance(subscription, Subscription):
         if command.exclusive:
             return refuse("subscription_already_exists", name=command.name, exclusive=True)
-        same = set(decode_clauses(found.clauses)) == set(command.clauses)
+        is_same = set(decode_clauses(subscription.clauses)) == set(command.clauses)
         # A program that does not know custom metadata must still start after some was added.
-        same = same and command.custom in (msgspec.UNSET, found.kept.custom)
-        if command.exist_ok or (same and found.kept.rules == rules):
-            return Done(found.id)
+        is_same = is_same and command.custom in (msgspec.UNSET, subscription.kept.custom)
+        if command.exist_ok or (is_same and subscription.kept.rules == rules):
+            return Done(subscription.id)
         return refuse("subscription_already_exists", name=command.name)
     number = max(tx.meta.get("last_subscription", 0), tx.all("last_subscription")[0][0]) + 1
     after = tx.state.position if command.after == c.AT_END else command.after
-    kept = Kept(**_fields(rules), custom=command.custom)
-    row = number, command.name, _encode(command.clauses), _encode(kept)
+    settings = Kept(**_fields(rules), custom=command.custom)
+    row = number, command.name, _encode(command.clauses), _encode(settings)
     tx.run("index_deliveries")  # an older file does not have these indexes
     tx.set_meta("last_subscription", number)
     tx.run("add_subscription", *row, after, tx.now)
@@ -59,43 +59,43 @@ def _fields(rules: Rules) -> dict[str, Any]:
 
 def update(tx: Tx, command: c.UpdateSubscription) -> Done | Refused:
     """Change settings, effective immediately, also for events in flight."""
-    found = named(tx, command.name)
-    if isinstance(found, Refused):
-        return found
-    before = found.kept
-    rules = _checked(_fields(before.rules) | command.changes)
+    subscription = named(tx, command.name)
+    if isinstance(subscription, Refused):
+        return subscription
+    previous = subscription.kept
+    rules = _parse_rules(_fields(previous.rules) | command.changes)
     if isinstance(rules, Refused):
         return rules
-    custom = before.custom if command.custom is msgspec.UNSET else command.custom or msgspec.UNSET
-    if rules == before.rules and custom == before.custom:
-        return Done(found.id)
-    found.keep(Kept(**_fields(rules), epoch=before.epoch, custom=custom))
-    if rules.ack_timeout != before.ack_timeout:
-        tx.run("shift_leases", rules.ack_timeout - before.ack_timeout, found.id)
-    if rules.in_order != before.in_order:
-        tidy.order(tx, found.id, WAITING if rules.in_order else DUE)
-    elif rules.parks_streams != before.parks_streams:
-        tidy.order(tx, found.id, None)
-    return Done(found.id)
+    custom = previous.custom if command.custom is msgspec.UNSET else command.custom or msgspec.UNSET
+    if rules == previous.rules and custom == previous.custom:
+        return Done(subscription.id)
+    subscription.keep(Kept(**_fields(rules), epoch=previous.epoch, custom=custom))
+    if rules.ack_timeout != previous.ack_timeout:
+        tx.run("shift_leases", rules.ack_timeout - previous.ack_timeout, subscription.id)
+    if rules.in_order != previous.in_order:
+        tidy.order(tx, subscription.id, WAITING if rules.in_order else DUE)
+    elif rules.parks_streams != previous.parks_streams:
+        tidy.order(tx, subscription.id, None)
+    return Done(subscription.id)
 
 
 def remove(tx: Tx, command: c.RemoveSubscription) -> Done | Refused:
     """Delete a subscription."""
-    found = named(tx, command.name)
-    if isinstance(found, Refused):
-        return found
-    tx.run("drop_subscription", found.id)
-    tidy.drop_deliveries(tx, found.id)
-    return Done(found.id)
+    subscription = named(tx, command.name)
+    if isinstance(subscription, Refused):
+        return subscription
+    tx.run("drop_subscription", subscription.id)
+    tidy.drop_deliveries(tx, subscription.id)
+    return Done(subscription.id)
 
 
 def reset(tx: Tx, command: c.ResetSubscription) -> Done | Refused:
     """Start again after a position."""
-    found = named(tx, command.name)
-    if isinstance(found, Refused):
-        return found
+    subscription = named(tx, command.name)
+    if isinstance(subscription, Refused):
+        return subscription
     after = tx.state.position if command.after == c.AT_END else command.after
-    tidy.drop_deliveries(tx, found.id)
-    tx.run("set_cursor", after, found.id)
-    found.keep(msgspec.structs.replace(found.kept, epoch=found.kept.epoch + 1))
-    return Done(found.id)
+    tidy.drop_deliveries(tx, subscription.id)
+    tx.run("set_cursor", after, subscription.id)
+    subscription.keep(msgspec.structs.replace(subscription.kept, epoch=subscription.kept.epoch + 1))
+    return Done(subscription.id)

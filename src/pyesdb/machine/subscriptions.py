@@ -21,8 +21,8 @@ DUE, IN_FLIGHT, PARKED, WAITING, OVERDUE, DEFERRED = range(6)
 WAKE_ROWS = 256
 """How many deferred events one step puts into their queues."""
 
-_clauses = msgspec.msgpack.Decoder(tuple[Clause, ...])
-_kept = msgspec.msgpack.Decoder(Kept)
+_clauses_decoder = msgspec.msgpack.Decoder(tuple[Clause, ...])
+_rules_decoder = msgspec.msgpack.Decoder(Kept)
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -37,7 +37,7 @@ class Subscription:
         self.cursor: int = row[3]
 
     def keep(self, kept: Kept) -> None:
-        """Store other settings, or another epoch."""
+        """Store new settings or a new epoch."""
         self.kept = kept
         self.tx.run("set_subscription", _encode(kept), self.id)
 
@@ -62,17 +62,17 @@ class Subscription:
             return
 
         @cache
-        def busy() -> set[int]:
+        def busy_streams() -> set[int]:
             return {row[1] for row in self.tx.all("deliveries_in_flight", self.id)}
 
         for stream in sorted(set(streams)):
-            self._set_head(stream, busy)
+            self._set_head(stream, busy_streams)
 
-    def _set_head(self, stream: int, busy: Callable[[], set[int]]) -> None:
+    def _set_head(self, stream: int, busy_streams: Callable[[], set[int]]) -> None:
         due, waiting, parked, turn = self.queue(stream)
         first = earliest(due, waiting)
         has_turn = turn is not None and (first is None or first > turn)
-        if has_turn and parked is None and stream not in busy():
+        if has_turn and parked is None and stream not in busy_streams():
             rows = self.tx.all("overdue_deliveries", self.id, stream, WAKE_ROWS)
             self.tx.find("queue_overdue", [row[0] for row in rows], WAITING, self.id)
             due, waiting, parked, turn = self.queue(stream)
@@ -80,10 +80,10 @@ class Subscription:
         if first is None:
             return
         barrier = earliest(parked, turn)
-        barred = barrier is not None and barrier < first
-        if due is not None and (barred or due != first):
+        is_blocked = barrier is not None and barrier < first
+        if due is not None and (is_blocked or due != first):
             self.tx.run("set_delivery_state", WAITING, self.id, due)
-        if not barred and waiting == first:
+        if not is_blocked and waiting == first:
             self.tx.run("set_delivery_state", DUE, self.id, first)
 
     def acknowledged(self, streams: Iterable[int]) -> None:
@@ -99,12 +99,12 @@ def earliest(one: int | None, other: int | None) -> int | None:
 
 def decode_clauses(encoded: bytes) -> tuple[Clause, ...]:
     """Decode the selector of a subscription. Raises msgspec.MsgspecError."""
-    return _clauses.decode(encoded)
+    return _clauses_decoder.decode(encoded)
 
 
 def decode_rules(encoded: bytes) -> Kept:
     """Decode the settings of a subscription. Raises msgspec.MsgspecError."""
-    return _kept.decode(encoded)
+    return _rules_decoder.decode(encoded)
 
 
 def named(tx: Tx, name: str) -> Subscription | Refused:

@@ -1,7 +1,7 @@
 """Splits large work that an entry causes into small steps, so that no entry takes long.
 
-An entry that would index all events, or change all deliveries of a subscription, notes that as a
-row of the table `meta`, and does the first step itself. So small work is done at once. `Tidy`
+An entry that would index all events, or change all deliveries of a subscription, records a task as
+a row of the table `meta`, and does the first step itself. So small work is done at once. `Tidy`
 entries do the rest.
 
     tidy index <path>            index the values of a path, or drop its index
@@ -9,8 +9,8 @@ entries do the rest.
     tidy order <number>          queue the deliveries of a subscription by its new settings
     tidy deferred <stream>       delete the deferred events of a stream that was deleted
 
-Invariants: an index is used only when nothing is left to do for it. A subscription delivers nothing
-while something is left to do for it, or while deferred events of a deleted stream are left.
+Invariants: an index is used only when it has no pending task. A subscription delivers nothing while
+it has a pending task, or while deferred events of a deleted stream remain.
 """
 
 from collections.abc import Callable, Mapping
@@ -26,9 +26,9 @@ from pyesdb.model.encoding import is_json
 from pyesdb.model.outcomes import Done, Refused
 
 STEP = 1024
-"""How much one entry does, in rows that are deleted or KiB that are read: a few milliseconds."""
-_EVENT = 4
-"""An event that is indexed, or a stream whose queue is set right, compared with such a row."""
+"""The budget of one entry, in rows deleted or KiB read. It takes a few milliseconds."""
+_EVENT_COST = 4
+"""The cost of indexing one event or reordering one stream's queue, in the units of STEP."""
 _EVENTS = 64
 """Events in memory at once. Each may have a megabyte."""
 _INDEX, _DROP, _ORDER = f"{TIDY}index ", f"{TIDY}deliveries ", f"{TIDY}order "
@@ -58,35 +58,41 @@ _order_work = msgspec.msgpack.Decoder(OrderWork).decode
 
 
 def tidy(tx: Tx) -> Done:
-    """Do the next step. The outcome is how much is left to do, in rows of `meta`."""
+    """Run the next step. The outcome is the number of pending tasks."""
     work(tx)
     return Done(len(tx.todo))
 
 
 def work(tx: Tx) -> None:
-    """Do what one entry may do."""
+    """Run pending tasks until the budget of one entry is spent."""
     tx.flush()
-    left = STEP
+    budget = STEP
     for key in tx.todo:
-        while left > 0 and key in tx.meta:
-            left -= max(1, _step_of(key)(tx, key, left))
+        while budget > 0 and key in tx.meta:
+            budget -= max(1, _step_of(key)(tx, key, budget))
 
 
 def _step_of(key: str) -> Callable[[Tx, str, int], int]:
     if key.startswith(_DEFERRED):
-        return _drop_deferred
-    return _index if key.startswith(_INDEX) else _drop if key.startswith(_DROP) else _order
+        return _drop_deferred_step
+    return (
+        _index_step
+        if key.startswith(_INDEX)
+        else _drop_deliveries_step
+        if key.startswith(_DROP)
+        else _order_step
+    )
 
 
 # -- the index of payload values
 
 
 def index(tx: Tx, before: tuple[str, ...], paths: tuple[str, ...]) -> None:
-    """The paths to index have changed."""
+    """Start to build the indexes of added paths, and to drop the indexes of removed paths."""
     for path in sorted({*before} ^ {*paths}):
-        old = path in before or _INDEX + path in tx.meta
-        made = IndexWork(path in paths, old, until=tx.state.position)
-        tx.set_meta(_INDEX + path, _encode(made))
+        has_old_rows = path in before or _INDEX + path in tx.meta
+        task = IndexWork(path in paths, has_old_rows, until=tx.state.position)
+        tx.set_meta(_INDEX + path, _encode(task))
     work(tx)
 
 
@@ -98,52 +104,52 @@ def indexed(meta: Mapping[str, Any]) -> tuple[str, ...]:
 
 
 def unfinished_indexes(meta: Mapping[str, Any]) -> set[str]:
-    """The paths whose index may have rows and may lack some."""
+    """The paths whose index is being built or dropped."""
     return {key.removeprefix(_INDEX) for key in meta if key.startswith(_INDEX)}
 
 
-def _index(tx: Tx, key: str, most: int) -> int:
-    path, todo = key.removeprefix(_INDEX), _index_work(tx.meta[key])
-    if todo.old:
-        rows = tx.all("payloads_of_path", path, most)
+def _index_step(tx: Tx, key: str, budget: int) -> int:
+    path, task = key.removeprefix(_INDEX), _index_work(tx.meta[key])
+    if task.old:
+        rows = tx.all("payloads_of_path", path, budget)
         for value, position in rows:
             tx.run("drop_event_payload", path, value, position)
-        if len(rows) < most:  # appends have indexed their events meanwhile: these go, too
-            todo.old, todo.until = False, tx.state.position
-        done = len(rows)
+        if len(rows) < budget:  # this has also deleted the rows of newer appends
+            task.old, task.until = False, tx.state.position
+        cost = len(rows)
     else:
-        done = _index_events(tx, path, todo, most)
-    if todo.old or (todo.wanted and todo.after < todo.until):
-        tx.set_meta(key, _encode(todo))
+        cost = _index_events(tx, path, task, budget)
+    if task.old or (task.wanted and task.after < task.until):
+        tx.set_meta(key, _encode(task))
     else:
         tx.drop_meta(key)
-    return done
+    return cost
 
 
-def _index_events(tx: Tx, path: str, todo: IndexWork, most: int) -> int:
-    """Index the next events; returns how much that was."""
-    done = 0
-    while done < most and todo.after < todo.until:
-        rows = tx.all("events_to_index", todo.after, todo.until, _EVENTS)
-        for todo.after, data, content_type in rows:
+def _index_events(tx: Tx, path: str, task: IndexWork, budget: int) -> int:
+    """Index the next events, and return the cost."""
+    cost = 0
+    while cost < budget and task.after < task.until:
+        rows = tx.all("events_to_index", task.after, task.until, _EVENTS)
+        for task.after, data, content_type in rows:
             if content_type is None or is_json(content_type):
-                for row in payload_rows((path,), data, todo.after):
+                for row in payload_rows((path,), data, task.after):
                     tx.new_payloads += row
-            done += _EVENT + (len(data) >> 10)
-            if done >= most:
+            cost += _EVENT_COST + (len(data) >> 10)
+            if cost >= budget:
                 break
         else:
             if len(rows) < _EVENTS:
-                todo.after = todo.until
+                task.after = task.until
         tx.flush()
-    return done
+    return cost
 
 
 # -- deliveries
 
 
 def drop_deliveries(tx: Tx, number: int) -> None:
-    """A subscription was removed or reset: its deliveries go, those in flight at once."""
+    """Start to delete a subscription's deliveries. In-flight deliveries are deleted at once."""
     tx.run("drop_in_flight", number)
     if f"{_ORDER}{number}" in tx.meta:
         tx.drop_meta(f"{_ORDER}{number}")
@@ -152,93 +158,95 @@ def drop_deliveries(tx: Tx, number: int) -> None:
 
 
 def order(tx: Tx, number: int, state: int | None) -> None:
-    """The order of a subscription has changed: its queued deliveries get this state, if any."""
-    known = tx.meta.get(f"{_ORDER}{number}")
+    """Start to reorder a subscription. Queued deliveries get `state`, unless it is None."""
+    pending = tx.meta.get(f"{_ORDER}{number}")
     if dropping(tx, number):
         return
-    if state is None and known is not None:
-        state = _order_work(known).state
+    if state is None and pending is not None:
+        state = _order_work(pending).state
     tx.set_meta(f"{_ORDER}{number}", _encode(OrderWork(state)))
     work(tx)
 
 
 def drop_deferred(tx: Tx, stream: int) -> None:
-    """A stream was deleted: drop its deferred events in all subscriptions."""
+    """Start to drop the deferred events of a deleted stream in all subscriptions."""
     if tx.defers and tx.all("deferred_of_stream", stream, 1):
         tx.set_meta(f"{_DEFERRED}{stream}", 1)
         work(tx)
 
 
 def dropping(tx: Tx, number: int) -> bool:
-    """Whether deliveries of before a reset are left."""
+    """Whether deliveries from before a reset remain."""
     return f"{_DROP}{number}" in tx.meta
 
 
 def untidy(tx: Tx, number: int) -> bool:
-    """Whether something is left to do for a subscription."""
-    own = f"{_DROP}{number}", f"{_ORDER}{number}"
-    return any(key in own or key.startswith(_DEFERRED) for key in tx.todo)
+    """Whether a pending task blocks a subscription's deliveries."""
+    own_keys = f"{_DROP}{number}", f"{_ORDER}{number}"
+    return any(key in own_keys or key.startswith(_DEFERRED) for key in tx.todo)
 
 
-def _drop(tx: Tx, key: str, most: int) -> int:
+def _drop_deliveries_step(tx: Tx, key: str, budget: int) -> int:
     number = int(key.removeprefix(_DROP))
-    rows = tx.all("next_deliveries", number, 0, most)
+    rows = tx.all("next_deliveries", number, 0, budget)
     if rows:
         tx.find("drop_owed", [row[0] for row in rows], number)
-    if len(rows) < most:
+    if len(rows) < budget:
         tx.drop_meta(key)
     return len(rows)
 
 
-def _drop_deferred(tx: Tx, key: str, most: int) -> int:
+def _drop_deferred_step(tx: Tx, key: str, budget: int) -> int:
     stream = int(key.removeprefix(_DEFERRED))
-    rows = tx.all("deferred_of_stream", stream, most)
+    rows = tx.all("deferred_of_stream", stream, budget)
     for number in sorted({number for number, _ in rows}):
         tx.find("drop_owed", [position for owner, position in rows if owner == number], number)
-        found = numbered(tx, number)
-        if isinstance(found, Subscription):  # later events may have waited for an overdue one
-            found.set_heads([stream])
-    if len(rows) < most:
+        subscription = numbered(tx, number)
+        if isinstance(
+            subscription, Subscription
+        ):  # later events may have waited for an overdue one
+            subscription.set_heads([stream])
+    if len(rows) < budget:
         tx.drop_meta(key)
     return len(rows)
 
 
-def _order(tx: Tx, key: str, most: int) -> int:
-    found, todo = numbered(tx, int(key.removeprefix(_ORDER))), _order_work(tx.meta[key])
-    if isinstance(found, Refused):  # it was removed
+def _order_step(tx: Tx, key: str, budget: int) -> int:
+    subscription, task = numbered(tx, int(key.removeprefix(_ORDER))), _order_work(tx.meta[key])
+    if isinstance(subscription, Refused):  # it was removed
         tx.drop_meta(key)
         return 1
-    if todo.state is None:
-        done = _set_heads(found, todo, most)
-        finished = done < most
+    if task.state is None:
+        cost = _set_heads(subscription, task, budget)
+        finished = cost < budget
     else:
-        done = _set_states(found, todo, todo.state, most)
-        finished = done < most and not found.kept.in_order
+        cost = _set_states(subscription, task, task.state, budget)
+        finished = cost < budget and not subscription.kept.in_order
     if finished:
         tx.drop_meta(key)
     else:
-        tx.set_meta(key, _encode(todo))
-    return done
+        tx.set_meta(key, _encode(task))
+    return cost
 
 
-def _set_states(found: Subscription, todo: OrderWork, state: int, most: int) -> int:
-    rows = found.tx.all("next_deliveries", found.id, todo.after, most)
-    queued = [position for position, before in rows if before in (DUE, WAITING)]
-    found.tx.find("set_states", queued, state, found.id)
+def _set_states(subscription: Subscription, task: OrderWork, state: int, budget: int) -> int:
+    rows = subscription.tx.all("next_deliveries", subscription.id, task.after, budget)
+    queued = [position for position, previous in rows if previous in (DUE, WAITING)]
+    subscription.tx.find("set_states", queued, state, subscription.id)
     if state == DUE:
-        overdue = [position for position, before in rows if before == OVERDUE]
-        found.tx.find("queue_overdue", overdue, DUE, found.id)
-    if len(rows) < most:
-        todo.state = None
+        overdue = [position for position, previous in rows if previous == OVERDUE]
+        subscription.tx.find("queue_overdue", overdue, DUE, subscription.id)
+    if len(rows) < budget:
+        task.state = None
     else:
-        todo.after = rows[-1][0]
+        task.after = rows[-1][0]
     return len(rows)
 
 
-def _set_heads(found: Subscription, todo: OrderWork, most: int) -> int:
-    count = max(1, most // _EVENT)
-    streams = found.tx.all("queued_streams", found.id, todo.stream, count)
-    found.set_heads(stream for (stream,) in streams)
+def _set_heads(subscription: Subscription, task: OrderWork, budget: int) -> int:
+    count = max(1, budget // _EVENT_COST)
+    streams = subscription.tx.all("queued_streams", subscription.id, task.stream, count)
+    subscription.set_heads(stream for (stream,) in streams)
     if streams:
-        todo.stream = streams[-1][0]
-    return most if len(streams) == count else _EVENT * len(streams)
+        task.stream = streams[-1][0]
+    return budget if len(streams) == count else _EVENT_COST * len(streams)

@@ -5,9 +5,9 @@ cached between entries and change with the commands. A rollback clears the cache
 again. So only committed data stays in the cache for longer than an entry.
 
 From format 3 on, events are usually written as *recent*: they enter small indexes of streams
-and tags instead of the large ones, so a commit changes few pages. An *index run* moves them on.
-Statements find both kinds through views (sqlite/formats.sql), so no outcome depends on which events
-are recent.
+and tags instead of the large ones, so a commit changes few pages. An *index run* moves them to the
+large indexes. Statements find both kinds through views (sqlite/formats.sql), so no outcome depends
+on which events are recent.
 """
 
 from collections.abc import Iterable, Sequence
@@ -32,7 +32,7 @@ from pyesdb.sqlite.statements import ROWS, rows, statement
 CACHE_MAX = 100_000
 PARAMETERS_MAX = 1 << 20
 TIDY = "tidy "
-"""The beginning of the keys in `meta` that say what is left to do (`machine.tidy`)."""
+"""The prefix of the keys of pending tasks in `meta` (`machine.tidy`)."""
 EVENT_COLUMNS = 13
 _BARE = ((10, b""), (9, b""), (7, None), (6, None))
 """The columns of an event without tags, metadata, content type and time, from right to left."""
@@ -99,11 +99,11 @@ class Tx:
 
         `first`: the arguments before the keys.
         """
-        found: list[tuple[Any, ...]] = []
+        results: list[tuple[Any, ...]] = []
         for start in range(0, len(keys), ROWS):
             part = keys[start : start + ROWS]
-            found += self._execute(rows(name, len(part)), (*first, *part)).fetchall()
-        return found
+            results += self._execute(rows(name, len(part)), (*first, *part)).fetchall()
+        return results
 
     def insert(self, name: str, columns: int, values: list[Any]) -> None:
         """Insert buffered rows, which are flat in one list, and empty the list."""
@@ -137,7 +137,7 @@ class Tx:
         self._carried: set[bytes] | None = None if self.has_recent else set()
         """The ids of the records that recent events carry. None: unknown until the next run."""
         self._flushed_bytes = self.state.bytes
-        self._cold = self._begun_at = 0
+        self._cache_misses = self._start_position = 0
         """How many streams this entry has read or created, and the position before it."""
         self.ids = list(self.all("dictionary_ids")[0])
         self.newest_record: bytes = self.all("newest_record")[0][0] or b""
@@ -167,7 +167,7 @@ class Tx:
             or self.settings.indexed_payload
             or self.settings.max_count is not None
         )
-        """Whether the store has nothing that concerns every append, such as a quota."""
+        """True if appends may use the fast path: no quota, freeze or similar rule applies."""
 
     def _clear_buffers(self) -> None:
         """Create the buffers for rows of an entry."""
@@ -213,7 +213,7 @@ class Tx:
         if seq != self.state.seq + 1:
             raise ValueError(f"entry {seq} does not follow {self.state.seq}")
         self.state.seq = seq
-        self._cold, self._begun_at = 0, self.state.position
+        self._cache_misses, self._start_position = 0, self.state.position
         self.now = self.state.clock = max(time, self.state.clock)
 
     # -- names
@@ -223,15 +223,15 @@ class Tx:
         missing = {name: name for name in names if name not in self.streams}
         if not missing:
             return
-        self._cold += len(missing)
+        self._cache_misses += len(missing)
         self._load_streams(missing)
         if KEY in self.meta:
-            hidden = {
+            erased_names = {
                 erased_name(name, self.meta) or "": name
                 for name in missing
                 if name not in self.streams
             }
-            self._load_streams(hidden)
+            self._load_streams(erased_names)
 
     def _load_streams(self, missing: dict[str, str]) -> None:
         """Read rows by their stored names; the values are the names that the caller uses."""
@@ -278,28 +278,28 @@ class Tx:
             self.newest[id_] = newest or 0
 
     def forget_newest(self, tag: str, position: int) -> None:
-        """An event was removed: if it was the newest one of a tag, read which one is now."""
+        """Reload a tag's newest position if the event at that position was removed."""
         id_ = self.tags.get(tag)
         if id_ is not None and self.newest[id_] == position:
             self.newest[id_] = self.all("newest_of_tag", id_)[0][0] or 0
 
     def type_id(self, name: str) -> int:
         """The id of a type; a new type gets one."""
-        found = self.types.get(name)
-        if found is None:
+        id_ = self.types.get(name)
+        if id_ is None:
             self.ids[1] += 1
-            found = self.types[name] = self.ids[1]
-            self.new_types += (found, name)
-        return found
+            id_ = self.types[name] = self.ids[1]
+            self.new_types += (id_, name)
+        return id_
 
     def tag_id(self, name: str) -> int:
         """The id of a tag; a new tag gets one."""
-        found = self.tags.get(name)
-        if found is None:
+        id_ = self.tags.get(name)
+        if id_ is None:
             self.ids[2] += 1
-            found = self.tags[name] = self.ids[2]
-            self.new_tags += (found, name)
-        return found
+            id_ = self.tags[name] = self.ids[2]
+            self.new_tags += (id_, name)
+        return id_
 
     # -- rows
 
@@ -327,7 +327,7 @@ class Tx:
             self.dirty.clear()
 
     def _write_events(self, *, with_records: bool) -> None:
-        events, recent = self.new_events, self.has_recent and self._pays_to_defer()
+        events, recent = self.new_events, self.has_recent and self._should_defer_indexing()
         if not recent:
             self._write_indexed_events()
         elif with_records:
@@ -351,7 +351,7 @@ class Tx:
         else:
             self.insert("add_events", EVENT_COLUMNS, events)
 
-    def _pays_to_defer(self) -> bool:
+    def _should_defer_indexing(self) -> bool:
         """Whether the buffered events cost less as recent events.
 
         Many events of one stream, or of new streams, share their index pages anyway. A stream that
@@ -363,11 +363,14 @@ class Tx:
             self.state.bytes - self._flushed_bytes <= count * _RECENT_BYTES
             and len(self.new_event_tags) <= 2 * count * _RECENT_TAGS
             and not self._run_is_due()
-            and (count <= FEW or count <= 2 * (len(set(events[1::EVENT_COLUMNS])) - self._cold))
+            and (
+                count <= FEW
+                or count <= 2 * (len(set(events[1::EVENT_COLUMNS])) - self._cache_misses)
+            )
         )
 
     def _run_is_due(self) -> bool:
-        return self._begun_at // RUN != self.state.position // RUN
+        return self._start_position // RUN != self.state.position // RUN
 
     def _carry_records(self) -> None:
         """Move a buffered record into each buffered event, as one more column, if any is left."""
@@ -389,7 +392,7 @@ class Tx:
             self._carried = set()
 
     def migrate(self) -> None:
-        """Give the file the format of its machine version, if it has an older one."""
+        """Migrate an older file to the format of its machine version."""
         target = formats.format_for(self.meta["machine"])
         if self._format < target:
             formats.migrate(self._connection, target)
