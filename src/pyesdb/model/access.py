@@ -1,7 +1,7 @@
 """Access tokens of a server: who has one, which stores it opens, and what it may do there.
 
-A token is random, so nobody can guess it, and its digest needs no slow hash. Only the digest is
-stored and sent; whoever adds a token makes it.
+A token is random and cannot be guessed, so its digest needs no slow hash. The client that adds a
+token generates it, and only the digest is sent and stored.
 """
 
 import re
@@ -22,11 +22,10 @@ Need = tuple[Right, str]
 """A right and the store on which it is needed. SYSTEM stands for the whole database."""
 RIGHTS: tuple[Right, ...] = get_args(Right)
 _INCLUDED: dict[Right, tuple[Right, ...]] = {"manage": RIGHTS[:3], "admin": RIGHTS}
-"""Who manages a store reads and writes it, too. A token that may only
-write appends."""
+"""The rights that a right implies. "write" does not imply "read"."""
 
 _PREFIX = "pyesdb_"
-"""Tools that search for lost secrets find a token by it."""
+"""Lets secret scanners recognise a leaked token."""
 _TOKEN = re.compile(rf"{_PREFIX}[A-Za-z0-9_-]{{43}}(?![A-Za-z0-9_-])")
 _IN_ADDRESS = re.compile(
     r"((?:esdb|kurrentdb|kdb)(?:\+discover)?:/+)(?!USER:PASSWORD@|STORE:TOKEN@)\S*@", re.IGNORECASE
@@ -35,14 +34,14 @@ _IN_ADDRESS = re.compile(
 _NAME = re.compile(r"[a-z][a-z0-9_-]{0,62}\Z")
 LOCAL, PEER, CLUSTER = "local", "node", "cluster-secret"
 ANYBODY, UNKNOWN = "anybody", "unknown"
-"""Names in the audit of clients without a token of their own: they have the local one, are another
-node of the cluster, have the secret of the cluster, need none, or have none that is valid."""
+"""Audit names of clients without their own token: a client with the local token, another
+node, a client with the cluster's secret, one that needs no token, and one without a valid token."""
 _PATTERN = re.compile(r"[a-z0-9_*?-]{1,63}\Z")
 _PATTERNS_MAX = 100
 
 
 class Secret(str):
-    """A token as text. It is not shown where values are, as in logs and tracebacks."""
+    """A token as text. Its `repr` is masked, so logs and tracebacks do not show it."""
 
     __slots__ = ()
 
@@ -75,23 +74,23 @@ def has_token(text: str) -> bool:
 
 
 def masked(text: str) -> str:
-    """A text without tokens, and without the secrets of addresses."""
+    """Mask the tokens in a text, and the secrets in its addresses."""
     return _TOKEN.sub("***", _IN_ADDRESS.sub(r"\1***@", text))
 
 
 def digest_of(secret: str) -> bytes:
-    """What is stored of a token."""
+    """The digest that is stored in place of a token."""
     return sha256(secret.encode("utf-8", "replace")).digest()
 
 
 def matches(store_id: str, patterns: Iterable[str]) -> bool:
-    """Whether one of the patterns stands for a store. None stands for the catalog."""
+    """Whether any pattern matches a store. No pattern matches the catalog."""
     return store_id != SYSTEM and any(fnmatchcase(store_id, pattern) for pattern in patterns)
 
 
 def all_rights(may: Iterable[Right]) -> frozenset[Right]:
-    """The rights that are given, and those that they include."""
-    return frozenset(each for right in may for each in _INCLUDED.get(right, (right,)))
+    """The granted rights, and the rights that they imply."""
+    return frozenset(implied for right in may for implied in _INCLUDED.get(right, (right,)))
 
 
 def check_token_name(name: object) -> str:
@@ -110,30 +109,30 @@ def check_token_name(name: object) -> str:
 def check_grant(
     stores: Iterable[str], may: Iterable[str], calls_per_second: int | None
 ) -> tuple[tuple[str, ...], tuple[Right, ...]]:
-    """Check what a token may do, and return it in order; raises RequestError."""
+    """Check and normalize a token's store patterns and rights; raises RequestError."""
     if isinstance(stores, str) or isinstance(may, str):
         raise RequestError(
             'the arguments stores and may must be lists: stores=["tenant-*"], may=["read"]'
         )
-    patterns, wanted = tuple(dict.fromkeys(stores)), set(may)
+    patterns, rights = tuple(dict.fromkeys(stores)), set(may)
     for pattern in patterns:
         if not isinstance(pattern, str) or not _PATTERN.match(pattern):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise RequestError(
                 f"{pattern!r:.80} cannot match any store: use letters, digits, - and _, * for any "
                 "characters, ? for one"
             )
-    if unknown := wanted.difference(RIGHTS):
-        raise RequestError(f"unknown right {min(map(str, unknown))!r:.80}: use {_words()}")
-    if not wanted or not patterns or len(patterns) > _PATTERNS_MAX:
+    if unknown := rights.difference(RIGHTS):
+        raise RequestError(f"unknown right {min(map(str, unknown))!r:.80}: use {_format_rights()}")
+    if not rights or not patterns or len(patterns) > _PATTERNS_MAX:
         raise RequestError(f"a token needs 1-{_PATTERNS_MAX} store patterns and at least one right")
-    if "admin" in wanted and "*" not in patterns:
+    if "admin" in rights and "*" not in patterns:
         raise RequestError(
             '"admin" is a right on the whole database: grant it only with the store pattern "*"'
         )
     if calls_per_second is not None and not 0 < calls_per_second <= 1_000_000:
         raise RequestError("calls_per_second must be from 1 to 1,000,000")
-    return patterns, tuple([right for right in RIGHTS if right in wanted])
+    return patterns, tuple([right for right in RIGHTS if right in rights])
 
 
-def _words() -> str:
+def _format_rights() -> str:
     return ", ".join(RIGHTS)

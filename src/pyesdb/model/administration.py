@@ -1,6 +1,6 @@
-"""Requests about the stores of a database, as data: what `Database` does to and with whole stores.
+"""Administrative requests: the operations of `Database` on whole stores, as data.
 
-The public classes make a request, and the backend answers it. A request says in its base class what
+The public classes make a request, and the backend answers it. A request's base class declares what
 `administer(request)` returns. It also declares the right that it needs, its routing, and the checks
 of its fields, which run in the client and before its handler. Class names are tags on the wire.
 """
@@ -100,7 +100,7 @@ class CreateStore(Request[None], frozen=True):
     template: TemplateName | None = None
 
     def needs_newest_catalog(self) -> bool:
-        """With `exist_ok`, it must find a store also without a majority."""
+        """With `exist_ok`, it must find a store even without a majority."""
         return not self.exist_ok
 
 
@@ -182,7 +182,7 @@ class DescribeStore(Request[StoreInfo], frozen=True):
 class UpdateStore(Request[StoreConfig], frozen=True):
     """Change settings of a store; the answer is all of them."""
 
-    LONG = True  # it may index what is stored
+    LONG = True  # it may index the stored events
     RIGHT = "manage"
 
     store_id: StoreIdOrSystem
@@ -246,7 +246,7 @@ class CompareBackup(Request[bool], frozen=True):
 
 
 class RestoreBackup(Request[str], frozen=True):
-    """Make a store of a backup; the answer is its id."""
+    """Create a store from a backup; the answer is its id."""
 
     LONG = True
     ROUTE = "client"
@@ -256,7 +256,7 @@ class RestoreBackup(Request[str], frozen=True):
 
 
 class CopyStore(Request[None], frozen=True):
-    """Make a store of another one, perhaps of a part of it."""
+    """Create a store from all or part of another store."""
 
     LONG = True
     REPLICA = "source", "current"
@@ -272,7 +272,7 @@ class CopyStore(Request[None], frozen=True):
 
 
 class AddToken(Request[None], frozen=True):
-    """Add an access token, of which only the digest is known here."""
+    """Add an access token. The request carries only its digest."""
 
     name: str
     digest: bytes
@@ -322,7 +322,7 @@ class RestoreCatalog(Request[None], frozen=True):
 class Audit(Request[Page], frozen=True):
     """The next lifecycle events after a position.
 
-    `before`: where the audit ends. The first answer says it: behind its `head`.
+    `before`: where the audit ends. Pass the position after the `head` of the first answer.
     """
 
     CHANGES = False
@@ -338,27 +338,27 @@ class Audit(Request[Page], frozen=True):
 
 
 class ListFigures(Request[list[StoreFigures]], frozen=True):
-    """The figures of all stores, by id, for monitoring."""
+    """The statistics of all stores, by id, for monitoring."""
 
     CHANGES = False
     RIGHT = None
 
 
 class ListCopies(Request[list[CopyState]], frozen=True):
-    """The copies of stores that this node of a cluster has. The catalog is one of them."""
+    """The replicas on this cluster node, including the catalog's."""
 
     CHANGES = False
 
     store_id: str | None = None
-    """Only this one."""
+    """List only this store."""
     durable: bool = False
-    """Sync the copies before the answer, so that a power cut takes nothing of what it says."""
+    """Sync the replicas first, so that the reported state survives a power cut."""
     marks: bool = False
-    """Also give the chain after earlier entries, so that copies in use can be compared."""
+    """Include the chain after earlier entries, so that active replicas can be compared."""
     removed: bool = False
-    """Also those in the trash."""
+    """Include the stores in the trash."""
     store_ids: tuple[str, ...] | None = None
-    """Only these. A node of an earlier release lists all."""
+    """List only these stores. A node of an earlier release lists all."""
 
 
 class ListClients(Request[list[ClientFigures]], frozen=True):
@@ -369,13 +369,13 @@ class ListClients(Request[list[ClientFigures]], frozen=True):
 
 
 class DescribeServer(Request[ServerState], frozen=True):
-    """The version and the clock of whoever answers."""
+    """The version and the clock of the process that answers."""
 
     CHANGES = False
 
 
 class DescribeCluster(Request[ClusterState], frozen=True):
-    """The nodes of a cluster, and how far each has the stores. Only a running node knows it."""
+    """A cluster's nodes and the progress of their replicas. Only a running node can answer."""
 
     CHANGES = False
 
@@ -384,20 +384,20 @@ class DescribeCluster(Request[ClusterState], frozen=True):
 
 
 class DrainNode(Request[None], frozen=True):
-    """Let a node of a cluster give its stores to the others, or take that back."""
+    """Move a node's stores to the other nodes, or cancel the drain."""
 
     node: str
     drained: bool = True
 
 
 class UpgradeCluster(Request[ClusterUpgrade], frozen=True):
-    """Let a cluster follow the newest machine version of its nodes, if all of them know it."""
+    """Raise a cluster to the newest machine version of its nodes, if all of them support it."""
 
 
 class DescribeLogs(Request[int], frozen=True):
-    """How often the logs of a cluster have begun, as far as a node knows.
+    """How many times the cluster's logs have been started, as far as this node knows.
 
-    0 if it has another `database` than the node that asks. "": that one has none yet.
+    The answer is 0 if this node has a different `database`. A caller without a database sends "".
     """
 
     CHANGES = False
@@ -419,14 +419,14 @@ class PlanRecovery(Request[LogRecovery], frozen=True):
 
 
 class RecoverLogs(Request[LogRecovery], frozen=True):
-    """Make new logs for the stores of a cluster whose logs are lost."""
+    """Create new logs for the stores of a cluster whose logs are lost."""
 
     LONG = True
     ROUTE = "this node"
 
 
 class SetCopyAside(Request[None], frozen=True):
-    """Move a node's copy of a store to its trash, and let it copy that of another node."""
+    """Move a node's replica of a store to its trash, and fetch a new one from another node."""
 
     ROUTE = "this node"
 
@@ -435,7 +435,7 @@ class SetCopyAside(Request[None], frozen=True):
 
 
 class AbandonStream(Request[CopyState | None], frozen=True):
-    """Apply no further entry of a period's stream. The answer is the node's copy of the store."""
+    """Apply no further entry of a period's stream. The answer is the state of the replica."""
 
     CHANGES = False
 
@@ -464,7 +464,7 @@ class FinishErasure(Request[bool], frozen=True):
 
 
 class EraseTraces(Request[str], frozen=True):
-    """Remove what one node still has of erased data. The answer says what is left; "": nothing."""
+    """Remove a node's traces of erased data. The answer describes what remains, or is ""."""
 
     CHANGES = False
     LONG = True
@@ -477,7 +477,7 @@ class EraseTraces(Request[str], frozen=True):
 
 
 class VerifyCopy(Request[VerifyResult], frozen=True):
-    """Whether the file of a store on one node of a cluster says what was written."""
+    """Verify the integrity of a store's replica on one node."""
 
     CHANGES = False
     LONG = True
@@ -487,7 +487,7 @@ class VerifyCopy(Request[VerifyResult], frozen=True):
 
 
 class VerifyCatalog(Request[VerifyResult], frozen=True):
-    """Whether the file of the catalog says what was written."""
+    """Verify the integrity of the catalog's file."""
 
     CHANGES = False
     LONG = True
@@ -503,7 +503,7 @@ class Job(msgspec.Struct, Generic[T], frozen=True, tag=True):
 
 
 class Verify(Job[VerifyResult], frozen=True):
-    """Whether the file of the store says what was written."""
+    """Verify the integrity of the store's file."""
 
     RIGHT = "read"
 

@@ -1,8 +1,8 @@
-"""Admission: whether a command is as the public classes make it. For commands of other processes.
+"""Validates the commands that other processes send.
 
-The machine believes a command: its sizes, digests and ranges. An embedded caller makes its commands
-with the checks of the public classes, so they are not checked again. What a client sends passes
-`admit` first, and nothing that it accepts makes the machine raise an exception.
+The machine trusts a command's sizes, digests and ranges. Embedded callers create commands through
+the public classes, which have already checked them. A client's command must pass `admit` first. No
+accepted command makes the machine raise an exception.
 """
 
 from collections.abc import Iterable
@@ -35,152 +35,152 @@ _INT_MAX = (1 << 63) - 1
 
 
 def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
-    """Check a command of a client; raises RequestError or one of its kinds.
+    """Check a command of a client; raises RequestError or a subclass.
 
     Raises AccessDenied for a command that only the node itself may propose.
     """
     match command:
         case c.AppendEvents():
-            _append(command)
+            _check_append(command)
         case c.DeleteStream():
             check_target(command.stream)
-            _expected(command.expected)
+            _check_expected(command.expected)
         case c.TruncateStream():
-            _kept(command.stream)
-            _int(command.before, "before")
+            _check_retention_target(command.stream)
+            _check_int(command.before, "before")
         case c.SetStreamMetadata():
-            _kept(command.stream)
-            _stream_metadata(command.changes)
-            _ints((command.before or 0, command.revision or 0), "a version or a revision")
+            _check_retention_target(command.stream)
+            _check_stream_metadata(command.changes)
+            _check_ints((command.before or 0, command.revision or 0), "a version or a revision")
         case c.RecordSnapshot():
-            _snapshot(command)
+            _check_snapshot(command)
         case c.DeleteSnapshot():
             check_label(command.source, "source")
             check_stream(command.stream)
             if command.version is not None:
-                _int(command.version, "version")
+                _check_int(command.version, "version")
         case c.SaveSubscription():
             check_label(command.name, "the name of a subscription")
-            _clauses(command.clauses, payload=True)
-            _int(command.after, "after", least=c.AT_END)
-            _rules(command.settings, command.custom or b"")
+            _check_clauses(command.clauses, payload=True)
+            _check_int(command.after, "after", least=c.AT_END)
+            _check_rules(command.settings, command.custom or b"")
         case c.UpdateSubscription():
             check_label(command.name, "the name of a subscription")
-            _rules(command.changes, command.custom or b"")
+            _check_rules(command.changes, command.custom or b"")
         case c.RemoveSubscription():
             check_label(command.name, "the name of a subscription")
         case c.ResetSubscription():
             check_label(command.name, "the name of a subscription")
-            _int(command.after, "after", least=c.AT_END)
+            _check_int(command.after, "after", least=c.AT_END)
         case c.Claim() | c.Settle():
-            _settled(command)
+            _check_claim_or_settle(command)
         case c.Gone():
-            _consumer(command.subscription, command.consumer)
+            _check_consumer(command.subscription, command.consumer)
         case c.Tick():
-            _int(command.subscription, "subscription")
+            _check_int(command.subscription, "subscription")
         case c.Unpark():
             check_label(command.name, "the name of a subscription")
-            _positions(command.positions or ())
-            _int(command.after, "after")
-            _int(command.limit, "limit", least=1)
+            _check_positions(command.positions or ())
+            _check_int(command.after, "after")
+            _check_int(command.limit, "limit", least=1)
         case c.Barrier():
             pass
         case _:
             raise AccessDenied(
                 f"{type(command).__name__} is an internal command that only the node may propose"
             )
-    _stamp(command)
+    _check_common_fields(command)
 
 
-def _stamp(command: c.Command) -> None:
+def _check_common_fields(command: c.Command) -> None:
     """Check the fields of every command, and compute its digest again."""
     if len(command.id) != 16:
         raise RequestError("the id of a command must have 16 bytes")
-    _int(command.expires, "expires")
+    _check_int(command.expires, "expires")
     if command.digest != c.digest_again(command):
         raise RequestError("the digest of the command does not match its content")
     if isinstance(command, c.AppendEvents):
-        return  # its parts are checked, and so are the sizes of its names when its digest is made
+        return  # its parts were checked before, and computing the digest checked its size
     size = c.encoded_size(command)
     if size > limits.COMMAND_BYTES_MAX:
         raise over_limit("command_bytes", limits.COMMAND_BYTES_MAX, size)
 
 
-def _int(value: int, what: str, *, least: int = 0, most: int = limits.POSITION_MAX) -> None:
+def _check_int(value: int, what: str, *, least: int = 0, most: int = limits.POSITION_MAX) -> None:
     if not least <= value <= most:
         raise RequestError(f"{what} must be from {least} to {most}, not {value}")
 
 
-def _kept(stream: str) -> None:
-    """Check a stream whose retention users may set: theirs, and that of events without a stream."""
+def _check_retention_target(stream: str) -> None:
+    """Check the target of a retention change: a user's stream, or `$events`."""
     if stream != EVENTS:
         check_target(stream)
 
 
-def _expected(expected: int) -> None:
-    _int(expected, "expected", least=EXISTS)
+def _check_expected(expected: int) -> None:
+    _check_int(expected, "expected", least=EXISTS)
 
 
 # -- appends
 
 
-def _append(command: c.AppendEvents) -> None:
+def _check_append(command: c.AppendEvents) -> None:
     parts = command.appends
-    events = size = 0
+    event_count = size = 0
     for part in parts:
-        events += len(part.events)
+        event_count += len(part.events)
         size += part.size
     if not command.many and (len(parts) != 1 or command.begins):
         raise RequestError("an append to one stream must have one part, and no first version")
     if command.begins:
-        _beginnings(parts, command.begins)
+        _check_first_versions(parts, command.begins)
     if command.keys:
-        _keys(command, command.keys, events)
-    events = max(len(parts), events)
-    if events > limits.APPEND_EVENTS_MAX:
-        raise over_limit("max_append_events", limits.APPEND_EVENTS_MAX, events)
+        _check_keys(command, command.keys, event_count)
+    event_count = max(len(parts), event_count)
+    if event_count > limits.APPEND_EVENTS_MAX:
+        raise over_limit("max_append_events", limits.APPEND_EVENTS_MAX, event_count)
     for part in parts:
-        _part(part)
+        _check_part(part)
     if size > limits.APPEND_BYTES_MAX:
         raise over_limit("max_append_bytes", limits.APPEND_BYTES_MAX, size)
     if command.condition is not None:
-        _clauses(command.condition.clauses, payload=False)
-        _int(command.condition.after, "after")
+        _check_clauses(command.condition.clauses, payload=False)
+        _check_int(command.condition.after, "after")
     if command.tracking is not None:
         check_label(command.tracking[0], "source")
-        _int(command.tracking[1], "position")
+        _check_int(command.tracking[1], "position")
 
 
-def _keys(command: c.AppendEvents, keys: c.EventKeys, events: int) -> None:
+def _check_keys(command: c.AppendEvents, keys: c.EventKeys, event_count: int) -> None:
     if command.begins or command.condition or command.tracking:
         raise RequestError("an append with keys takes no first version, condition or tracking")
     sizes = {len(digest) for pair in keys.digests for digest in pair}
-    if len(keys.digests) != events or sizes - {16} or len(keys.request) not in (0, 16):
+    if len(keys.digests) != event_count or sizes - {16} or len(keys.request) not in (0, 16):
         raise RequestError("an append with keys must have two digests of 16 bytes for each event")
     c.with_keys(command, keys)  # checks the size
 
 
-def _beginnings(parts: tuple[c.StreamAppend, ...], begins: tuple[str, ...]) -> None:
-    firsts = {part.stream: part for part in reversed(parts)}
+def _check_first_versions(parts: tuple[c.StreamAppend, ...], begins: tuple[str, ...]) -> None:
+    first_parts = {part.stream: part for part in reversed(parts)}
     for name in begins:
-        part = firsts.pop(name, None)
+        part = first_parts.pop(name, None)
         if part is None or not part.events:
             raise RequestError("a stream that begins at a version must begin with events")
-        _int(part.expected + 1, "first_version", most=limits.FIRST_VERSION_MAX)
+        _check_int(part.expected + 1, "first_version", most=limits.FIRST_VERSION_MAX)
 
 
-def _part(part: c.StreamAppend) -> None:
-    _expected(part.expected)
+def _check_part(part: c.StreamAppend) -> None:
+    _check_expected(part.expected)
     if part.stream != EVENTS:
         check_target(part.stream)
     elif part.expected != ANY:
         raise RequestError("events without a stream accept only expected=ANY")
-    _events(part.events)
+    _check_events(part.events)
     if c.stream_append(part.stream, part.expected, part.events) != part:
         raise RequestError("the size or the digest of an append does not match its events")
 
 
-def _events(events: list[Record]) -> None:
+def _check_events(events: list[Record]) -> None:
     """Check events. One loop without calls, because a batch has many."""
     for kind in {event[0] for event in events}:
         check_type(kind)
@@ -193,19 +193,19 @@ def _events(events: list[Record]) -> None:
         if content_type is not None:
             check_content_type(content_type)
         if metadata:
-            _json_object(metadata, "metadata")
+            _check_json_object(metadata, "metadata")
         if tags and check_tags(tags) != tags:
             raise InvalidEvent("each tag of an event must be given once")
         if len(data) + len(metadata) > NEAR and record_bytes(event) > limits.EVENT_BYTES_MAX:
             raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, record_bytes(event))
 
 
-def _json_object(encoded: bytes, what: str) -> None:
+def _check_json_object(encoded: bytes, what: str) -> None:
     if encoded and not isinstance(decode_json(encoded, what), dict):
         raise InvalidEvent(f"{what} must be a JSON object, or empty")
 
 
-def _clauses(clauses: tuple[Clause, ...], *, payload: bool) -> None:
+def _check_clauses(clauses: tuple[Clause, ...], *, payload: bool) -> None:
     names = 0
     for clause in clauses:
         for stream in clause.streams or ():
@@ -214,8 +214,8 @@ def _clauses(clauses: tuple[Clause, ...], *, payload: bool) -> None:
             check_type(kind)
         check_tags(clause.tags)
         names += len(clause.streams or ()) + len(clause.types or ()) + len(clause.tags)
-        others = (clause.payload, clause.stream_patterns, clause.type_patterns)
-        if any(others) and not payload:
+        filters = (clause.payload, clause.stream_patterns, clause.type_patterns)
+        if any(filters) and not payload:
             raise RequestError("a condition can select only by types, tags and streams")
         patterns = (*clause.stream_patterns, *clause.type_patterns)
         if any(not 0 < len(text) <= limits.STREAM_NAME_BYTES_MAX for text in patterns):
@@ -230,26 +230,28 @@ def _clauses(clauses: tuple[Clause, ...], *, payload: bool) -> None:
 # -- streams and snapshots
 
 
-def _stream_metadata(changes: dict[str, int | bytes | None]) -> None:
+def _check_stream_metadata(changes: dict[str, int | bytes | None]) -> None:
     for name, value in changes.items():
         if name == "custom" and isinstance(value, bytes | None):
-            _json_object(value or b"", "custom metadata")
+            _check_json_object(value or b"", "custom metadata")
             if len(value or b"") > limits.EVENT_BYTES_MAX:
                 raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, len(value or b""))
         elif name in ("max_age", "max_count") and isinstance(value, int | None):
-            _int(1 if value is None else value, name, least=int(name == "max_count"), most=_INT_MAX)
+            _check_int(
+                1 if value is None else value, name, least=int(name == "max_count"), most=_INT_MAX
+            )
         else:
             raise RequestError(
                 f"stream metadata {name!r:.60} is unknown, or its value has the wrong type"
             )
 
 
-def _snapshot(command: c.RecordSnapshot) -> None:
+def _check_snapshot(command: c.RecordSnapshot) -> None:
     check_label(command.source, "source")
     check_target(command.stream)
-    _int(command.version, "version")
+    _check_int(command.version, "version")
     check_content_type(command.content_type)
-    _json_object(command.metadata, "metadata")
+    _check_json_object(command.metadata, "metadata")
     size = len(command.data) + len(command.metadata)
     if size > limits.APPEND_BYTES_MAX:
         raise over_limit("max_append_bytes", limits.APPEND_BYTES_MAX, size)
@@ -258,48 +260,50 @@ def _snapshot(command: c.RecordSnapshot) -> None:
 # -- subscriptions
 
 
-def _rules(settings: dict[str, Any], custom: bytes) -> None:
+def _check_rules(settings: dict[str, Any], custom: bytes) -> None:
     if len(custom) > limits.SUBSCRIPTION_CUSTOM_BYTES_MAX:
         raise over_limit("subscription_custom", limits.SUBSCRIPTION_CUSTOM_BYTES_MAX, len(custom))
-    _json_object(custom, "custom metadata")
+    _check_json_object(custom, "custom metadata")
     try:
         msgspec.convert(settings, Rules)
     except msgspec.ValidationError as error:
         raise InvalidConfig(f"settings of a subscription: {error}") from None
 
 
-def _consumer(subscription: int, consumer: bytes) -> None:
-    _int(subscription, "subscription")
+def _check_consumer(subscription: int, consumer: bytes) -> None:
+    _check_int(subscription, "subscription")
     if len(consumer) != 16:
         raise RequestError("the id of a consumer must have 16 bytes")
 
 
-def _positions(positions: tuple[int, ...], most: int = limits.CLAIM_EVENTS_MAX) -> None:
-    if len(positions) > most:
-        raise over_limit("claim_events", most, len(positions))
-    _ints(positions, "a position")
+def _check_positions(positions: tuple[int, ...], limit: int = limits.CLAIM_EVENTS_MAX) -> None:
+    if len(positions) > limit:
+        raise over_limit("claim_events", limit, len(positions))
+    _check_ints(positions, "a position")
 
 
-def _ints(values: Iterable[int], what: str) -> None:
+def _check_ints(values: Iterable[int], what: str) -> None:
     for value in values:
-        _int(value, what)
+        _check_int(value, what)
 
 
-def _settled(command: c.Claim | c.Settle) -> None:
-    _consumer(command.subscription, command.consumer)
-    _int(command.epoch, "epoch")
-    _positions(command.acks, limits.SUBSCRIPTION_WINDOW_MAX)
-    _positions(tuple([nack.position for nack in command.nacks]), limits.SUBSCRIPTION_WINDOW_MAX)
+def _check_claim_or_settle(command: c.Claim | c.Settle) -> None:
+    _check_consumer(command.subscription, command.consumer)
+    _check_int(command.epoch, "epoch")
+    _check_positions(command.acks, limits.SUBSCRIPTION_WINDOW_MAX)
+    _check_positions(
+        tuple([nack.position for nack in command.nacks]), limits.SUBSCRIPTION_WINDOW_MAX
+    )
     for nack in command.nacks:
         if nack.action not in c.NACKS or len(nack.reason) > limits.REASON_CHARACTERS_MAX:
             raise RequestError(
                 f"a nack must be one of {', '.join(c.NACKS)}, with a reason of at most "
                 f"{limits.REASON_CHARACTERS_MAX:,} characters"
             )
-        _int(nack.due, "due")
+        _check_int(nack.due, "due")
     if isinstance(command, c.Claim):
-        _ints((command.cursor, command.scanned_to), "a position")
-        _int(command.limit, "limit")
-        _positions(command.positions)
+        _check_ints((command.cursor, command.scanned_to), "a position")
+        _check_int(command.limit, "limit")
+        _check_positions(command.positions)
         if list(command.positions) != sorted(set(command.positions)):
             raise RequestError("the positions of a claim must increase")

@@ -1,9 +1,9 @@
-"""Objects with all their fields.
+"""Restores the fields that msgspec would omit when it encodes an object.
 
 msgspec leaves out private attributes of attrs classes, and fields of dataclasses that `__init__`
 does not accept. Fields that JSON cannot represent, such as a logger or a lock, stay out. Invariant:
-no other data of an object is lost. Every event passes here, and most have no such objects, so these
-are recognised quickly.
+no other data of an object is lost. This runs for every event, so values without such objects take a
+fast path.
 """
 
 import copy
@@ -49,8 +49,8 @@ def _with_omitted_fields(value: Any) -> Any:
     if cls is dict:
         if _PLAIN.issuperset(map(type, value.values())):
             return value
-        found = {key: _with_omitted_fields(part) for key, part in value.items()}
-        return found if _differ(found.values(), value.values()) else value
+        converted = {key: _with_omitted_fields(part) for key, part in value.items()}
+        return converted if _differ(converted.values(), value.values()) else value
     if cls in _CONTAINERS:
         if _PLAIN.issuperset(map(type, value)):
             return value
@@ -59,19 +59,19 @@ def _with_omitted_fields(value: Any) -> Any:
     names, omitted = fields_of(cls)
     if not names:
         return value
-    own = {name: getattr(value, name) for name in names if hasattr(value, name)}
-    for name in omitted & own.keys():
-        if not is_encodable(own[name], inside=name.startswith("_")):
-            del own[name]
-    found = {name: _with_omitted_fields(part) for name, part in own.items()}
-    if not omitted and not _differ(found.values(), own.values()):
+    attributes = {name: getattr(value, name) for name in names if hasattr(value, name)}
+    for name in omitted & attributes.keys():
+        if not is_encodable(attributes[name], inside=name.startswith("_")):
+            del attributes[name]
+    converted = {name: _with_omitted_fields(part) for name, part in attributes.items()}
+    if not omitted and not _differ(converted.values(), attributes.values()):
         return value
     if not isinstance(value, msgspec.Struct):
-        return found
-    changed = copy.copy(value)  # a Struct accepts any value and is encoded by its class
-    for name, part in found.items():
-        msgspec.structs.force_setattr(changed, name, part)
-    return changed
+        return converted
+    clone = copy.copy(value)  # a Struct accepts any value and is encoded by its class
+    for name, part in converted.items():
+        msgspec.structs.force_setattr(clone, name, part)
+    return clone
 
 
 def is_encodable(value: Any, *, inside: bool = True) -> bool:
@@ -87,15 +87,15 @@ def is_encodable(value: Any, *, inside: bool = True) -> bool:
     )
 
 
-def _differ(found: Iterable[Any], parts: Iterable[Any]) -> bool:
-    return any(new is not old for new, old in zip(found, parts, strict=True))
+def _differ(new_parts: Iterable[Any], old_parts: Iterable[Any]) -> bool:
+    return any(new is not old for new, old in zip(new_parts, old_parts, strict=True))
 
 
 @lru_cache(maxsize=4096)
 def fields_of(cls: Any) -> tuple[tuple[str, ...], frozenset[str]]:
     """The fields of a class, and those of them that msgspec leaves out.
 
-    No fields: its objects are encoded in another way.
+    Both are empty for a class that is not encoded field by field.
     """
     match kind_of(cls):
         case "struct":
@@ -104,9 +104,9 @@ def fields_of(cls: Any) -> tuple[tuple[str, ...], frozenset[str]]:
             names = tuple(field.name for field in cls.__attrs_attrs__)
             return names, frozenset(name for name in names if name.startswith("_"))
         case "dataclass":
-            known = fields(cls)
-            left_out = frozenset(field.name for field in known if not field.init)
-            return tuple(field.name for field in known), left_out
+            declared = fields(cls)
+            omitted = frozenset(field.name for field in declared if not field.init)
+            return tuple(field.name for field in declared), omitted
         case _:
             return (), frozenset()
 
@@ -118,13 +118,13 @@ def may_omit(cls: Any) -> bool:
 
 
 def _may_omit(hint: Any, seen: set[Any]) -> bool:
-    origin, inside = get_origin(hint), get_args(hint)
+    origin, arguments = get_origin(hint), get_args(hint)
     if origin is Literal or hint in _PLAIN or hint is Ellipsis:
         return False
     if origin is Annotated:
-        return _may_omit(inside[0], seen)
+        return _may_omit(arguments[0], seen)
     if origin in (Union, UnionType) or (isinstance(origin, type) and kind_of(origin) is None):
-        return any(_may_omit(part, seen) for part in inside)
+        return any(_may_omit(part, seen) for part in arguments)
     cls: Any = origin or hint
     if cls in (Any, object) or not inspect.isclass(cls):
         return True  # it may be any object

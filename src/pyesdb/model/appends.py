@@ -23,7 +23,7 @@ class Types(Protocol):
     def new_events(
         self, events: object, stream: object, command_id: object, earlier: int = 0
     ) -> list[NewEvent]:
-        """New events of NewEvents and objects; raises InvalidEvent."""
+        """Convert a mix of NewEvents and registered objects; raises InvalidEvent."""
         ...
 
 
@@ -33,7 +33,7 @@ class Append:
     `first_version` replaces `expected` when you move events from another store. The first event
     gets this version, so the stream must either be at the version before, or never have had events.
 
-    Objects of registered types become events when it is appended: the store knows the types.
+    Objects of registered types are converted during the append, because the store has the types.
     """
 
     __slots__ = ("_part", "events", "expected", "first_version", "stream")
@@ -56,11 +56,11 @@ class Append:
             if stream is None or not self.events or expected is not StreamState.ANY:
                 raise RequestError("first_version needs a stream and events, and excludes expected")
             expected = _version_before(first_version)
-        objects = {cls for cls in set(map(type, self.events)) if kind_of(cls)}
+        object_classes = {cls for cls in set(map(type, self.events)) if kind_of(cls)}
         # the other events are checked now, independently of the types
-        known = [event for event in self.events if type(event) not in objects]
-        part = part_of(stream, known, expected)
-        self._part = None if objects else part
+        plain_events = [event for event in self.events if type(event) not in object_classes]
+        part = part_of(stream, plain_events, expected)
+        self._part = None if object_classes else part
         self.stream = stream
         self.expected = expected
 

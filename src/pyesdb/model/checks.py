@@ -19,8 +19,8 @@ def check_int(value: object, what: str, *, least: int = 0, most: int | None = No
             f"{what} must be " + AN_INT + f" from {least} to {most:,}, not {value!r:.60}"
         )
     if type(value) is not int or not least <= value < POSITION_MAX:
-        place = what in _PLACES and isinstance(value, Cursor)
-        hint = ": pass its .position" if place else ""
+        is_cursor = what in _PLACES and isinstance(value, Cursor)
+        hint = ": pass its .position" if is_cursor else ""
         raise RequestError(
             f"{what} must be " + AN_INT + f" of at least {least}, not {value!r:.60}{hint}"
         )
@@ -28,26 +28,26 @@ def check_int(value: object, what: str, *, least: int = 0, most: int | None = No
 
 
 def check_optional_int(value: object, what: str, *, least: int = 0) -> int | None:
-    """An int of at least `least`, or None."""
+    """Check an int of at least `least`, or None."""
     return None if value is None else check_int(value, what, least=least)
 
 
 def check_uuid(value: object, what: str) -> UUID:
-    """A UUID."""
+    """Check that a value is a UUID."""
     if not isinstance(value, UUID):
         raise RequestError(f"{what} must be a uuid.UUID, not {value!r:.60}")
     return value
 
 
 def check_bool(value: object, what: str) -> bool:
-    """True or False."""
+    """Check that a value is a bool."""
     if not isinstance(value, bool):
         raise RequestError(f"{what} must be True or False, not {value!r:.60}")
     return value
 
 
 def check_one_of(value: object, what: str, allowed: tuple[str, ...]) -> Any:
-    """One of a few words."""
+    """Check that a value is one of the allowed strings."""
     if not isinstance(value, str) or value not in allowed:
         raise RequestError(
             f"{what} must be one of {', '.join(map(repr, allowed))}, not {value!r:.60}"

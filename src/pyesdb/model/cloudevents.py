@@ -1,4 +1,4 @@
-"""CloudEvents 1.0 (the CNCF specification, JSON format), both ways and equal after a round trip.
+"""Converts events to and from CloudEvents 1.0 (JSON format). A round trip loses nothing.
 
 Our own events have the `source` "pyesdb:<store>". Attributes that CloudEvents does not have become
 the extensions `pyesdbtags` and `pyesdbmetadata` (JSON texts). For events that another program
@@ -7,7 +7,7 @@ created or extended, the metadata key "cloudevent" keeps what our events have no
     id, source, subject, dataschema, extensions    unchanged
     time                the text, if we would format it differently
     datacontenttype     null, if there was none
-    data                which member had the data, if we would choose another: see `_form`
+    data                which member had the data, if it differs from `_default_form`
     pyesdbmetadata      the event's own metadata under the key "cloudevent"
 """
 
@@ -27,10 +27,10 @@ from pyesdb.model.errors import InvalidEvent
 KEPT = "cloudevent"
 _TAGS = "pyesdbtags"
 _METADATA = "pyesdbmetadata"
-_PLACED = frozenset(
+_MAPPED_ATTRIBUTES = frozenset(
     ("specversion", "type", "time", "datacontenttype", "data", "data_base64", _TAGS, _METADATA)
 )
-_OURS = {"id", "source", "subject"}
+_OWN_ATTRIBUTES = {"id", "source", "subject"}
 
 Form = Literal["none", "json", "text", "base64"]
 """The form of data in a CloudEvent: none, a JSON value, text, or base64."""
@@ -38,44 +38,44 @@ Form = Literal["none", "json", "text", "base64"]
 
 def parse(source: Mapping[str, Any] | bytes) -> dict[str, Any]:
     """The constructor arguments of NewEvent; raises InvalidEvent."""
-    found: Any = source
-    exact = b""
+    document: Any = source
+    raw_data = b""
     if isinstance(source, bytes):
-        found = encoding.decode_exactly(source, "the CloudEvent")
-        if isinstance(found, dict):
-            exact = bytes(encoding.decode_as(source, _Exact, "the CloudEvent").data)
-    if not isinstance(found, Mapping):
+        document = encoding.decode_exactly(source, "the CloudEvent")
+        if isinstance(document, dict):
+            raw_data = bytes(encoding.decode_as(source, _Exact, "the CloudEvent").data)
+    if not isinstance(document, Mapping):
         raise InvalidEvent(
             "a CloudEvent must be " + named("object", "a mapping, or its JSON as bytes")
         )
-    event: dict[str, Any] = dict(cast("Mapping[str, Any]", found))
+    event: dict[str, Any] = dict(cast("Mapping[str, Any]", document))
     if event.get("specversion") != "1.0":
         raise InvalidEvent(f"CloudEvents 1.0 expected, found {event.get('specversion')!r:.40}")
     for name in ("id", "source", "type"):
         if not isinstance(event.get(name), str) or not event[name]:
             raise InvalidEvent(f"the CloudEvent lacks the required attribute {name!r}")
-    data, content_type, form = _data_in(event, exact)
+    data, content_type, form = _extract_data(event, raw_data)
     metadata = _json_extension(event, _METADATA, {})
-    own_id = _uuid(event["id"])
-    time = _time(event.get("time"))
-    kept = {k: v for k, v in event.items() if k not in _PLACED and v is not None}
-    if not (own_id and event["source"].startswith("pyesdb:") and kept.keys() <= _OURS):
-        if isinstance(event.get("time"), str) and event["time"] != _spelled(time):
-            kept["time"] = event["time"]
+    own_id = _parse_uuid(event["id"])
+    time = _parse_time(event.get("time"))
+    extra = {k: v for k, v in event.items() if k not in _MAPPED_ATTRIBUTES and v is not None}
+    if not (own_id and event["source"].startswith("pyesdb:") and extra.keys() <= _OWN_ATTRIBUTES):
+        if isinstance(event.get("time"), str) and event["time"] != _format_time(time):
+            extra["time"] = event["time"]
         if event.get("datacontenttype") is None:
-            kept["datacontenttype"] = None
-        if form != _form(data, content_type):
-            kept["data"] = form
+            extra["datacontenttype"] = None
+        if form != _default_form(data, content_type):
+            extra["data"] = form
         if KEPT in metadata:
-            kept[_METADATA] = metadata[KEPT]
-        metadata[KEPT] = kept
+            extra[_METADATA] = metadata[KEPT]
+        metadata[KEPT] = extra
     return {
         "type": event["type"],
         "data": data,
         "content_type": content_type,
         "metadata": metadata,
         "tags": _json_extension(event, _TAGS, []),
-        "id": own_id or _id(event["source"], event["id"]),
+        "id": own_id or _derive_id(event["source"], event["id"]),
         "time": time,
     }
 
@@ -100,21 +100,21 @@ def render(
     extensions are `msgspec.Raw`. They then keep their digits, but only msgspec can encode them.
     """
     event: dict[str, Any] = {"specversion": "1.0", "type": type}
-    kept = _kept(metadata, id)
-    if kept is None:
+    extra = _pop_attributes(metadata, id)
+    if extra is None:
         event |= {"id": str(id), "source": f"pyesdb:{source}", "subject": stream}
         moment = time or created
     else:
-        event |= kept if exact else encoding.decode_json(encoding.encode(kept, KEPT), KEPT)
+        event |= extra if exact else encoding.decode_json(encoding.encode(extra, KEPT), KEPT)
         moment = time
     if moment is not None:
-        event.setdefault("time", _spelled(moment))
+        event.setdefault("time", _format_time(moment))
     event.setdefault("datacontenttype", content_type)  # None: there was none
     if event["datacontenttype"] is None:
         del event["datacontenttype"]
     form = event.pop("data", None)
-    if not _can_be(form, data):  # a user's metadata may claim anything
-        form = _form(data, content_type)
+    if not _fits_form(form, data):  # a user's metadata may claim anything
+        form = _default_form(data, content_type)
     if form == "json" and not exact:
         event["data"] = encoding.decode_json(data, "data")
     elif form != "none":
@@ -128,7 +128,7 @@ def render(
 
 def data_member(data: bytes, content_type: str | None) -> dict[str, Any]:
     """The member `data` or `data_base64` of a CloudEvent with this data. JSON is `msgspec.Raw`."""
-    return _member(data, _form(data, content_type or encoding.JSON))
+    return _member(data, _default_form(data, content_type or encoding.JSON))
 
 
 def comparable(data: bytes, content_type: str) -> bytes:
@@ -145,28 +145,28 @@ def _member(data: bytes, form: Form) -> dict[str, Any]:
     return {"data": data.decode() if form == "text" else msgspec.Raw(data)}
 
 
-def _kept(metadata: dict[str, Any], id_: UUID) -> dict[str, Any] | None:
+def _pop_attributes(metadata: dict[str, Any], id_: UUID) -> dict[str, Any] | None:
     """Take the attributes of another program's event out of the metadata.
 
     Metadata of that name may also be the user's own; then its id does not match this event.
     """
-    found: Any = metadata.get(KEPT)
-    if not isinstance(found, dict):
+    value: Any = metadata.get(KEPT)
+    if not isinstance(value, dict):
         return None
-    kept = dict(cast("dict[str, Any]", found))
-    source, name = kept.get("source"), kept.get("id")
+    extra = dict(cast("dict[str, Any]", value))
+    source, name = extra.get("source"), extra.get("id")
     if not isinstance(source, str) or not isinstance(name, str):
         return None
-    if id_ != (_uuid(name) or _id(source, name)):
+    if id_ != (_parse_uuid(name) or _derive_id(source, name)):
         return None
     del metadata[KEPT]
-    if _METADATA in kept:
-        metadata[KEPT] = kept.pop(_METADATA)
-    return kept
+    if _METADATA in extra:
+        metadata[KEPT] = extra.pop(_METADATA)
+    return extra
 
 
-def _id(source: str, name: str) -> UUID:
-    """An id for an event whose own is not a UUID: source and id together are unique."""
+def _derive_id(source: str, name: str) -> UUID:
+    """Derive a UUID for an event whose id is not one. Source and id together are unique."""
     return uuid5(NAMESPACE_URL, f"{source}\n{name}")
 
 
@@ -174,8 +174,8 @@ class _Exact(msgspec.Struct):
     data: msgspec.Raw = msgspec.Raw(b"")
 
 
-def _data_in(event: dict[str, Any], exact: bytes) -> tuple[bytes, str, Form]:
-    """The data, its content type, and its form in the event. `exact`: its JSON text, if known."""
+def _extract_data(event: dict[str, Any], raw_data: bytes) -> tuple[bytes, str, Form]:
+    """Return the data, its content type and its form. `raw_data` is its JSON text, if known."""
     declared = event.get("datacontenttype")
     if declared is not None and not isinstance(declared, str):
         raise InvalidEvent("datacontenttype must be a string")
@@ -195,10 +195,10 @@ def _data_in(event: dict[str, Any], exact: bytes) -> tuple[bytes, str, Form]:
     data = event["data"]
     if isinstance(data, str) and not encoding.is_json(content_type):
         return data.encode(), content_type, "text"
-    return exact or encoding.encode(data, "data"), content_type, "json"
+    return raw_data or encoding.encode(data, "data"), content_type, "json"
 
 
-def _form(data: bytes, content_type: str) -> Form:
+def _default_form(data: bytes, content_type: str) -> Form:
     """The form of data in an event by default."""
     if encoding.is_json(content_type):
         return "json" if _is_json(data) else "base64"  # declared as JSON, but it is not
@@ -211,11 +211,13 @@ def _form(data: bytes, content_type: str) -> Form:
     return "base64"
 
 
-def _can_be(form: object, data: bytes) -> bool:
+def _fits_form(form: object, data: bytes) -> bool:
     """Whether data can have this form."""
     if form == "json":
         return _is_json(data)
-    return form in ("none", "base64") or (form == "text" and _form(data, "text/plain") == "text")
+    return form in ("none", "base64") or (
+        form == "text" and _default_form(data, "text/plain") == "text"
+    )
 
 
 def _is_json(data: bytes) -> bool:
@@ -238,28 +240,28 @@ def _json_extension(event: dict[str, Any], name: str, default: Any) -> Any:
     return value
 
 
-def _uuid(text: str) -> UUID | None:
+def _parse_uuid(text: str) -> UUID | None:
     try:
-        found = UUID(text)
+        uuid = UUID(text)
     except ValueError:
         return None
-    return found if str(found) == text else None
+    return uuid if str(uuid) == text else None
 
 
-def _time(text: object) -> datetime | None:
+def _parse_time(text: object) -> datetime | None:
     """Parse an RFC 3339 time. A leap second becomes the second after it."""
     if text is None or isinstance(text, datetime):
         return text
-    word = str(text).upper()
-    leap = word[16:19] == ":60"
+    iso = str(text).upper()
+    is_leap = iso[16:19] == ":60"
     try:
-        found = datetime.fromisoformat(word[:16] + ":59" + word[19:] if leap else word)
-        return found + timedelta(seconds=1) if leap else found
+        moment = datetime.fromisoformat(iso[:16] + ":59" + iso[19:] if is_leap else iso)
+        return moment + timedelta(seconds=1) if is_leap else moment
     except (ValueError, OverflowError):
         raise InvalidEvent(f"time must be an RFC 3339 timestamp, not {text!r:.60}") from None
 
 
-def _spelled(moment: datetime | None) -> str:
+def _format_time(moment: datetime | None) -> str:
     if moment is None or moment.tzinfo is None:
         return ""
     return moment.astimezone(UTC).isoformat().replace("+00:00", "Z")

@@ -2,7 +2,7 @@
 
 A command has an `id` (16 bytes, created once by the caller, the same in every retry), a `digest`
 (16 bytes over its content, without id and expiry) and `expires` (microseconds of log time).
-Commands that the catalog requires (`required`) are the same whoever proposes them.
+Commands that the catalog requires (`required`) are identical on every node.
 
 A field that a later release adds has the default UNSET, which is not encoded. A command without it
 keeps its digest, and an older release refuses a command with it (`needs_version_3`, and `_4`).
@@ -182,8 +182,9 @@ class Cleaned(Base, frozen=True, tag="cleaned"):
 
 
 class Configure(Base, frozen=True, tag="configure"):
-    """What the catalog says of a store at `revision`, which must increase: the settings that can
-    change an outcome, and whether changes are refused (`frozen`).
+    """Apply a store's configuration from the catalog. `revision` must increase.
+
+    It has the settings that can change an outcome, and whether changes are refused (`frozen`).
     """
 
     revision: int
@@ -202,9 +203,7 @@ class Seal(Base, frozen=True, tag="seal"):
 
 
 class Adopt(Base, frozen=True, tag="adopt"):
-    """The file was copied and belongs to another store from now on: its identity, and what the
-    catalog says of it, as in `Configure`.
-    """
+    """Assign a copied file to another store. Fields other than `identity` are as in `Configure`."""
 
     identity: dict[str, int | str]
     revision: int
@@ -297,7 +296,7 @@ class Claim(Base, frozen=True, tag="claim"):
 
 
 class Settle(Base, frozen=True, tag="settle"):
-    """A consumer acknowledges events that it holds, or gives them back."""
+    """A consumer acknowledges events that it holds, or nacks them."""
 
     subscription: int
     epoch: int
@@ -333,7 +332,7 @@ class Unpark(Base, frozen=True, tag="unpark"):
 
 
 class Tidy(Base, frozen=True, tag="tidy"):
-    """Do the next step of large work that an earlier entry owes."""
+    """Run the next step of a long task that an earlier entry started."""
 
 
 class Close(Base, frozen=True, tag="close"):
@@ -405,7 +404,7 @@ def encode_entry(entry: Entry) -> bytes:
 
 
 def decode_entry(data: bytes) -> Entry:
-    """Decode an entry; raises NewerFormat if it has what only a later release knows."""
+    """Decode an entry; raises NewerFormat if it uses a feature of a later release."""
     try:
         return _entry_decoder.decode(data)
     except msgspec.ValidationError as error:
@@ -489,7 +488,7 @@ def append_events(
 
 
 def event_key(scope: str, name: str | bytes, *content: object) -> tuple[bytes, bytes]:
-    """Digests of an event's name in its source or stream, and of what a repetition must equal.
+    """Return two digests of an event: its name within its source or stream, and its content.
 
     The keys of one scope share two bytes, so a batch changes few pages.
     """
@@ -540,13 +539,16 @@ def required(
 ) -> Any:
     """A command that the catalog requires. It never expires, and is equal on every node.
 
-    `store`: its database and incarnation. `position`: that of the event in the catalog. The id is
-    smaller than all others, which begin with their time, so recorded ids keep their order.
+    `store`: its database and incarnation. `position`: the position of the catalog's event. The id
+    is smaller than all others, which begin with their time, so recorded ids keep their order.
     """
-    made = kind(b"", b"", 0, *args, **fields)
-    event = digest_of((kind.__struct_config__.tag, store, position))
+    command = kind(b"", b"", 0, *args, **fields)
+    event_digest = digest_of((kind.__struct_config__.tag, store, position))
     return msgspec.structs.replace(
-        made, id=bytes(6) + event[:10], digest=digest_of(made), expires=limits.POSITION_MAX
+        command,
+        id=bytes(6) + event_digest[:10],
+        digest=digest_of(command),
+        expires=limits.POSITION_MAX,
     )
 
 
@@ -563,11 +565,11 @@ def encoded_size(value: Any) -> int:
 _NAME = limits.STREAM_NAME_BYTES_MAX + 3
 """The largest encoded name."""
 _PART = _NAME + 64
-"""A part of an append without its events, at most."""
+"""The maximum size of an append's part, excluding its events."""
 
 
 def weight(command: Command) -> tuple[int, int]:
-    """Number of events, and at most how many bytes the command has in an entry."""
+    """Return the number of events, and an upper bound on the command's encoded size."""
     if isinstance(command, AppendEvents):
         events, size = 0, 200
         for part in command.appends:
@@ -603,10 +605,7 @@ def _claim_weight(command: Claim | Settle) -> tuple[int, int]:
 
 
 def stamped(commands: list[Command], time: int) -> list[Command]:
-    """Commands with their expiry: 120 s of log time from `time`, unless they have one already.
-
-    Copied commands have one.
-    """
+    """Set each command's expiry to 120 s of log time after `time`. Copied commands keep theirs."""
     expires = time + limits.EXPIRES_US
     for command in commands:
         if not command.expires:

@@ -63,37 +63,37 @@ def seconds(value: object, what: str) -> float:
 
 def timeout_s(value: object) -> float:
     """A deadline in seconds, at most 120; raises InvalidConfig."""
-    found = seconds(value, "timeout")
-    if found > limits.TIMEOUT_MAX_S:
+    timeout = seconds(value, "timeout")
+    if timeout > limits.TIMEOUT_MAX_S:
         raise InvalidConfig(
-            f"timeout must be at most {limits.TIMEOUT_MAX_S:.0f}, not {found:g}: "
+            f"timeout must be at most {limits.TIMEOUT_MAX_S:.0f}, not {timeout:g}: "
             "it is in seconds, not milliseconds"
         )
-    return found
+    return timeout
 
 
 def delay_us(value: object) -> int:
     """The delay of a retry in microseconds, at most a year. None and 0: no delay."""
     if value is None:
         return 0
-    found = value.total_seconds() if isinstance(value, timedelta) else value
-    if isinstance(found, bool) or not isinstance(found, (int, float)):
+    delay = value.total_seconds() if isinstance(value, timedelta) else value
+    if isinstance(delay, bool) or not isinstance(delay, (int, float)):
         raise RequestError("delay must be " + _DURATION + f", not {value!r:.60}")
-    if not 0 <= found <= _YEAR_S:
+    if not 0 <= delay <= _YEAR_S:
         raise RequestError(
             f"delay must be from 0 seconds to a year, not {value!r:.60}: it is in seconds, not "
             "milliseconds"
         )
-    return round(found * 1_000_000)
+    return round(delay * 1_000_000)
 
 
 def wait_s(value: object) -> float | None:
     """The timeout of `get(timeout=)` in seconds. 0: return without blocking, None: no limit."""
     if value is None:
         return None
-    found = value.total_seconds() if isinstance(value, timedelta) else value
-    if isinstance(found, bool) or not isinstance(found, (int, float)) or not found >= 0:
+    timeout = value.total_seconds() if isinstance(value, timedelta) else value
+    if isinstance(timeout, bool) or not isinstance(timeout, (int, float)) or not timeout >= 0:
         raise RequestError(
             f"timeout must be seconds (0: do not wait) or a timedelta, not {value!r:.60}"
         )
-    return float(min(found, _LONGEST_S))
+    return float(min(timeout, _LONGEST_S))

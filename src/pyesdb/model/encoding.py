@@ -1,4 +1,4 @@
-"""User values to bytes and back. The caller does this, outside every lock.
+"""Encodes and decodes user values. This runs in the caller's thread, outside every lock.
 
 Invariants: no value changes silently (NaN, two keys with one text), and every encoded value can be
 decoded again.
@@ -25,7 +25,7 @@ OCTETS = "application/octet-stream"
 _SEE_BYTES = advice("; its bytes are in .data", "see_bytes")
 
 
-def _hook(value: Any) -> Any:
+def _encode_hook(value: Any) -> Any:
     if isinstance(value, msgspec.Raw):  # only reached by the check of numbers
         return _decoder.decode(value)
     if is_model(value.__class__):
@@ -36,14 +36,14 @@ def _hook(value: Any) -> Any:
     raise TypeError(f"a {type(value).__name__} cannot be encoded as JSON")
 
 
-def _as_written(number: str) -> msgspec.Raw:
+def _keep_digits(number: str) -> msgspec.Raw:
     _decoder.decode(number)  # refuses a number that readers cannot decode: 1e400
     return msgspec.Raw(number)
 
 
-_encoder = msgspec.json.Encoder(enc_hook=_hook)
+_encoder = msgspec.json.Encoder(enc_hook=_encode_hook)
 _decoder = msgspec.json.Decoder()
-_exact_decoder = msgspec.json.Decoder(float_hook=_as_written)
+_exact_decoder = msgspec.json.Decoder(float_hook=_keep_digits)
 
 
 def _check_numbers(value: Any) -> None:
@@ -56,7 +56,7 @@ def _check_numbers(value: Any) -> None:
             _check_numbers(item)
 
 
-def _comes_back(value: object, encoded: bytes) -> bool:
+def _round_trips(value: object, encoded: bytes) -> bool:
     """Whether decoding returns an equal value. That is faster than the checks of `encode`."""
     try:
         return _decoder.decode(encoded) == value
@@ -68,12 +68,12 @@ def encode(value: Any, what: str) -> bytes:
     """Encode anything that msgspec or pydantic supports as JSON. Raises InvalidEvent."""
     try:
         encoded = _encoder.encode(value)
-        if value.__class__ is dict and _comes_back(value, encoded):
+        if value.__class__ is dict and _round_trips(value, encoded):
             return encoded
-        # an object is written as {...}: a dict without a second brace has none with omitted fields
+        # a dict without a second brace contains no object, so no field was omitted
         if value.__class__ is not dict or encoded.find(b"{", 1) > 0:
-            given, value = value, with_omitted_fields(value)
-            if value is not given:
+            original, value = value, with_omitted_fields(value)
+            if value is not original:
                 encoded = _encoder.encode(value)
             check_keys(value)
         else:
@@ -82,18 +82,18 @@ def encode(value: Any, what: str) -> bytes:
             except TypeError:
                 check_keys(value)
         if encoded.find(b"null") >= 0:  # how msgspec writes NaN and Infinity; `in` is slower
-            _check_numbers(msgspec.to_builtins(value, enc_hook=_hook))
+            _check_numbers(msgspec.to_builtins(value, enc_hook=_encode_hook))
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
         raise InvalidEvent(f"{what} cannot be encoded: {error}") from error
-    if (why := not_json(encoded)) is not None:  # msgspec copies a Raw without checking it
-        raise InvalidEvent(f"{what} is not JSON ({why}): check the msgspec.Raw in it")
+    if (reason := not_json(encoded)) is not None:  # msgspec copies a Raw without checking it
+        raise InvalidEvent(f"{what} is not JSON ({reason}): check the msgspec.Raw in it")
     return encoded
 
 
 def to_builtins(value: Any, what: str) -> Any:
     """The dicts, lists and scalars that `encode` writes for a value. Raises InvalidEvent."""
     encode(value, what)
-    return msgspec.to_builtins(with_omitted_fields(value), enc_hook=_hook)
+    return msgspec.to_builtins(with_omitted_fields(value), enc_hook=_encode_hook)
 
 
 def encode_data(data: Any, content_type: str | None, what: str = "data") -> tuple[bytes, str]:
@@ -101,12 +101,12 @@ def encode_data(data: Any, content_type: str | None, what: str = "data") -> tupl
     if content_type is not None:
         check_content_type(content_type)
     if isinstance(data, (bytes, bytearray, memoryview)):
-        found = bytes(data)  # pyright: ignore[reportUnknownArgumentType]
+        raw = bytes(data)  # pyright: ignore[reportUnknownArgumentType]
         if content_type is not None and is_json(content_type):
-            _check_json(found, content_type, what)
-        return found, content_type or OCTETS
+            _check_json(raw, content_type, what)
+        return raw, content_type or OCTETS
     encoded = encode({} if data is None else data, what)
-    if _MASK in encoded and _masked(data, encoded):
+    if _MASK in encoded and _has_masked_secret(data, encoded):
         raise InvalidEvent(
             f"{what} has a secret that pydantic shows as {_MASK.decode()} (SecretStr): its value "
             "would be lost; use a plain type, or a field_serializer that returns get_secret_value()"
@@ -117,7 +117,7 @@ def encode_data(data: Any, content_type: str | None, what: str = "data") -> tupl
 _MASK = b'"**********"'
 
 
-def _masked(data: object, encoded: bytes) -> bool:
+def _has_masked_secret(data: object, encoded: bytes) -> bool:
     """Whether encoding changed a pydantic model because pydantic masks secrets."""
     try:
         return is_model(type(data)) and reader(type(data))(encoded) != data
@@ -138,7 +138,7 @@ def not_json(data: bytes) -> str | None:
 
 
 def _check_json(data: bytes, content_type: str, what: str) -> None:
-    """Refuse invalid JSON: one such event makes queries fail that read the JSON of all events."""
+    """Refuse invalid JSON, because one such event breaks queries over the JSON of all events."""
     why = not_json(data)
     if why is not None:
         raise InvalidEvent(
@@ -168,26 +168,26 @@ def encode_metadata(metadata: object, what: str = "metadata") -> bytes:
     if isinstance(metadata, msgspec.Raw):
         if len(metadata) > limits.EVENT_BYTES_MAX:  # decoding it could take much memory
             raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, len(metadata))
-        return _readable(bytes(metadata), what)
+        return _check_decodable(bytes(metadata), what)
     if not isinstance(metadata, Mapping):
         raise InvalidEvent(f"{what} must be a mapping, not {type(metadata).__name__}")
     pairs: dict[Any, Any] = dict(metadata)  # pyright: ignore[reportUnknownArgumentType]
     for key in pairs:
         if not isinstance(key, str):
             raise InvalidEvent(f"{what} keys must be strings, not {key!r:.60}")
-    return _readable(encode(pairs, what), what) if pairs else b""
+    return _check_decodable(encode(pairs, what), what) if pairs else b""
 
 
-def _readable(metadata: bytes, what: str) -> bytes:
+def _check_decodable(metadata: bytes, what: str) -> bytes:
     """Refuse metadata that readers could not decode into a dict, such as the number 1e400."""
     try:
-        found = _decoder.decode(metadata)
+        document = _decoder.decode(metadata)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         cause = explain_malformed(metadata, error)
         raise InvalidEvent(f"{what} is not JSON that can be read again: {cause}") from error
-    if not isinstance(found, dict):
+    if not isinstance(document, dict):
         raise InvalidEvent(f"{what} must be a JSON object")
-    return metadata if found else b""
+    return metadata if document else b""
 
 
 def is_json(content_type: str) -> bool:
@@ -199,7 +199,7 @@ def is_json(content_type: str) -> bool:
 def decode_json(data: bytes, what: str, of: object = None) -> Any:
     """Decode JSON. Raises InvalidEvent.
 
-    The error names `what` it is, of which object. `of` is formatted only for the error, because
+    The error message begins with "`what` of `of`". `of` is formatted only for the error, because
     that takes longer than decoding.
     """
     try:

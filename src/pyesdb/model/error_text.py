@@ -59,7 +59,7 @@ class Message(str):
         return Message(msgspec.structs.replace(part, text=change(part.text)) for part in self.parts)
 
     def render(self, terms: Mapping[str, str]) -> str:
-        """Return the text in an interface's terms. Advice for Python that has none is omitted."""
+        """Return the text in an interface's terms. Omit advice for Python that has no term."""
         return "".join(
             terms.get(part.name, "" if part.is_advice and part.name else part.text)
             for part in self.parts

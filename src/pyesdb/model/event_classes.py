@@ -21,10 +21,10 @@ def kind_of(cls: object) -> Kind | None:
         return None
     if issubclass(cls, msgspec.Struct):
         return "struct"
-    return _by_traces(cast("type[Any]", cls))
+    return _kind_by_attributes(cast("type[Any]", cls))
 
 
-def _by_traces(cls: type[Any]) -> Kind | None:
+def _kind_by_attributes(cls: type[Any]) -> Kind | None:
     if hasattr(cls, "__attrs_attrs__"):
         return "attrs"
     if hasattr(cls, "__dataclass_fields__"):
@@ -60,7 +60,7 @@ def listed(events: object) -> list[Any]:
 
 
 def listed_or_one(answer: object, *one: type) -> list[Any]:
-    """Like `listed`, but None gives no events, and an object of one of these classes is one."""
+    """Like `listed`, but None is no event, and an instance of a class in `one` is one event."""
     if answer is None:
         return []
     return [answer] if isinstance(answer, one) else list(listed(answer))

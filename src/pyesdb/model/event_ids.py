@@ -1,9 +1,8 @@
 """Ids of NewEvents that are appended to one stream more than once.
 
-An event without `id=` may be a constant that is appended repeatedly: each time it is another event
-and needs another id. Or its append failed and the call is repeated: then it is the same event. So
-after a success the event gets a new id in that stream, and after an error it keeps the id of the
-failed append.
+An event without `id=` may be a constant. Each append of it is a new event, and needs a new id. But
+the retry of a failed append is the same event. So after a success the event gets a new id in that
+stream, and after an error it keeps the id of the failed append.
 
 Invariants: an event is never mistaken for a repetition and dropped. A call that is repeated after
 an error never stores its events twice.
@@ -36,29 +35,29 @@ os.register_at_fork(after_in_child=_after_fork)
 def take(events: list[Any], records: list[Record], place: Place, *, same: bool) -> list[Record]:
     """The records of an append, each with the id of its event in this append.
 
-    `records` belong to `events`, one by one; an event that occurs twice has one id. `place` must be
-    a new object for each call. `same`: the call identifies repetitions itself, so its events keep
-    their ids.
+    `records` and `events` are parallel lists; an event that occurs twice has one id. `place` must
+    be a new object for each call. `same`: the call identifies repetitions itself, so its events
+    keep their ids.
     """
-    found = records
-    taken: dict[int, bytes | None] = {}
+    result = records
+    assigned_ids: dict[int, bytes | None] = {}
     with _lock:
-        for number, event in enumerate(events):
+        for index, event in enumerate(events):
             if type(event) is NewEvent and event._reuse is None:
                 event._reuse = place  # threads cannot switch between the check and this line
                 continue
             # an object of a registered class is always new; otherwise the event occurs twice
             if not isinstance(event, NewEvent) or event._reuse is place:
                 continue
-            if id(event) not in taken:
-                taken[id(event)] = _next_id(event, place, same=same)
-            id_ = taken[id(event)]
+            if id(event) not in assigned_ids:
+                assigned_ids[id(event)] = _next_id(event, place, same=same)
+            id_ = assigned_ids[id(event)]
             if id_ is not None:
-                if found is records:
-                    found = list(records)
-                record = records[number]
-                found[number] = (record[0], id_, *record[2:])
-    return found
+                if result is records:
+                    result = list(records)
+                record = records[index]
+                result[index] = (record[0], id_, *record[2:])
+    return result
 
 
 def _places(event: NewEvent) -> dict[Place, list[bytes]]:
@@ -76,19 +75,19 @@ def _next_id(event: NewEvent, place: Place, *, same: bool) -> bytes | None:
     if isinstance(event._reuse, UUID):
         return None
     places = _places(event)
-    failed = places.get(place)
-    if failed is None:
-        many = len(places) >= _PLACES_MAX
-        if many:
+    failed_ids = places.get(place)
+    if failed_ids is None:
+        is_full = len(places) >= _PLACES_MAX
+        if is_full:
             del places[next(iter(places))]
         places[place] = []
-        return uuid7_bytes() if many and not same else None
+        return uuid7_bytes() if is_full and not same else None
     if same:
-        own = event._record[1]
-        if own in failed:
-            failed.remove(own)
+        own_id = event._record[1]
+        if own_id in failed_ids:
+            failed_ids.remove(own_id)
         return None
-    return failed.pop(0) if failed else uuid7_bytes()
+    return failed_ids.pop(0) if failed_ids else uuid7_bytes()
 
 
 def used(event: NewEvent, place: Place) -> bool:
@@ -98,18 +97,18 @@ def used(event: NewEvent, place: Place) -> bool:
         return False
     with _lock:
         places = _places(event)
-        failed = places.get(place)
-        if failed is None:
+        failed_ids = places.get(place)
+        if failed_ids is None:
             return len(places) >= _PLACES_MAX
-        return event._record[1] not in failed
+        return event._record[1] not in failed_ids
 
 
 def give_back(events: list[Any], records: list[Record], place: Place) -> None:
     """Record a failed or uncertain append. A repetition then uses the same ids."""
     with _lock:
-        tried = {
+        attempts = {
             id(event): (event, record[1]) for event, record in zip(events, records, strict=False)
         }
-        for event, id_ in tried.values():
+        for event, id_ in attempts.values():
             if isinstance(event, NewEvent) and not isinstance(event._reuse, UUID):
                 _places(event).setdefault(place, []).append(id_)

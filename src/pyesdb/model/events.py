@@ -130,7 +130,7 @@ class NewEvent:
             return cls(kind, data, content_type=content_type, **more)
         event = cls(kind, data, **more)
         declared = None if content_type == JSON else content_type
-        return event._changed((*event._record[:3], declared, *event._record[4:]))
+        return event._with_record((*event._record[:3], declared, *event._record[4:]))
 
     @classmethod
     def _of(cls, record: Record) -> "NewEvent":
@@ -140,9 +140,9 @@ class NewEvent:
         return event
 
     def _with_metadata(self, metadata: bytes) -> "NewEvent":
-        return self._changed((*self._record[:5], metadata, self._record[6]))
+        return self._with_record((*self._record[:5], metadata, self._record[6]))
 
-    def _changed(self, record: Record) -> "NewEvent":
+    def _with_record(self, record: Record) -> "NewEvent":
         event = NewEvent._of(record)
         if isinstance(self._reuse, UUID):
             event._reuse = self._reuse
@@ -198,10 +198,10 @@ class NewEvent:
     @classmethod
     def from_cloudevent(cls, source: Mapping[str, Any] | bytes) -> "NewEvent":
         """The event of a CloudEvent 1.0 (a mapping, or its JSON); raises InvalidEvent."""
-        found = cloudevents.parse(source)
-        if cloudevents.KEPT not in found["metadata"]:  # exported by this package
-            return cls._as_stored(found.pop("type"), **found)
-        return cls(**found)
+        arguments = cloudevents.parse(source)
+        if cloudevents.KEPT not in arguments["metadata"]:  # exported by this package
+            return cls._as_stored(arguments.pop("type"), **arguments)
+        return cls(**arguments)
 
     def __eq__(self, other: object) -> bool:
         return self._record == other._record if isinstance(other, NewEvent) else NotImplemented
@@ -405,20 +405,20 @@ def seen(event: RecordedEvent) -> Any:
 
 
 ANSWER_BYTES = 4 << 20
-"""The events that one answer to another process has at most."""
+"""The maximum size of the events in one answer to another process."""
 _NAMES_BYTES = 256
-"""What the other fields of an event have, approximately."""
+"""The approximate size of an event's other fields."""
 
 
 def fitting(events: Sequence[RecordedEvent]) -> int:
     """How many of these events fit into an answer; at least one."""
     size = sum([len(e.data) + len(e._metadata) + len(e._tags) for e in events])  # pyright: ignore[reportPrivateUsage]
-    if size + len(events) * _NAMES_BYTES <= ANSWER_BYTES:  # as nearly always
+    if size + len(events) * _NAMES_BYTES <= ANSWER_BYTES:  # the usual case
         return len(events)
-    left = ANSWER_BYTES
+    budget = ANSWER_BYTES
     for count, event in enumerate(events):
-        left -= len(event.data) + len(event._metadata) + len(event._tags) + _NAMES_BYTES  # pyright: ignore[reportPrivateUsage]
-        if left < 0:
+        budget -= len(event.data) + len(event._metadata) + len(event._tags) + _NAMES_BYTES  # pyright: ignore[reportPrivateUsage]
+        if budget < 0:
             return max(1, count)
     return len(events)
 
@@ -454,7 +454,7 @@ def with_metadata(event: NewEvent, metadata: bytes) -> NewEvent:
 def with_id(event: NewEvent, id_: bytes) -> NewEvent:
     """The same new event with another id."""
     record = event._record  # pyright: ignore[reportPrivateUsage]
-    return event._changed((record[0], id_, *record[2:]))  # pyright: ignore[reportPrivateUsage]
+    return event._with_record((record[0], id_, *record[2:]))  # pyright: ignore[reportPrivateUsage]
 
 
 def recorded(
@@ -462,18 +462,18 @@ def recorded(
 ) -> RecordedEvent:
     """Convert a new event into a recorded one, for tests without a store."""
     kind, id_, time, content_type, data, meta, tags = event._record  # pyright: ignore[reportPrivateUsage]
-    where = (origin, stream, version, position)
+    location = (origin, stream, version, position)
     rest = (id_, created, time, meta, encoding.encode_tags(tags))
-    return RecordedEvent(*where, kind, data, content_type, *rest)
+    return RecordedEvent(*location, kind, data, content_type, *rest)
 
 
 def new_events(events: object) -> list[Record]:
     """The records of one NewEvent or an iterable of them. Raises InvalidEvent."""
     if isinstance(events, NewEvent):
         return [events._record]  # pyright: ignore[reportPrivateUsage]
-    found = listed(events)
-    if found and set(map(type, found)) != {NewEvent}:
-        for event in found:
+    items = listed(events)
+    if items and set(map(type, items)) != {NewEvent}:
+        for event in items:
             if not isinstance(event, NewEvent):
                 raise not_an_event(event)
-    return [event._record for event in found]
+    return [event._record for event in items]

@@ -19,23 +19,23 @@ def filter_selector(given: Mapping[str, Sequence[str]], invalid: Invalid) -> Sel
     if names := given.get("stream"):
         parts.append(any_stream(names))
     if prefixes := given.get("prefix"):
-        parts.append(Query(_starting_with(prefix, invalid) for prefix in prefixes))
+        parts.append(Query(_prefix_selector(prefix, invalid) for prefix in prefixes))
     if types := given.get("type"):
         parts.append(select.event_type(*types))
     if tags := given.get("tag"):
         parts.append(select.tags(*tags))
-    parts += [_with_value(pair, invalid) for pair in given.get("payload", ())]
+    parts += [_payload_selector(pair, invalid) for pair in given.get("payload", ())]
     return reduce(Selector.__and__, parts) if parts else None
 
 
-def _starting_with(prefix: str, invalid: Invalid) -> Selector:
+def _prefix_selector(prefix: str, invalid: Invalid) -> Selector:
     """An empty prefix is refused, because it is usually a shell variable that is not set."""
     if not prefix or "*" in prefix:
         raise invalid(f"prefix {prefix!r} must not be empty or contain *")
     return select.pattern(stream=f"{prefix}*")
 
 
-def _with_value(pair: str, invalid: Invalid) -> Selector:
+def _payload_selector(pair: str, invalid: Invalid) -> Selector:
     path, equals, text = pair.partition("=")
     if not equals or not path:
         raise invalid(f"payload {pair!r} is not PATH=VALUE, like customer.id=42")

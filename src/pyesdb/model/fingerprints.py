@@ -41,10 +41,10 @@ _DISPATCHING_METHOD: type[Any] = type(singledispatchmethod(repr).__get__(None))
 
 def digest(*texts: str) -> str:
     """A short name for a list of texts."""
-    made = blake2b(digest_size=8)
+    hasher = blake2b(digest_size=8)
     for text in texts:
-        made.update(text.encode("utf-8", "surrogatepass") + b"\x00")
-    return made.hexdigest()
+        hasher.update(text.encode("utf-8", "surrogatepass") + b"\x00")
+    return hasher.hexdigest()
 
 
 def of_value(value: object, *, code: bool) -> str:
@@ -60,7 +60,7 @@ class _Text:
 
     def __init__(self, *, code: bool) -> None:
         self._code = code
-        self._described: set[int] = set()
+        self._seen_functions: set[int] = set()
         self._path: list[int] = []
 
     def of(self, value: Any) -> str:
@@ -74,87 +74,94 @@ class _Text:
             return "itself"
         self._path.append(id(value))
         try:
-            return self._inside(value)
+            return self._describe_contents(value)
         finally:
             self._path.pop()
 
-    def _inside(self, value: Any) -> str:
+    def _describe_contents(self, value: Any) -> str:
         if isinstance(value, Mapping):
             pairs = cast("Mapping[Any, Any]", value).items()
-            return self._all(sorted(f"{self.of(k)}: {self.of(v)}" for k, v in pairs))
+            return self._join(sorted(f"{self.of(k)}: {self.of(v)}" for k, v in pairs))
         if isinstance(value, (set, frozenset)):
-            return self._all(sorted(map(self.of, cast("set[Any]", value))))
+            return self._join(sorted(map(self.of, cast("set[Any]", value))))
         if isinstance(value, (tuple, list)):
-            return self._all(map(self.of, cast("list[Any]", value)))
+            return self._join(map(self.of, cast("list[Any]", value)))
         if isinstance(value, partial):
-            given = cast("partial[Any]", value)
-            return self._all([self.of(given.func), self.of(given.args), self.of(given.keywords)])
+            bound = cast("partial[Any]", value)
+            return self._join([self.of(bound.func), self.of(bound.args), self.of(bound.keywords)])
         if isinstance(value, MethodType):
-            return self._all([self.of(value.__func__), self._object(value.__self__)])
+            return self._join([self.of(value.__func__), self._describe_object(value.__self__)])
         if isinstance(value, FunctionType):
-            return self._function(value)
+            return self._describe_function(value)
         if isinstance(value, _DISPATCHING_METHOD):
-            return self._all([self.of(_dispatched(value)), *map(self._object, _bound_to(value))])
-        if hasattr(value, "__wrapped__"):  # lru_cache is no function
+            return self._join(
+                [
+                    self.of(_dispatch_registry(value)),
+                    *map(self._describe_object, _bound_objects(value)),
+                ]
+            )
+        if hasattr(value, "__wrapped__"):  # an lru_cache wrapper is not a function
             return self.of(value.__wrapped__)
         if callable(value):
-            called: Any = getattr(type(value), "__call__", None)  # noqa: B004
-            return self._all([self.of(called), self._object(value)])
+            call_method: Any = getattr(type(value), "__call__", None)  # noqa: B004
+            return self._join([self.of(call_method), self._describe_object(value)])
         cls = cast("type[Any]", type(value))
-        return self._object(value) if kind_of(cls) else name_of(cls)
+        return self._describe_object(value) if kind_of(cls) else name_of(cls)
 
     @staticmethod
-    def _all(texts: Iterable[str]) -> str:
+    def _join(texts: Iterable[str]) -> str:
         return f"({', '.join(texts)})"
 
-    def _object(self, owner: Any) -> str:
+    def _describe_object(self, owner: Any) -> str:
         """Describe an object by its class and its own values; nested objects by their class."""
         if isinstance(owner, type):
             return name_of(cast("type[Any]", owner))
         slots = [getattr(cls, "__slots__", ()) for cls in type(owner).__mro__]
-        names = {name for found in slots for name in ([found] if isinstance(found, str) else found)}
+        names = {name for slot in slots for name in ([slot] if isinstance(slot, str) else slot)}
         names |= set(getattr(owner, "__dict__", ()))
-        own = [
+        attributes = [
             f"{name}: {self.of(getattr(owner, name, None))}"
             for name in sorted(names)
             if name[:2] != "__"
         ]
-        return self._all([name_of(cast("type[Any]", type(owner))), *own])
+        return self._join([name_of(cast("type[Any]", type(owner))), *attributes])
 
-    def _function(self, function: FunctionType) -> str:
-        if id(function) in self._described:
+    def _describe_function(self, function: FunctionType) -> str:
+        if id(function) in self._seen_functions:
             return function.__qualname__
-        self._described.add(id(function))
+        self._seen_functions.add(id(function))
         cells = _cells(function)
-        if registry := _dispatched(function):
+        if registry := _dispatch_registry(function):
             owners = [cell for name, cell in cells.items() if name == "obj" and cell is not None]
-            return self._all([self.of(registry), *map(self._object, owners)])
-        found = [self.of(function.__defaults__), self.of(function.__kwdefaults__), self.of(cells)]
+            return self._join([self.of(registry), *map(self._describe_object, owners)])
+        inputs = [self.of(function.__defaults__), self.of(function.__kwdefaults__), self.of(cells)]
         if not self._code:
-            return self._all([function.__qualname__, *found])
+            return self._join([function.__qualname__, *inputs])
         text, names = _source(function.__code__)
-        return self._all([text, *found, *self._named(function, names)])
+        return self._join([text, *inputs, *self._describe_globals(function, names)])
 
-    def _named(self, function: FunctionType, names: Iterable[str]) -> Iterator[str]:
+    def _describe_globals(self, function: FunctionType, names: Iterable[str]) -> Iterator[str]:
         """Functions and constants of its module that a function uses."""
         for name in sorted(set(names)):
             value = function.__globals__.get(name)
-            ours = isinstance(value, FunctionType) and value.__module__ == function.__module__
-            plain = isinstance(value, (*_SCALARS, *_CONTAINERS, Enum))
-            if (ours or plain) and name[:2] != "__":
+            is_own_function = (
+                isinstance(value, FunctionType) and value.__module__ == function.__module__
+            )
+            is_constant = isinstance(value, (*_SCALARS, *_CONTAINERS, Enum))
+            if (is_own_function or is_constant) and name[:2] != "__":
                 yield f"{name}: {self.of(value)}"
 
 
 def _cells(function: FunctionType) -> dict[str, Any]:
     """The enclosed values of a function, by name."""
-    found: dict[str, Any] = {}
+    values: dict[str, Any] = {}
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # it is empty
-            found[name] = cell.cell_contents
-    return found
+            values[name] = cell.cell_contents
+    return values
 
 
-def _dispatched(function: Any) -> Mapping[Any, Any] | None:
+def _dispatch_registry(function: Any) -> Mapping[Any, Any] | None:
     """The functions of a singledispatch. Its other enclosed values change while it is used."""
     method: Any = getattr(getattr(function, "register", None), "__self__", None)
     if isinstance(method, singledispatchmethod):
@@ -163,13 +170,13 @@ def _dispatched(function: Any) -> Mapping[Any, Any] | None:
     return cast("Mapping[Any, Any]", registry) if isinstance(registry, Mapping) else None
 
 
-def _bound_to(method: object) -> list[object]:
+def _bound_objects(method: object) -> list[object]:
     """The object of a singledispatchmethod, if it has one.
 
     The method has no `__self__`. It holds the object together with the object's class.
     """
-    held: list[Any] = list(getattr(method, "__dict__", {}).values())
-    return [one for one in held if any(type(one) is other for other in held)]
+    values: list[Any] = list(getattr(method, "__dict__", {}).values())
+    return [value for value in values if any(type(value) is other for other in values)]
 
 
 # --- code of functions
@@ -189,8 +196,8 @@ def _source(code: CodeType) -> tuple[str, list[str]]:
     body = node.body if isinstance(node.body, list) else [node.body]
     if isinstance(body[0], ast.Expr) and isinstance(body[0].value, ast.Constant):
         body = body[1:]  # its docstring
-    names = [found.id for found in ast.walk(node) if isinstance(found, ast.Name)]
-    return f"{_tree(node.args)} {_tree(body)}", names
+    names = [child.id for child in ast.walk(node) if isinstance(child, ast.Name)]
+    return f"{_format_tree(node.args)} {_format_tree(body)}", names
 
 
 _Node = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
@@ -211,13 +218,13 @@ def _nodes(filename: str, lines: str) -> dict[CodeType, _Node]:
         elif isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
             first = min([node.lineno, *(outer.lineno for outer in node.decorator_list)])
             starts.setdefault((node.name, first), []).append(node)
-    found: dict[CodeType, _Node] = {}
+    nodes_by_code: dict[CodeType, _Node] = {}
     for code in _codes(module):
         nodes = starts.get((code.co_name, code.co_firstlineno), [])
-        here = nodes if len(nodes) == 1 else [node for node in nodes if _is_in(code, node)]
-        if here:
-            found[code] = here[-1]  # the innermost
-    return found
+        candidates = nodes if len(nodes) == 1 else [node for node in nodes if _is_in(code, node)]
+        if candidates:
+            nodes_by_code[code] = candidates[-1]  # the innermost
+    return nodes_by_code
 
 
 def _codes(code: CodeType) -> Iterator[CodeType]:
@@ -240,10 +247,10 @@ def _is_in(code: CodeType, node: Any) -> bool:
     return bool(spans) and all(begin <= first and last <= end for first, last in spans)
 
 
-def _tree(node: object) -> str:
+def _format_tree(node: object) -> str:
     """Format a syntax tree without its empty parts."""
     if isinstance(node, ast.JoinedStr):  # some versions of Python split its text
-        texts = [p.value if isinstance(p, ast.Constant) else _tree(p) for p in node.values]
+        texts = [p.value if isinstance(p, ast.Constant) else _format_tree(p) for p in node.values]
         return f"f{''.join(map(str, texts))!r}"
     if isinstance(node, ast.AST):
         parts = [
@@ -251,10 +258,12 @@ def _tree(node: object) -> str:
             for name in node._fields
             if name not in _IGNORED_FIELDS
         ]
-        found = [f"{name}={_tree(part)}" for name, part in parts if part not in (None, [])]
-        return f"{type(node).__name__}({', '.join(found)})"
+        descriptions = [
+            f"{name}={_format_tree(part)}" for name, part in parts if part not in (None, [])
+        ]
+        return f"{type(node).__name__}({', '.join(descriptions)})"
     if isinstance(node, list):
-        return f"[{', '.join(map(_tree, cast('list[object]', node)))}]"
+        return f"[{', '.join(map(_format_tree, cast('list[object]', node)))}]"
     return repr(node)
 
 
@@ -300,42 +309,42 @@ def of_shape(hint: Any, within: tuple[Any, ...] = (), *, code: bool = False) -> 
     if fields is None:
         return cls.__qualname__
     hints = _hints(cls)
-    found = [
+    descriptions = [
         f"{json_name}: {of_shape(hints.get(name, name), (*within, cls), code=code)}{default}"
         for name, json_name, default in fields
     ]
     if code:
-        found += [of_value(function, code=True) for function in _constructors(cls)]
-    return f"{cls.__qualname__}{{{', '.join(found)}}}"
+        descriptions += [of_value(function, code=True) for function in _constructors(cls)]
+    return f"{cls.__qualname__}{{{', '.join(descriptions)}}}"
 
 
 def _constructors(cls: Any) -> Iterator[object]:
     """Functions in a class's own module that set or change values of a new object."""
-    found = [getattr(cls, name, None) for name in _POST_INIT]
+    functions = [getattr(cls, name, None) for name in _POST_INIT]
     match kind_of(cls):
         case "struct":
-            found += [field.default_factory for field in msgspec.structs.fields(cls)]
+            functions += [field.default_factory for field in msgspec.structs.fields(cls)]
         case "attrs":
             for field in cls.__attrs_attrs__:
-                found.append(getattr(field.converter, "converter", field.converter))
-                found.append(getattr(field.default, "factory", None))
+                functions.append(getattr(field.converter, "converter", field.converter))
+                functions.append(getattr(field.default, "factory", None))
         case "dataclass":
-            found += [field.default_factory for field in cls.__dataclass_fields__.values()]
+            functions += [field.default_factory for field in cls.__dataclass_fields__.values()]
         case "pydantic":
             for field in cls.model_fields.values():
-                found += [
+                functions += [
                     field.default_factory,
                     *(getattr(m, "func", None) for m in field.metadata),
                 ]
         case None:
             pass
-    of_pydantic = getattr(cls, "__pydantic_decorators__", None)  # pydantic dataclasses, too
+    decorators = getattr(cls, "__pydantic_decorators__", None)  # pydantic dataclasses, too
     for name in _VALIDATORS:
-        found += [validator.func for validator in getattr(of_pydantic, name, {}).values()]
-    for function in found:
-        plain = getattr(function, "__func__", function)
-        if isinstance(plain, FunctionType) and plain.__module__ == cls.__module__:
-            yield plain
+        functions += [validator.func for validator in getattr(decorators, name, {}).values()]
+    for function in functions:
+        unbound = getattr(function, "__func__", function)
+        if isinstance(unbound, FunctionType) and unbound.__module__ == cls.__module__:
+            yield unbound
 
 
 def _hints(cls: type) -> dict[str, Any]:
@@ -363,16 +372,16 @@ def _fields(cls: Any) -> list[tuple[str, str, str]] | None:
         case "struct":
             config = cls.__struct_config__
             tag = [("", f"{config.tag_field}", _default(config.tag))] if config.tag else []
-            found = msgspec.structs.fields(cls)
-            return tag + [(f.name, f.encode_name, _default(f.default)) for f in found]
+            fields = msgspec.structs.fields(cls)
+            return tag + [(f.name, f.encode_name, _default(f.default)) for f in fields]
         case "attrs":
             return [(f.name, f.name, _default(f.default)) for f in cls.__attrs_attrs__]
         case "dataclass":
-            found = cls.__dataclass_fields__.values()
-            return [(f.name, f.name, _default(f.default)) for f in found]
+            fields = cls.__dataclass_fields__.values()
+            return [(f.name, f.name, _default(f.default)) for f in fields]
         case "pydantic":
-            found = cls.model_fields.items()
-            return [(name, f"{name}/{f.alias}", _default(f.default)) for name, f in found]
+            fields = cls.model_fields.items()
+            return [(name, f"{name}/{f.alias}", _default(f.default)) for name, f in fields]
         case None:
             typed = hasattr(cls, "__total__") or hasattr(cls, "_fields")  # TypedDict, NamedTuple
             names = _annotations(cls) if typed else None
@@ -381,5 +390,5 @@ def _fields(cls: Any) -> list[tuple[str, str, str]] | None:
 
 def _default(value: object) -> str:
     """The default for old data without the field, if it is a plain value."""
-    plain = value is None or isinstance(value, (*_SCALARS, *_CONTAINERS, Enum))
-    return f" = {of_value(cast('object', value), code=False)}" if plain else ""
+    is_plain = value is None or isinstance(value, (*_SCALARS, *_CONTAINERS, Enum))
+    return f" = {of_value(cast('object', value), code=False)}" if is_plain else ""

@@ -17,14 +17,14 @@ from pyesdb.model.process import fork_mark
 
 _random: deque[bytes] = deque()
 """A pool of random bytes: one system call serves many ids. popleft is atomic."""
-_BYTES, _STOCK = 8, 256
+_BYTES, _POOL_SIZE = 8, 256
 _VARIANT = bytes(byte & 0x3F | 0x80 for byte in range(256))
-_split: Callable[[bytearray], tuple[bytes, ...]] = Struct(f"{_BYTES}s" * _STOCK).unpack
+_split: Callable[[bytearray], tuple[bytes, ...]] = Struct(f"{_BYTES}s" * _POOL_SIZE).unpack
 _join = Struct(">Q8s").pack
 
 
 def _refill() -> bytes:
-    raw = bytearray(os.urandom(_BYTES * _STOCK))
+    raw = bytearray(os.urandom(_BYTES * _POOL_SIZE))
     raw[::_BYTES] = raw[::_BYTES].translate(_VARIANT)
     first, *others = _split(raw)
     _random.extend(others)

@@ -1,6 +1,6 @@
 """Finds keys of a mapping that have the same text in JSON, like 1 and "1".
 
-A reader keeps only one of their values. Every event passes here, and nearly all have only strings
+A reader keeps only one of their values. This runs for every event, and nearly all have only strings
 as keys, so that case is recognised without a loop in Python.
 """
 
@@ -39,11 +39,11 @@ def _members(value: object) -> object:
     return field_values(value) if is_model(value.__class__) else None
 
 
-def _unmerged(value: object) -> object:
+def _unmerged_hook(value: object) -> object:
     return msgspec.Raw(dumped_json(value)) if is_model(value.__class__) else _members(value)
 
 
 _encode_with_string_keys = msgspec.msgpack.Encoder(enc_hook=_members, order="deterministic").encode
 """Raises TypeError for a key that is not a string, because it sorts them. Faster than JSON."""
-_encode_unmerged = msgspec.json.Encoder(enc_hook=_unmerged).encode
+_encode_unmerged = msgspec.json.Encoder(enc_hook=_unmerged_hook).encode
 """Writes every pair of a mapping, also where pydantic's `model_dump` keeps only the last."""

@@ -48,29 +48,29 @@ def new_key() -> str:
 def parse_key(value: object, where: str) -> Key:
     """Parse a key. Raises InvalidConfig, which names where the key came from but not the key."""
     if isinstance(value, (bytes, bytearray)):
-        given = bytes(value)
-        if len(given) == KEY_BYTES:
-            return Key(given)
+        raw = bytes(value)
+        if len(raw) == KEY_BYTES:
+            return Key(raw)
         try:
-            text = given.decode("ascii")
+            text = raw.decode("ascii")
         except UnicodeDecodeError:
             text = ""
     else:
         text = value if isinstance(value, str) else ""
-    material = _decoded(text.strip())
+    material = _decode_key(text.strip())
     if material is None:
         raise InvalidConfig(f"{where} is not a key: a key is {FORMS}")
     return Key(material)
 
 
-def _decoded(text: str) -> bytes | None:
+def _decode_key(text: str) -> bytes | None:
     try:
         if len(text) == 2 * KEY_BYTES:
             return bytes.fromhex(text)
         if len(text) in (43, 44):
-            plain = text.rstrip("=").replace("-", "+").replace("_", "/")
-            found = base64.b64decode(plain + "=", validate=True)
-            return found if len(found) == KEY_BYTES else None
+            unpadded = text.rstrip("=").replace("-", "+").replace("_", "/")
+            material = base64.b64decode(unpadded + "=", validate=True)
+            return material if len(material) == KEY_BYTES else None
     except (ValueError, binascii.Error):
         pass
     return None

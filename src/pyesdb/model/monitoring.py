@@ -1,4 +1,4 @@
-"""Requests for the figures that a server samples, and their answers.
+"""Requests for the statistics that a server samples, and their answers.
 
 Only a server answers them (`server.monitoring.lists`). Lists, totals and problems cover only the
 stores that the client may read. Curves end at the server's last sample.
@@ -60,7 +60,7 @@ class StoreRow(msgspec.Struct, frozen=True):
     template: str | None
     created: datetime
     sampled: bool
-    """False if the store has not been read yet. The figures below are then 0, not real."""
+    """False if the store has not been read yet. The numbers below are then 0, not real."""
     events: int
     streams: int
     bytes: int
@@ -258,7 +258,7 @@ class ServerFigures(msgspec.Struct, frozen=True):
 
 
 class MeasureServer(Request[ServerFigures], frozen=True):
-    """The figures of the server that answers. Needs the right "admin"."""
+    """The statistics of the server that answers. Needs the right "admin"."""
 
     CHANGES = False
 
@@ -293,7 +293,7 @@ class StoreSample(msgspec.Struct, frozen=True):
 
 
 class ListSamples(Request[list[StoreSample]], frozen=True):
-    """Sample the stores that a node has a copy of. The other nodes ask for this."""
+    """Sample the stores that a node has a replica of. The other nodes ask for this."""
 
     CHANGES = False
 

@@ -42,14 +42,14 @@ def _problem(name: object, bytes_max: int) -> str | None:
 
 @lru_cache(maxsize=65536)
 def valid_stream(name: str) -> str:
-    """Do the same as `check_stream` for a plain str. A known name is not checked again."""
+    """Like `check_stream`, for a plain str. Valid names are cached."""
     if problem := _problem(name, limits.STREAM_NAME_BYTES_MAX):
         raise InvalidStreamName(f"stream name {name!r:.80} {problem}")
     return name
 
 
 def check_stream(name: object) -> str:
-    """A stream name to read from; raises InvalidStreamName."""
+    """Check a stream name for reading; raises InvalidStreamName."""
     if type(name) is not str:
         if not isinstance(name, str):
             raise InvalidStreamName("stream name must be " + A_STR + f", not {type(name).__name__}")
@@ -75,7 +75,7 @@ def _check_type(name: str) -> str:
 
 
 def check_type(name: object) -> str:
-    """An event type; raises InvalidEvent."""
+    """Check an event type; raises InvalidEvent."""
     if not isinstance(name, str):
         raise InvalidEvent("event type must be " + A_STR + f", not {type(name).__name__}")
     return _check_type(name)
@@ -89,26 +89,26 @@ def _check_tag(name: str) -> str:
 
 
 def check_tags(tags: object) -> tuple[str, ...]:
-    """Tags in the order given, each once; raises InvalidEvent."""
+    """Check tags, and return them in order without duplicates; raises InvalidEvent."""
     if isinstance(tags, (str, bytes)):
         raise InvalidEvent(
             f"tags must be an iterable of strings, not a single string: use tags=[{tags!r:.60}]"
         )
     try:
-        found = tuple(dict.fromkeys(cast("Iterable[Any]", tags)))
+        unique = tuple(dict.fromkeys(cast("Iterable[Any]", tags)))
     except TypeError:
         raise InvalidEvent(f"tags must be strings, not {tags!r:.60}") from None
-    if len(found) > limits.TAGS_MAX:
-        raise InvalidEvent(f"an event may have at most {limits.TAGS_MAX} tags, not {len(found)}")
-    for tag in found:
+    if len(unique) > limits.TAGS_MAX:
+        raise InvalidEvent(f"an event may have at most {limits.TAGS_MAX} tags, not {len(unique)}")
+    for tag in unique:
         if not isinstance(tag, str):
             raise InvalidEvent(f"tags must be strings, not {type(tag).__name__}")
         _check_tag(tag)
-    return found
+    return unique
 
 
 def check_label(name: object, what: str) -> str:
-    """A source or other label of 1-512 bytes; raises RequestError."""
+    """Check a source or other label of 1-512 bytes; raises RequestError."""
     if problem := _problem(name, limits.SOURCE_BYTES_MAX):
         raise RequestError(f"{what} {name!r:.80} {problem}")
     return str(name)

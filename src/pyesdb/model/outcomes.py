@@ -54,14 +54,14 @@ _decoder: msgspec.msgpack.Decoder[Outcome | _WithText] = msgspec.msgpack.Decoder
 
 def decode_outcome(encoded: bytes) -> Outcome:
     """Decode a recorded outcome. Raises msgspec.MsgspecError."""
-    found = _decoder.decode(encoded)
-    return Refused(found.code, found.fields) if isinstance(found, _WithText) else found
+    outcome = _decoder.decode(encoded)
+    return Refused(outcome.code, outcome.fields) if isinstance(outcome, _WithText) else outcome
 
 
 def error_of(refused: Refused) -> PyesdbError:
     """Convert a refusal into an exception, once, at the edge."""
     text, fields = text_of(refused.code, refused.fields), dict(refused.fields)
-    fields.pop("expires", None)  # tells copies of a call from a new one
+    fields.pop("expires", None)  # only for deduplication
     fields.pop("event_id", None)  # only for the text
     if "expected" in fields:
         fields["expected"] = expected_of(fields["expected"])

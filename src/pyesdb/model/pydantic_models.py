@@ -23,7 +23,7 @@ def dumped(model: Any) -> Any:
     If a field contains an object of a subclass, only the fields of the annotated class are stored.
     So a password that only the subclass has is not stored.
     """
-    return model.model_dump(**_manner(model.__class__))
+    return model.model_dump(**_dump_options(model.__class__))
 
 
 def dumped_json(model: Any) -> str:
@@ -37,16 +37,16 @@ def field_values(model: Any) -> list[Any]:
 
 
 def dumped_whole(model: Any) -> Any:
-    """The same with all fields of nested objects, also those that only subclasses have."""
+    """Like `dumped`, but nested objects include the fields of their subclasses."""
     cls = model.__class__
-    return model.model_dump(**_manner(cls), **_with_subclasses(cls))
+    return model.model_dump(**_dump_options(cls), **_subclass_options(cls))
 
 
 @lru_cache(maxsize=1024)
-def _with_subclasses(cls: Any) -> dict[str, Any]:
+def _subclass_options(cls: Any) -> dict[str, Any]:
     name = "polymorphic_serialization"
-    known = name in inspect.signature(cls.model_dump).parameters
-    return {name if known else "serialize_as_any": True}  # the name in older versions
+    is_supported = name in inspect.signature(cls.model_dump).parameters
+    return {name if is_supported else "serialize_as_any": True}  # the name in older versions
 
 
 def reads_names(cls: Any) -> bool:
@@ -60,56 +60,56 @@ def reader(cls: Any) -> Callable[[bytes], Any]:
     validate = cls.model_validate_json
     if not reads_names(cls):
         return validate
-    names, aliases, clashing = _words(cls)
-    if not clashing:
+    names, aliases, has_clash = _names_and_aliases(cls)
+    if not has_clash:
         return lambda data: validate(data, by_alias=True, by_name=True)
-    written = [re.escape(word) for word in sorted(aliases - names)]
-    if not written:
+    alias_patterns = [re.escape(alias) for alias in sorted(aliases - names)]
+    if not alias_patterns:
         return lambda data: validate(data, by_alias=False, by_name=True)
-    # one of these words is not the name of a field, so the data was written by aliases
-    by_alias = re.compile(f'"({"|".join(written)})"\\s*:'.encode())
+    # these aliases are not field names, so data that contains one was written by alias
+    by_alias = re.compile(f'"({"|".join(alias_patterns)})"\\s*:'.encode())
     return lambda data: validate(data, by_alias=bool(by_alias.search(data)), by_name=True)
 
 
 @lru_cache(maxsize=1024)
-def _manner(cls: Any) -> dict[str, Any]:
+def _dump_options(cls: Any) -> dict[str, Any]:
     """How to dump models of a class: by names if pydantic could not read its own aliases."""
-    manner: dict[str, Any] = {"mode": "json"}
-    known = inspect.signature(cls.model_dump).parameters
-    if "by_alias" in known and (_words(cls)[2] or any(_lost_aliases(cls))):
-        manner["by_alias"] = False
-    return manner
+    options: dict[str, Any] = {"mode": "json"}
+    parameters = inspect.signature(cls.model_dump).parameters
+    if "by_alias" in parameters and (_names_and_aliases(cls)[2] or any(_write_only_aliases(cls))):
+        options["by_alias"] = False
+    return options
 
 
-def _words(cls: Any) -> tuple[set[str], set[str], bool]:
-    """Names and aliases of all fields, nested models included; whether one word is both."""
+def _names_and_aliases(cls: Any) -> tuple[set[str], set[str], bool]:
+    """Names and aliases of all fields, including nested models, and whether any clash."""
     names: set[str] = set()
     aliases: set[str] = set()
-    clashing = False
+    has_clash = False
     for fields in _fields(cls):
         names |= set(fields)
         for name, field in fields.items():
-            found = _read_aliases(field)
-            aliases |= found
-            clashing = clashing or bool((found - {name}) & set(fields))
-    return names, aliases, clashing
+            field_aliases = _read_aliases(field)
+            aliases |= field_aliases
+            has_clash = has_clash or bool((field_aliases - {name}) & set(fields))
+    return names, aliases, has_clash
 
 
-def _lost_aliases(cls: Any) -> Iterator[str]:
+def _write_only_aliases(cls: Any) -> Iterator[str]:
     """Aliases that are used for writing but not for reading."""
     for fields in _fields(cls):
         for name, field in fields.items():
-            written = field.get("serialization_alias")
-            if written and written not in {name, *_read_aliases(field)}:
-                yield written
+            alias = field.get("serialization_alias")
+            if alias and alias not in {name, *_read_aliases(field)}:
+                yield alias
 
 
 def _read_aliases(field: Mapping[str, Any]) -> set[str]:
-    """The first words of a field's validation aliases: one word, several, or paths."""
-    found: Any = field.get("validation_alias")
-    if isinstance(found, str):
-        return {found}
-    paths: list[Any] = found or []
+    """The top-level keys of a field's validation alias, which is a key, a path or several paths."""
+    alias: Any = field.get("validation_alias")
+    if isinstance(alias, str):
+        return {alias}
+    paths: list[Any] = alias or []
     if paths and isinstance(paths[0], str):
         return {paths[0]}
     return {path[0] for path in paths if path and isinstance(path[0], str)}
@@ -145,12 +145,12 @@ def _fields(cls: Any) -> Iterator[Mapping[str, Any]]:
 
 def _nodes(cls: Any) -> Iterator[Mapping[str, Any]]:
     """All nodes of a model's core schema in pydantic."""
-    left: list[Any] = [getattr(cls, "__pydantic_core_schema__", None)]
-    while left:
-        node = left.pop()
+    stack: list[Any] = [getattr(cls, "__pydantic_core_schema__", None)]
+    while stack:
+        node = stack.pop()
         if isinstance(node, (list, tuple)):
-            left += cast("list[Any]", node)
+            stack += cast("list[Any]", node)
         elif isinstance(node, Mapping):
-            found = cast("Mapping[str, Any]", node)
-            yield found
-            left += [part for name, part in found.items() if name != "metadata"]
+            mapping = cast("Mapping[str, Any]", node)
+            yield mapping
+            stack += [part for name, part in mapping.items() if name != "metadata"]

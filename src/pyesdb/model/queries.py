@@ -1,7 +1,7 @@
-"""Questions about a store, as data: the twin of commands.
+"""Queries: the reads of a store as data, as commands are its writes.
 
 The public classes check the arguments and make a query; `store.reading.answers` answers it on one
-read connection. A query says in its base class what `ask(query)` returns. It holds plain values
+read connection. A query's base class declares what `ask(query)` returns. It holds plain values
 only, so it can be sent to another process.
 
 A read of many events is several queries: the answer to `ReadStream` or `ReadAll` is its first page,
@@ -41,7 +41,7 @@ def from_any_copy() -> Generator[None]:
 
 
 class Query(msgspec.Struct, Generic[T], frozen=True, tag=True):
-    """A question whose answer is a T."""
+    """A query whose answer is a T."""
 
 
 class Head(Query[int], frozen=True):
@@ -49,7 +49,7 @@ class Head(Query[int], frozen=True):
 
 
 class Reached(NamedTuple):
-    """How far a store is."""
+    """The progress of a store."""
 
     applied: int
     """The number of the last entry."""
@@ -65,7 +65,7 @@ class Progress(Query[Reached], frozen=True):
 
 
 class ReadState(msgspec.Struct, frozen=True, array_like=True):
-    """Where a read that has begun goes on. Its end was fixed by the first page."""
+    """Where a read continues. Its end was fixed by the first page."""
 
     low: int
     """For a stream the next version, else the position after which to read."""
@@ -94,7 +94,7 @@ class Page(msgspec.Struct, frozen=True):
     head: int
     """The position up to which the read has examined the store."""
     following: ReadState | None
-    """Where the read goes on; None at its end."""
+    """Where the read continues; None at its end."""
 
 
 class ReadStream(Query[Page], frozen=True):
@@ -116,7 +116,7 @@ class ReadStream(Query[Page], frozen=True):
 
 
 class ReadAll(Query[Page], frozen=True):
-    """Events of all streams by position, of all or of those that are selected."""
+    """Events of all streams by position, optionally filtered by a selector."""
 
     after: int = 0
     before: int | None = None
@@ -169,7 +169,7 @@ class Examine(Query[Examined], frozen=True):
 
 
 class Columns(msgspec.Struct, frozen=True):
-    """Events with one value for each field, which joins that field of all events in their order.
+    """Events in columnar form. Each field concatenates the values of all events, in order.
 
     Numbers are decimal and separated by commas. Bytes follow each other without a separator.
     """
@@ -230,7 +230,7 @@ class StreamDetails(Query[StreamInfo], frozen=True):
 
 
 class StreamNames(Query[tuple[list[str], str]], frozen=True):
-    """The next names of streams after `after`, and the name to go on after ("" at the end)."""
+    """The stream names after `after`, and the name to continue after ("" at the end)."""
 
     prefix: str
     after: str
@@ -245,7 +245,7 @@ class TrackedPosition(Query[int | None], frozen=True):
 
 
 class Recorded(NamedTuple):
-    """What is recorded of a command."""
+    """The stored record of a command."""
 
     outcome: Outcome | None
     streams: list[str]
@@ -255,7 +255,7 @@ class Recorded(NamedTuple):
 
 
 class CommandOutcome(Query[Recorded], frozen=True):
-    """What became of a command."""
+    """The recorded outcome of a command."""
 
     command_id: bytes
 
@@ -278,8 +278,8 @@ class SnapshotAt(Query[Snapshot], frozen=True):
 class SnapshotToLoad(Query[Snapshot | None], frozen=True):
     """The snapshot that a load starts from, at most at version `to_version`.
 
-    None where events that it lacks are hidden: a state continued after such a gap never existed.
-    Asked again after the read of those events, the answer holds for them, too.
+    None if events after the snapshot are hidden, because skipping them would produce a state that
+    never existed. Repeat the query after reading the events, to confirm that the read had no gap.
     """
 
     source: str
@@ -288,11 +288,11 @@ class SnapshotToLoad(Query[Snapshot | None], frozen=True):
 
 
 class Statistics(Query[StoreStats], frozen=True):
-    """The figures of the store."""
+    """The statistics of the store."""
 
 
 class LastChange(Query[int], frozen=True):
-    """When a stream was last made, cut, deleted or scavenged (microseconds); 0: never."""
+    """When a stream was last created, truncated, deleted or scavenged (us); 0: never."""
 
 
 class Subscriptions(Query[list[SubscriptionInfo]], frozen=True):

@@ -47,13 +47,13 @@ _ERASED = (
 )
 
 
-def _limit(f: Fields) -> str:
+def _limit_text(f: Fields) -> str:
     what, remedy = _LIMITS[f["setting"]]
     excess = f": {f['value']:,} is more than {f['setting']} = {f['limit']:,}; "
     return what + excess + remedy + "; nothing was stored"
 
 
-def _mismatch(f: Fields) -> str:
+def _mismatch_text(f: Fields) -> str:
     if "event_id" in f:
         return (
             f"Event {UUID(f['event_id'])} has the id of a stored event, but differs from it in its "
@@ -70,7 +70,7 @@ def _snapshot_missing(f: Fields) -> str:
     return f"there is no snapshot of {f['stream']!r} by {f['source']!r}{at}"
 
 
-def _request(f: Fields) -> str:
+def _request_error_text(f: Fields) -> str:
     if "last" not in f:
         return "the positions of a claim must increase"
     return (
@@ -107,7 +107,7 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
         + advice("; an append with ANY recreates it", "recreate_stream")
     ),
     "stream_tombstoned": lambda f: f"stream {f['stream']!r} was tombstoned: use another name",
-    "limit_exceeded": _limit,
+    "limit_exceeded": _limit_text,
     "tracking_conflict": lambda f: (
         f"source {f['source']!r} is recorded up to {f['recorded']}, so {f['position']} is stored "
         "already: continue after the recorded position"
@@ -116,7 +116,7 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
         f"an event at position {f['position']} matches the condition: read the events and decide "
         "again"
     ),
-    "command_mismatch": _mismatch,
+    "command_mismatch": _mismatch_text,
     "deadline_exceeded": lambda _: (
         "the command arrived more than 120 s after it was created: nothing was stored; try again"
     ),
@@ -125,7 +125,7 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
         "the store is frozen"
         + advice(": it is read-only until you call thaw_store()", "thaw_store")
     ),
-    "request_error": _request,
+    "request_error": _request_error_text,
     "snapshot_conflict": lambda f: (
         f"there is another snapshot of {f['stream']!r} by {f['source']!r} at version "
         f"{f['version']}: delete it first"
@@ -157,8 +157,9 @@ def not_upgraded(action: str, version: int = 2) -> NewerFormat:
 
 
 def text_of(code: str, fields: Fields) -> str:
-    """The text of a refusal. "" if a field is missing, as in those that the first release recorded:
-    the error then has the text of its class.
+    """Return the text of a refusal, or "" if a field is missing.
+
+    Refusals that the first release recorded may lack fields. The error then uses its default text.
     """
     if any(fields.get(name) == "" for name in NAMES):
         return _ERASED

@@ -218,7 +218,8 @@ class CopyState(msgspec.Struct, frozen=True):
     marks: Mapping[int, bytes] = {}
     """If asked for: the chain after some of the last entries, by their numbers."""
     kept: bool = True
-    """Whether the node is to have it. Else it is deleted when all others have it that are."""
+    """Whether the replica is assigned to this node. If not, it is deleted once all assigned nodes
+    have the store."""
     cause: str = ""
     """The kind of the problem: the code of its error, MISFIT or AHEAD."""
     closed: int = 0
@@ -227,9 +228,9 @@ class CopyState(msgspec.Struct, frozen=True):
     """False if the file was read, and has not been rewritten since the last scavenge."""
 
     MISFIT: ClassVar[str] = "misfit"
-    """The copy has entries that its log does not have."""
+    """The replica has entries that its log does not have."""
     AHEAD: ClassVar[str] = "ahead"
-    """Its log has lost its end, and will begin again after the newest copy."""
+    """The log has lost its last entries, and will restart after the newest replica."""
 
 
 class NewLog(msgspec.Struct, frozen=True):
@@ -238,13 +239,13 @@ class NewLog(msgspec.Struct, frozen=True):
     store_id: str
     incarnation: int
     node: str
-    """The node whose copy all others follow. "" if no copy can be read."""
+    """The node whose replica all others follow. "" if no replica can be read."""
     entry: int
-    """The last entry of that copy. The new log begins after it."""
+    """The last entry of that replica. The new log begins after it."""
     late: Mapping[str, int] = {}
     """The nodes that lack some of these entries, and how many. They copy the store."""
     differing: tuple[str, ...] = ()
-    """The nodes with another history. They keep that in their trash, and copy the store."""
+    """The nodes with a different history. They move it to their trash, and copy the store."""
     lost: int = 0
     """How many entries after `entry` the catalog knows of. Further entries may be lost, too."""
 
@@ -253,7 +254,7 @@ class LogRecovery(msgspec.Struct, frozen=True):
     """What can be done for a cluster whose logs are lost."""
 
     logs: tuple[NewLog, ...]
-    """Nothing is lost if there is none."""
+    """Empty if no log is lost."""
     empty_nodes: tuple[str, ...]
     """The nodes without stores."""
     all_anew: bool
@@ -283,7 +284,7 @@ class ServerState(msgspec.Struct, frozen=True):
     version: str
     time: datetime
     machine: int = 2
-    """The newest machine version that it knows. Releases that do not say it know 2."""
+    """The newest machine version that it knows. Releases that omit this field know version 2."""
     certificate: CertificateState | None = None
     """None without TLS, and from releases that do not report it."""
     raft_group: str = ""
@@ -296,19 +297,19 @@ class NodeState(msgspec.Struct, frozen=True):
     name: str
     address: str
     silent_since: datetime | None
-    """When it answered last, or when the other node began to ask; None: it answers."""
+    """When the node last answered, or when polling began. None if it is reachable."""
     version: str
     """"" if it has not answered yet."""
     clock_offset: float
-    """By how many seconds its clock is ahead, at least; 0.0: not noticeably."""
+    """A lower bound on how many seconds its clock is ahead; 0.0 if no offset is measurable."""
     problem: str
     """What is wrong with it, and what to do; "" for nothing."""
     left: int | None = None
-    """How many stores a drained node has not given to others yet; None: it is not drained."""
+    """How many stores a drained node has yet to hand over; None: it is not drained."""
     zone: str = ""
-    """Where it is; "" if it has no zone."""
+    """The node's zone, or ""."""
     machine: int | None = None
-    """The newest machine version that it knows; None if it has not said that."""
+    """The newest machine version that it knows; None if it has not reported one."""
 
 
 class NodeCopy(msgspec.Struct, frozen=True):
@@ -318,13 +319,13 @@ class NodeCopy(msgspec.Struct, frozen=True):
     entry: int
     """The last entry of the store's log that it has."""
     lag: int
-    """How many entries it did not have a second after they were in the log."""
+    """The number of entries that the replica still lacked a second after they were logged."""
     equal: bool | None
-    """Whether its history is that of the other copies; None: nothing to compare it with."""
+    """Whether its history matches the other replicas; None if there is nothing to compare."""
     problem: str
     """What is wrong with it; "" for nothing."""
     remedy: str = ""
-    """What an operator can do about that; "" if it passes by itself."""
+    """What an operator can do about the problem; "" if it resolves itself."""
 
 
 class ReplicatedStore(msgspec.Struct, frozen=True):
@@ -333,16 +334,16 @@ class ReplicatedStore(msgspec.Struct, frozen=True):
     store_id: str
     incarnation: int
     leader: str
-    """The node that takes new entries; "" if there is none at the moment."""
+    """The node that accepts new entries; "" if there is none at the moment."""
     first: int
     last: int
-    """The entries that the log has."""
+    """The first and the last entry in the log."""
     log_bytes: int
     copies: tuple[NodeCopy, ...]
     problem: str
     """What is wrong with its log; "" for nothing."""
     hosts: tuple[str, ...] = ()
-    """The nodes that are to have a copy."""
+    """The nodes that are assigned a replica."""
     asleep: bool = False
     """Whether it needs no leader until its next write, which wakes it."""
     shared_stream: str = ""
@@ -358,7 +359,7 @@ class ClusterState(msgspec.Struct, frozen=True):
     problem: str
     """What is wrong with all logs; "" for nothing."""
     warnings: tuple[str, ...] = ()
-    """About zones, missing copies, certificates and shared streams."""
+    """About zones, missing replicas, certificates and shared streams."""
     machine: int = 2
     """The machine version that the cluster follows."""
     awake: int | None = None
@@ -378,12 +379,12 @@ class ClientFigures(msgspec.Struct, frozen=True):
     """A client that is connected to a server."""
 
     name: str
-    """Whose token it has."""
+    """The name of the client's token."""
     address: str
     version: str
     connected: datetime
     calls: int
-    """How many it has made."""
+    """The number of calls that the client has made."""
 
 
 class StoreInfo(msgspec.Struct, frozen=True):

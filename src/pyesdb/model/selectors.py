@@ -32,8 +32,8 @@ class Clause(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
     def and_(self, other: "Clause") -> "Clause":
         """A clause for the events that match both."""
         return Clause(
-            _both(self.streams, other.streams),
-            _both(self.types, other.types),
+            _intersect(self.streams, other.streams),
+            _intersect(self.types, other.types),
             _merge(self.tags, other.tags),
             _merge(self.stream_patterns, other.stream_patterns),
             _merge(self.type_patterns, other.type_patterns),
@@ -67,7 +67,9 @@ def _merge(left: tuple[Any, ...], right: tuple[Any, ...]) -> tuple[Any, ...]:
     return tuple(sorted({*left, *right})) if right else left
 
 
-def _both(left: tuple[str, ...] | None, right: tuple[str, ...] | None) -> tuple[str, ...] | None:
+def _intersect(
+    left: tuple[str, ...] | None, right: tuple[str, ...] | None
+) -> tuple[str, ...] | None:
     if left is None or right is None:
         return right if left is None else left
     return tuple(sorted(set(left) & set(right)))
@@ -112,33 +114,35 @@ EVERYTHING = Clause()
 
 
 def _selector(clauses: Iterable[Clause]) -> Selector:
-    found: dict[Clause, None] = {}
-    names = 0
+    unique: dict[Clause, None] = {}
+    name_count = 0
     for clause in clauses:
-        if clause.impossible or clause in found:
+        if clause.impossible or clause in unique:
             continue
-        found[clause] = None
-        names += len(clause.streams or ()) + len(clause.types or ()) + len(clause.tags)
-        if len(found) > limits.CLAUSES_MAX or names > limits.SELECTOR_NAMES_MAX:
+        unique[clause] = None
+        name_count += len(clause.streams or ()) + len(clause.types or ()) + len(clause.tags)
+        if len(unique) > limits.CLAUSES_MAX or name_count > limits.SELECTOR_NAMES_MAX:
             raise InvalidSelector(
                 f"the selector has more than {limits.CLAUSES_MAX:,} alternatives or "
                 f"{limits.SELECTOR_NAMES_MAX:,} names: split it"
             )
-    return Selector(tuple(found))
+    return Selector(tuple(unique))
 
 
-def _named(names: Iterable[object], check: Callable[[object], str], what: str) -> tuple[str, ...]:
+def _check_names(
+    names: Iterable[object], check: Callable[[object], str], what: str
+) -> tuple[str, ...]:
     try:
-        found = tuple(sorted(set(map(check, names))))
+        unique = tuple(sorted(set(map(check, names))))
     except InvalidSelector:
         raise
     except PyesdbError as error:
         raise InvalidSelector(message_of(error)) from None
     except TypeError:
         raise InvalidSelector(f"{what} names must be strings") from None
-    if not found:
+    if not unique:
         raise InvalidSelector(f"specify at least one {what}, or use select.everything")
-    return found
+    return unique
 
 
 def _tags(tags: object) -> tuple[str, ...]:
@@ -148,7 +152,7 @@ def _tags(tags: object) -> tuple[str, ...]:
         raise InvalidSelector(message_of(error)) from None
 
 
-def _pattern(pattern: object) -> tuple[str, ...]:
+def _check_pattern(pattern: object) -> tuple[str, ...]:
     if pattern is None:
         return ()
     if not isinstance(pattern, str) or not pattern or len(pattern) > limits.STREAM_NAME_BYTES_MAX:
@@ -169,12 +173,12 @@ class select:  # noqa: N801  (binding name: a namespace)
         """The events of one stream; "$all" selects everything."""
         if stream == "$all":
             return select.everything
-        return Selector((Clause(streams=_named([stream], check_stream, "stream")),))
+        return Selector((Clause(streams=_check_names([stream], check_stream, "stream")),))
 
     @staticmethod
     def event_type(*types: str) -> Selector:
         """Events of any of these types."""
-        return Selector((Clause(types=_named(types, check_type, "event type")),))
+        return Selector((Clause(types=_check_names(types, check_type, "event type")),))
 
     @staticmethod
     def tags(*tags: str) -> Selector:
@@ -191,7 +195,9 @@ class select:  # noqa: N801  (binding name: a namespace)
         """
         if stream is None and type is None:
             raise InvalidSelector("specify a pattern for stream or type")
-        return Selector((Clause(stream_patterns=_pattern(stream), type_patterns=_pattern(type)),))
+        return Selector(
+            (Clause(stream_patterns=_check_pattern(stream), type_patterns=_check_pattern(type)),)
+        )
 
     @staticmethod
     def payload(fields: Mapping[str, Any]) -> Selector:
@@ -204,7 +210,7 @@ class select:  # noqa: N801  (binding name: a namespace)
             raise InvalidSelector(
                 "payload takes a mapping of paths to values, with at least one entry"
             )
-        found: list[tuple[str, str]] = []
+        pairs: list[tuple[str, str]] = []
         for path, value in fields.items():
             key = payload_key(value) if value == value else None  # NaN equals nothing
             if not isinstance(path, str) or not path or key is None:  # pyright: ignore[reportUnnecessaryIsInstance]
@@ -212,15 +218,15 @@ class select:  # noqa: N801  (binding name: a namespace)
                     f"payload compares paths with strings, numbers, booleans or None, "
                     f"not {path!r:.40}: {value!r:.40}"
                 )
-            found.append((path, key))
-        return Selector((Clause(payload=tuple(sorted(found))),))
+            pairs.append((path, key))
+        return Selector((Clause(payload=tuple(sorted(pairs))),))
 
 
 def any_stream(names: Collection[str]) -> Selector:
     """The events of any of these streams, as one alternative. No names: no events."""
     if "$all" in names:
         return select.everything
-    return _selector([Clause(streams=_named(names, check_stream, "stream") if names else ())])
+    return _selector([Clause(streams=_check_names(names, check_stream, "stream") if names else ())])
 
 
 def QueryItem(*, types: Iterable[str] = (), tags: Iterable[str] = ()) -> Selector:  # noqa: N802
@@ -231,7 +237,7 @@ def QueryItem(*, types: Iterable[str] = (), tags: Iterable[str] = ()) -> Selecto
     return Selector(
         (
             Clause(
-                types=_named(names, check_type, "event type") if names else None,
+                types=_check_names(names, check_type, "event type") if names else None,
                 tags=_tags(tags),
             ),
         )
@@ -240,17 +246,17 @@ def QueryItem(*, types: Iterable[str] = (), tags: Iterable[str] = ()) -> Selecto
 
 def Query(items: Iterable[Selector] = ()) -> Selector:  # noqa: N802
     """A DCB query: any of the items; without items, everything (dcb.events specification)."""
-    found = tuple(items)
+    selectors = tuple(items)
     clauses: list[Clause] = []
-    for item in found:
+    for item in selectors:
         if not isinstance(item, Selector):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise InvalidSelector(f"Query takes QueryItem objects, not {type(item).__name__}")
         clauses += item.clauses
-    return select.everything if not found or EVERYTHING in clauses else _selector(clauses)
+    return select.everything if not selectors or EVERYTHING in clauses else _selector(clauses)
 
 
 def check_selector(selector: object, what: str = "select=") -> Selector:
-    """A selector; raises InvalidSelector."""
+    """Check that a value is a selector; raises InvalidSelector."""
     if not isinstance(selector, Selector):
         raise InvalidSelector(
             f"{what} takes a selector, not {type(selector).__name__}: for one stream use "
@@ -288,5 +294,5 @@ class AppendCondition:
 
 
 def restriction(select: Selector | None) -> Selector | None:
-    """What a read has to look for: None if a selector selects everything."""
+    """Return the selector, or None if it selects everything."""
     return None if select is None or EVERYTHING in select.clauses else select

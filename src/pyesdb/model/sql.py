@@ -47,19 +47,19 @@ def check_statement(sql: object, parameters: object) -> tuple[str, Parameters]:
         raise InvalidSql(f"The statement must be a str, not {sql!r:.60}.")
     if "\0" in sql:
         raise InvalidSql("The statement contains a NUL character. Pass such text as a parameter.")
-    checked: Parameters
+    values: Parameters
     if isinstance(parameters, Mapping):
-        named = cast("Mapping[object, object]", parameters)
-        checked = {_name(name): _parameter(value) for name, value in named.items()}
+        mapping = cast("Mapping[object, object]", parameters)
+        values = {_check_name(name): _check_parameter(value) for name, value in mapping.items()}
     elif isinstance(parameters, Sequence) and not isinstance(parameters, (str, bytes, bytearray)):
-        checked = [_parameter(value) for value in parameters]
+        values = [_check_parameter(value) for value in parameters]
     else:
         raise InvalidSql(
             "The parameters must be a list (for ?) or a mapping (for :name), not "
             f"{parameters!r:.60}."
         )
     try:
-        size = len(msgspec.msgpack.encode((sql, checked)))
+        size = len(msgspec.msgpack.encode((sql, values)))
     except (TypeError, UnicodeError) as error:
         raise InvalidSql(f"The statement or a parameter cannot be encoded: {error}.") from None
     if size > limits.SQL_TEXT_BYTES_MAX:
@@ -67,16 +67,16 @@ def check_statement(sql: object, parameters: object) -> tuple[str, Parameters]:
             f"The statement and its parameters have {size:,} bytes, and the limit is "
             f"{limits.SQL_TEXT_BYTES_MAX:,}. Shorten them."
         )
-    return sql, checked
+    return sql, values
 
 
-def _name(name: object) -> str:
+def _check_name(name: object) -> str:
     if not isinstance(name, str):
         raise InvalidSql(f"The name of a parameter must be a str, not {name!r:.60}.")
     return name
 
 
-def _parameter(value: object) -> SqlValue:
+def _check_parameter(value: object) -> SqlValue:
     if isinstance(value, int) and not -(2**63) <= value < 2**63:
         raise InvalidSql("An integer parameter must fit in 64 bits. Pass a larger one as text.")
     if value is not None and not isinstance(value, (int, float, str, bytes)):

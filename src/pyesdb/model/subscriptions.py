@@ -139,11 +139,11 @@ def delivered(event: RecordedEvent, attempt: int, reason: str, lease: Lease) -> 
     return _make(*astuple(event), attempt, reason, lease)
 
 
-def _retries(value: object) -> int:
+def _check_retries(value: object) -> int:
     return int_setting(value, "max_retries", 0, limits.SUBSCRIPTION_RETRIES_MAX)
 
 
-def _window(value: object) -> int:
+def _check_window(value: object) -> int:
     return int_setting(value, "window", 1, limits.SUBSCRIPTION_WINDOW_MAX)
 
 
@@ -156,7 +156,7 @@ def int_setting(value: object, name: str, least: int, most: int) -> int:
     return value
 
 
-def _ack_timeout(value: object) -> int:
+def _check_ack_timeout(value: object) -> int:
     us = round(seconds(value, "ack_timeout") * 1_000_000)
     if not limits.ACK_TIMEOUT_MIN_US <= us <= limits.ACK_TIMEOUT_MAX_US:
         raise InvalidConfig(
@@ -166,46 +166,46 @@ def _ack_timeout(value: object) -> int:
     return us
 
 
-def _order(value: object) -> str:
-    return _word(value, "order", ("stream", "none"))
+def _check_order(value: object) -> str:
+    return _check_choice(value, "order", ("stream", "none"))
 
 
-def _on_poison(value: object) -> str:
-    return _word(value, "on_poison", ("park_stream", "park_event"))
+def _check_on_poison(value: object) -> str:
+    return _check_choice(value, "on_poison", ("park_stream", "park_event"))
 
 
-def _word(value: object, name: str, allowed: tuple[str, ...]) -> str:
+def _check_choice(value: object, name: str, allowed: tuple[str, ...]) -> str:
     if not isinstance(value, str) or value not in allowed:
-        words = " or ".join(map(repr, allowed))
-        raise InvalidConfig(f"{name} must be {words}, not {value!r:.60}")
+        choices = " or ".join(map(repr, allowed))
+        raise InvalidConfig(f"{name} must be {choices}, not {value!r:.60}")
     return value
 
 
 _CHECKS = {
-    "max_retries": _retries,
-    "ack_timeout": _ack_timeout,
-    "window": _window,
-    "order": _order,
-    "on_poison": _on_poison,
+    "max_retries": _check_retries,
+    "ack_timeout": _check_ack_timeout,
+    "window": _check_window,
+    "order": _check_order,
+    "on_poison": _check_on_poison,
 }
 
 
 def checked_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Check settings and convert them to the machine's units (us). Raises InvalidConfig."""
-    found: dict[str, Any] = {}
+    values: dict[str, Any] = {}
     for name, value in settings.items():
         if name not in _CHECKS:
-            near = get_close_matches(name, _CHECKS, 1, 0.4)
+            similar = get_close_matches(name, _CHECKS, 1, 0.4)
             hint = (
-                f"; did you mean {near[0]!r}?"
-                if near
+                f"; did you mean {similar[0]!r}?"
+                if similar
                 else f": the settings are {', '.join(_CHECKS)}"
             )
             raise InvalidConfig(f"a subscription has no setting {name!r}{hint}")
-        found[name] = _CHECKS[name](value)
-    return found
+        values[name] = _CHECKS[name](value)
+    return values
 
 
 def check_share(window: object) -> int | None:
     """Check a consumer's own share of the window, or None."""
-    return None if window is None else _window(window)
+    return None if window is None else _check_window(window)

@@ -7,7 +7,7 @@ import msgspec
 
 from pyesdb.model.states import ExpectedVersion, StreamState, StreamVersion
 
-# As commands carry them: a version, or one of these.
+# A command carries its expected version as a number: a version, or one of these codes.
 NO_STREAM, ANY, EXISTS = -1, -2, -3
 _BY_STATE = {StreamState.NO_STREAM: NO_STREAM, StreamState.ANY: ANY, StreamState.EXISTS: EXISTS}
 _BY_CODE = {code: state for state, code in _BY_STATE.items()}
@@ -52,7 +52,7 @@ def _parse(text: object, prefix: str, what: str) -> tuple[int, int]:
 class _Mark(msgspec.Struct, frozen=True, gc=False):
     incarnation: int
 
-    def _other(self, other: object) -> int:
+    def _comparable_value(self, other: object) -> int:
         if not isinstance(other, type(self)):
             raise TypeError(f"cannot compare {type(self).__name__} with {type(other).__name__}")
         if other.incarnation != self.incarnation:
@@ -65,7 +65,7 @@ class _Mark(msgspec.Struct, frozen=True, gc=False):
         return 0
 
     def __lt__(self, other: object) -> bool:
-        return self._value() < self._other(other)
+        return self._value() < self._comparable_value(other)
 
 
 @total_ordering

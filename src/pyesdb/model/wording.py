@@ -10,7 +10,7 @@ _HARMFUL = re.compile(
 
 def visible(words: str) -> str:
     """Escape every character that could control a terminal or reorder the text around it."""
-    return _HARMFUL.sub(lambda found: f"\\u{ord(found[0]):04x}", words)
+    return _HARMFUL.sub(lambda match: f"\\u{ord(match[0]):04x}", words)
 
 
 def counted(number: int, thing: str) -> str:
