@@ -1,8 +1,8 @@
 """Settings from `open(config=)`, a TOML file and the environment, combined, each with its origin.
 
-Later layers override earlier ones: default < file < PYESDB_* < mapping given in code. Settings of
-stores from here are the layer "server": they apply to new stores, never to existing ones.
-Only `raft_group` is not stored with them: it is the node's default for all stores.
+Later layers override earlier ones: default < file < PYESDB_* < mapping given in code. The store
+settings among them form the layer "server": they apply to new stores, never to existing ones. Only
+`raft_group` is not stored with them: it is the node's default for all stores.
 
 Invariants: no unknown name or invalid value is ignored, and no message contains a secret.
 """
@@ -83,65 +83,65 @@ def load(config: Config | None, environ: Mapping[str, str]) -> Loaded:
     if config is None:
         return Loaded(from_environ)
     if isinstance(config, Mapping):
-        found = _from_mapping(config, CODE)
-        return Loaded({**from_environ, **found.given}, found.encryption)
-    found = _from_file(config)
-    return Loaded({**found.given, **from_environ}, found.encryption)
+        layer = _from_mapping(config, CODE)
+        return Loaded({**from_environ, **layer.given}, layer.encryption)
+    layer = _from_file(config)
+    return Loaded({**layer.given, **from_environ}, layer.encryption)
 
 
 def _from_environ(environ: Mapping[str, str]) -> dict[str, Given]:
     """Settings from variables. An empty variable counts as missing."""
-    found: dict[str, Given] = {}
+    settings: dict[str, Given] = {}
     for name in EVERY:
         origin = variable(name)
-        if word := environ.get(origin):
-            found[name] = Given(_checked(name, word, origin, is_text=True), origin)
-    return found
+        if value := environ.get(origin):
+            settings[name] = Given(_check_value(name, value, origin, is_text=True), origin)
+    return settings
 
 
 def _from_file(path: str | PathLike[str]) -> Loaded:
     try:
-        place = os.fspath(path)
+        origin = os.fspath(path)
     except TypeError:
-        place = None
-    if not isinstance(place, str) or not place or "\0" in place:
+        origin = None
+    if not isinstance(origin, str) or not origin or "\0" in origin:
         raise InvalidConfig(
             f"config must be a mapping or the path of a TOML file, not {type(path).__name__}"
         )
-    if looks_like_an_address(place) and not os.path.exists(place):  # it may contain a token
+    if looks_like_an_address(origin) and not os.path.exists(origin):  # it may contain a token
         raise InvalidConfig("config must be a mapping or the path of a TOML file, not an address")
     import tomllib  # imported only if there is a file
 
     try:
-        with open(from_home(place), "rb") as file:
+        with open(from_home(origin), "rb") as file:
             values = tomllib.loads(text.decoded(file.read()))
     except tomllib.TOMLDecodeError as error:
-        raise InvalidConfig(f"{place} is not TOML: {error}") from None
+        raise InvalidConfig(f"{origin} is not TOML: {error}") from None
     except UnicodeDecodeError:
-        raise InvalidConfig(f"{place} is not TOML: it must be text in UTF-8") from None
+        raise InvalidConfig(f"{origin} is not TOML: it must be text in UTF-8") from None
     except RecursionError:
-        raise InvalidConfig(f"{place} is not TOML: it is nested too deeply") from None
+        raise InvalidConfig(f"{origin} is not TOML: it is nested too deeply") from None
     except OSError as error:
         raise InvalidConfig(
-            f"{place} cannot be read: {error.strerror}; `pyesdb config example` prints such a file"
+            f"{origin} cannot be read: {error.strerror}; `pyesdb config example` prints such a file"
         ) from None
-    return _from_mapping(values, place)
+    return _from_mapping(values, origin)
 
 
 def _from_mapping(values: Mapping[str, Any], origin: str) -> Loaded:
-    given: dict[str, Given] = {}
+    settings: dict[str, Given] = {}
     encryption: Mapping[str, Any] | None = None
     for name, value in values.items():
         if name == ENCRYPTION:
-            encryption = _table(value, origin)
+            encryption = _check_table(value, origin)
         elif name not in EVERY:
             raise InvalidConfig(f"{origin}: {unknown(name, [*EVERY, ENCRYPTION])}")
         else:
-            given[name] = Given(_checked(name, value, origin, is_text=False), origin)
-    return Loaded(given, encryption)
+            settings[name] = Given(_check_value(name, value, origin, is_text=False), origin)
+    return Loaded(settings, encryption)
 
 
-def _checked(name: str, value: Any, origin: str, *, is_text: bool) -> Any:
+def _check_value(name: str, value: Any, origin: str, *, is_text: bool) -> Any:
     """Convert a value into its stored form. An error names its origin."""
     try:
         if is_text or (isinstance(value, str) and text.KINDS[name] in ("duration", "size")):
@@ -151,7 +151,7 @@ def _checked(name: str, value: Any, origin: str, *, is_text: bool) -> Any:
         raise InvalidConfig(f"{origin}: {error}") from None
 
 
-def _table(value: object, origin: str) -> Mapping[str, Any]:
+def _check_table(value: object, origin: str) -> Mapping[str, Any]:
     """Check a nested table. Its values may be secret, so no message contains them."""
     table = cast("Mapping[object, Any]", value) if isinstance(value, Mapping) else None
     if table is None or not all(isinstance(key, str) for key in table):
@@ -165,11 +165,11 @@ def unknown_variables(environ: Mapping[str, str]) -> dict[str, str]:
 
     `open` ignores them, because other programs may use the prefix.
     """
-    known = [name.removeprefix(PREFIX) for name in (*PLACES, *map(variable, EVERY))]
-    found: dict[str, str] = {}
+    valid_names = [name.removeprefix(PREFIX) for name in (*PLACES, *map(variable, EVERY))]
+    suggestions: dict[str, str] = {}
     for name in sorted(environ):
-        word = name.removeprefix(PREFIX)
-        if name.startswith(PREFIX) and word not in known:
-            near = get_close_matches(word, known, 1, 0.75)
-            found[name] = PREFIX + near[0] if near else ""
-    return found
+        suffix = name.removeprefix(PREFIX)
+        if name.startswith(PREFIX) and suffix not in valid_names:
+            similar = get_close_matches(suffix, valid_names, 1, 0.75)
+            suggestions[name] = PREFIX + similar[0] if similar else ""
+    return suggestions

@@ -14,7 +14,7 @@ _WRAPPING = r"""\A(?:[\s\ufeff\u200b"'`\u2018\u2019\u201c\u201d<(\\=]|[A-Z_]+=)+
 _HOST = r"(?:[\w.-]+|\[[0-9a-f:.]+\])"
 _THIS_OR_IP = r"(?:localhost|\d{1,3}(?:\.\d{1,3}){3}|\[[0-9a-f:.]+\])"
 _PORT = r"(?:80|\d{3,5})"
-"""Not any two digits, which are the minutes of a time."""
+"""Other two-digit numbers are excluded, because they may be the minutes of a time."""
 _END = r"""(?:[,/?\s"'`]|\Z)"""
 _RELATIVE = r"(?![./~])"
 _SLASHES = r"(?:pyesdb;?/+|:?//)?"
@@ -44,8 +44,8 @@ _SCHEME = r"(?i)([a-z][a-z0-9+.:-]{1,30}):/"
 def looks_like_an_address(path: str) -> bool:
     """True if a path is more likely an address than the name of a directory.
 
-    A directory that exists counts as one. But if its name is certainly an address, this mistake has
-    created it, and it counts only by a path that begins with `/` or `./`.
+    An existing directory is accepted. But if its name is certainly an address, a mistyped address
+    has created it, so its path must begin with `/`, `./` or `../`.
     """
     is_url = path == os.environ.get("PYESDB_URL")
     if not (is_url or any(part in path for part in (":", "@", "?", "pyesdb_"))):
@@ -71,7 +71,7 @@ def check_not_an_address(path: str) -> None:
         state = "Nothing was created"
     else:
         state = "Nothing was created. For a directory of that name, begin the path with ./"
-    raise InvalidTarget(f"{_mistake(path, text)}. {state}")
+    raise InvalidTarget(f"{_describe_mistake(path, text)}. {state}")
 
 
 def check_local_file(path: str) -> None:
@@ -85,7 +85,7 @@ def check_local_file(path: str) -> None:
         )
 
 
-def _mistake(path: str, text: str) -> str:
+def _describe_mistake(path: str, text: str) -> str:
     """Describe what is wrong with a path. `text` is the path without its wrapping."""
     scheme = re.match(_SCHEME, text)
     if scheme and scheme[1].lower() != "pyesdb":

@@ -10,5 +10,5 @@ def from_home(path: str) -> str:
     home directory has no such path. Text after a `{` is a placeholder that is replaced later.
     """
     expanded = os.path.expanduser(path)
-    there, at_home = (os.path.dirname(each.partition("{")[0]) for each in (path, expanded))
-    return path if os.path.isdir(there) and not os.path.isdir(at_home) else expanded
+    literal_dir, home_dir = (os.path.dirname(text.partition("{")[0]) for text in (path, expanded))
+    return path if os.path.isdir(literal_dir) and not os.path.isdir(home_dir) else expanded

@@ -16,7 +16,13 @@ _HEAD = """\
 # Settings of stores apply to new stores; existing ones keep theirs.
 # The exception is raft_group, which also applies to a cluster's existing stores.
 """
-_INSTEAD = {"duration": '"30d"', "size": '"10GB"', "int": "1000000", "list": "[]", "text": '""'}
+_EXAMPLES_BY_KIND = {
+    "duration": '"30d"',
+    "size": '"10GB"',
+    "int": "1000000",
+    "list": "[]",
+    "text": '""',
+}
 _EXAMPLES = {"backup_to": '"/srv/backups"', "replicas": "3"}
 _UNITS = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 
@@ -42,11 +48,11 @@ def default(setting: Setting) -> str:
 def _lines() -> Iterator[str]:
     for setting in EVERY.values():
         yield f"# {setting.about}"
-        shown = default(setting)
-        if shown:
-            yield f"#{setting.name} = {shown}\n"
+        value = default(setting)
+        if value:
+            yield f"#{setting.name} = {value}\n"
         else:
-            example = _EXAMPLES.get(setting.name) or _INSTEAD[text.KINDS[setting.name]]
+            example = _EXAMPLES.get(setting.name) or _EXAMPLES_BY_KIND[text.KINDS[setting.name]]
             yield f"#{setting.name} = {example}  # no default\n"
 
 

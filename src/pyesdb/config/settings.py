@@ -20,7 +20,7 @@ from pyesdb.model.subscriptions import int_setting
 
 
 class Setting(NamedTuple):
-    """One setting. Its check converts the value of a user into the stored form (JSON)."""
+    """One setting. Its check converts a user's value into the stored form (JSON)."""
 
     name: str
     check: Callable[[Any], Any]
@@ -28,13 +28,13 @@ class Setting(NamedTuple):
     about: str
 
 
-def _durability(value: object) -> str:
+def _check_durability(value: object) -> str:
     if value not in ("fsync", "os"):
         raise InvalidConfig(f'durability must be "fsync" or "os", not {value!r:.60}')
     return str(value)
 
 
-def _replicas(value: object) -> int:
+def _check_replicas(value: object) -> int:
     if type(value) is not int or value not in (1, 3, 5):
         raise InvalidConfig(
             f"replicas must be 1, 3 or 5, not {value!r:.60}: a majority of the replicas must "
@@ -43,53 +43,53 @@ def _replicas(value: object) -> int:
     return value
 
 
-def _raft_group(value: object) -> str:
+def _check_raft_group(value: object) -> str:
     if value not in ("auto", "own", "shared"):
         raise InvalidConfig(f'raft_group must be "auto", "own" or "shared", not {value!r:.60}')
     return str(value)
 
 
-def _file_system(value: object) -> str:
+def _check_file_system(value: object) -> str:
     if value not in ("local", "any"):
         raise InvalidConfig(f'file_system must be "local" or "any", not {value!r:.60}')
     return str(value)
 
 
-def _dedup_window(value: object) -> float:
-    found = seconds(value, "dedup_window")
-    if found < limits.DEDUP_WINDOW_MIN_S:
+def _check_dedup_window(value: object) -> float:
+    window = seconds(value, "dedup_window")
+    if window < limits.DEDUP_WINDOW_MIN_S:
         raise InvalidConfig(
-            f"dedup_window must be at least {limits.DEDUP_WINDOW_MIN_S:.0f} s, not {found:g}: a "
+            f"dedup_window must be at least {limits.DEDUP_WINDOW_MIN_S:.0f} s, not {window:g}: a "
             "command's record must still exist when the command is repeated"
         )
-    return found
+    return window
 
 
 def _number(name: str, least: int, most: int) -> Callable[[object], int]:
     return lambda value: int_setting(value, name, least, most)
 
 
-def _age(value: object) -> float:
+def _check_max_age(value: object) -> float:
     return seconds(value, "max_age")
 
 
-def _trash_keep(value: object) -> float:
+def _check_trash_keep(value: object) -> float:
     return 0.0 if type(value) in (int, float) and value == 0 else seconds(value, "trash_keep")
 
 
-def _idle_close_after(value: object) -> float:
+def _check_idle_close_after(value: object) -> float:
     return seconds(value, "idle_close_after")
 
 
-def _backup_every(value: object) -> float:
+def _check_backup_every(value: object) -> float:
     return seconds(value, "backup_every")
 
 
-def _scavenge_every(value: object) -> float:
+def _check_scavenge_every(value: object) -> float:
     return seconds(value, "scavenge_every")
 
 
-def _kurrent(value: object) -> str:
+def _check_kurrent(value: object) -> str:
     if isinstance(value, bool):  # as people write it in a TOML file
         return "on" if value else "off"
     if value not in ("on", "off"):
@@ -97,7 +97,7 @@ def _kurrent(value: object) -> str:
     return str(value)
 
 
-def _directory(value: object) -> str:
+def _check_backup_to(value: object) -> str:
     if not isinstance(value, str) or not value or "\0" in value:
         raise InvalidConfig(f"backup_to must be the path of a directory, not {value!r:.60}")
     if looks_like_an_address(value):
@@ -105,10 +105,10 @@ def _directory(value: object) -> str:
     return value
 
 
-_MANY = 2**53
+_INT_MAX = 2**53
 
 
-def _paths(value: object) -> list[str]:
+def _check_paths(value: object) -> list[str]:
     if isinstance(value, (str, bytes)) or not isinstance(value, Iterable):
         raise InvalidConfig(f"indexed_payload must be a list of paths, not {value!r:.60}")
     paths: list[Any] = list(value)
@@ -117,7 +117,7 @@ def _paths(value: object) -> list[str]:
     return sorted(set(paths))
 
 
-def _text(value: object) -> str:
+def _check_description(value: object) -> str:
     if not isinstance(value, str) or len(value) > 4096:
         raise InvalidConfig("description must be " + A_STR + " of at most 4096 characters")
     try:
@@ -127,7 +127,7 @@ def _text(value: object) -> str:
     return value
 
 
-def _labels(value: object) -> list[str]:
+def _check_store_tags(value: object) -> list[str]:
     try:
         return list(check_tags(value))
     except PyesdbError as error:
@@ -138,28 +138,28 @@ TABLE = (
     Setting("timeout", timeout_s, 15.0, "deadline of a call, at most 120 s"),
     Setting(
         "durability",
-        _durability,
+        _check_durability,
         "fsync",
         '"fsync": a write returns after fsync; "os": a write survives a killed process, but '
         "not a power cut",
     ),
     Setting(
         "replicas",
-        _replicas,
+        _check_replicas,
         None,
         "number of replicas, in a cluster only: 1, 3 or 5; by default the value of `serve "
         "--replicas`",
     ),
     Setting(
         "raft_group",
-        _raft_group,
+        _check_raft_group,
         "auto",
         'in a cluster only: "own" or "shared" with other stores; "auto" is "own" while the cluster '
         "has at most 200 stores, or max_awake_stores if that is higher",
     ),
-    Setting("max_events", _number("max_events", 1, _MANY), None, "events a store may hold"),
-    Setting("max_bytes", _number("max_bytes", 1, _MANY), None, "bytes of events, as encoded"),
-    Setting("max_streams", _number("max_streams", 1, _MANY), None, "streams ever created"),
+    Setting("max_events", _number("max_events", 1, _INT_MAX), None, "events a store may hold"),
+    Setting("max_bytes", _number("max_bytes", 1, _INT_MAX), None, "bytes of events, as encoded"),
+    Setting("max_streams", _number("max_streams", 1, _INT_MAX), None, "streams ever created"),
     Setting(
         "max_event_bytes",
         _number("max_event_bytes", 1, limits.EVENT_BYTES_MAX),
@@ -179,11 +179,14 @@ TABLE = (
         "bytes in one call, as encoded; may only be lowered",
     ),
     Setting(
-        "max_age", _age, None, "how long events are kept, in streams without their own max_age"
+        "max_age",
+        _check_max_age,
+        None,
+        "how long events are kept, in streams without their own max_age",
     ),
     Setting(
         "max_count",
-        _number("max_count", 1, _MANY),
+        _number("max_count", 1, _INT_MAX),
         None,
         "how many events a stream keeps, if it has no max_count of its own",
     ),
@@ -195,20 +198,22 @@ TABLE = (
     ),
     Setting(
         "dedup_window",
-        _dedup_window,
+        _check_dedup_window,
         limits.DEDUP_WINDOW_S,
         "how long a command id is remembered, at least 10min",
     ),
     Setting(
         "idle_close_after",
-        _idle_close_after,
+        _check_idle_close_after,
         300.0,
         "how long a store can be idle before its files are closed; the next call opens them",
     ),
-    Setting("indexed_payload", _paths, [], "paths of JSON data that select.payload finds by index"),
-    Setting("trash_keep", _trash_keep, 86_400.0, "how long a removed store can be recovered"),
-    Setting("description", _text, "", "for people"),
-    Setting("tags", _labels, [], "for list_stores(tags=...)"),
+    Setting(
+        "indexed_payload", _check_paths, [], "paths of JSON data that select.payload finds by index"
+    ),
+    Setting("trash_keep", _check_trash_keep, 86_400.0, "how long a removed store can be recovered"),
+    Setting("description", _check_description, "", "for people"),
+    Setting("tags", _check_store_tags, [], "for list_stores(tags=...)"),
 )
 """The settings of a store."""
 
@@ -218,7 +223,7 @@ CLUSTER_SINCE = {"replicas": 0, "raft_group": 4}
 PROCESS = (
     Setting(
         "max_stores",
-        _number("max_stores", 1, _MANY),
+        _number("max_stores", 1, _INT_MAX),
         None,
         "maximum number of stores in the directory; checked when this handle creates one",
     ),
@@ -231,7 +236,7 @@ PROCESS = (
     ),
     Setting(
         "memory_budget_bytes",
-        _number("memory_budget_bytes", 10**7, _MANY),
+        _number("memory_budget_bytes", 10**7, _INT_MAX),
         None,
         "memory for all open stores and their caches; by default a quarter of the memory of the "
         "machine or container",
@@ -245,7 +250,7 @@ PROCESS = (
     ),
     Setting(
         "file_system",
-        _file_system,
+        _check_file_system,
         "local",
         '"local": no new database on a network or shared file system; "any": at your own risk',
     ),
@@ -255,34 +260,36 @@ PROCESS = (
 SERVER = (
     Setting(
         "backup_to",
-        _directory,
+        _check_backup_to,
         None,
         "directory for backups of all stores; without it, there are no scheduled backups",
     ),
-    Setting("backup_every", _backup_every, 86400.0, "how old the newest backup of a store may get"),
+    Setting(
+        "backup_every", _check_backup_every, 86400.0, "how old the newest backup of a store may get"
+    ),
     Setting("backup_keep", _number("backup_keep", 1, 10_000), 7, "backups of each store to keep"),
     Setting(
         "scavenge_every",
-        _scavenge_every,
+        _check_scavenge_every,
         None,
         "interval between scavenges of all stores; without it, there are no scheduled scavenges",
     ),
     Setting(
         "max_transfer_bytes",
-        _number("max_transfer_bytes", 1, _MANY),
+        _number("max_transfer_bytes", 1, _INT_MAX),
         None,
         "bytes of backups that the clients of one token fetch and send at once; by default half of "
         "the free disk space",
     ),
     Setting(
         "keep_free_bytes",
-        _number("keep_free_bytes", 0, _MANY),
+        _number("keep_free_bytes", 0, _INT_MAX),
         None,
         "disk space that backups of clients never use; by default 1 GiB, or 5% of a smaller disk",
     ),
     Setting(
         "kurrent",
-        _kurrent,
+        _check_kurrent,
         "off",
         '"on": also serve the clients of KurrentDB, like `pyesdb serve --kurrent`',
     ),
@@ -301,8 +308,8 @@ def offered(*, is_cluster: bool) -> dict[str, Setting]:
 def unknown(name: object, known: Iterable[str]) -> str:
     """The message for an unknown setting, with the most similar known one."""
     known = list(known)
-    near = get_close_matches(str(name), known, 1, 0.5)
-    hint = f"did you mean {near[0]!r}?" if near else f"the settings are {', '.join(known)}"
+    similar = get_close_matches(str(name), known, 1, 0.5)
+    hint = f"did you mean {similar[0]!r}?" if similar else f"the settings are {', '.join(known)}"
     return f"unknown setting {name!r:.60}: {hint}"
 
 
@@ -311,14 +318,14 @@ def checked(settings: Mapping[str, Any], *, clearing: bool = False) -> dict[str,
 
     `clearing`: None is allowed, and resets a setting to the layer below.
     """
-    found: dict[str, Any] = {}
+    values: dict[str, Any] = {}
     for name, value in settings.items():
         if name == "data_dir":
             raise InvalidConfig("data_dir cannot be set: a store lives in <base>/stores/<id>")
         if name not in BY_NAME:
             raise InvalidConfig(unknown(name, BY_NAME))
-        found[name] = None if clearing and value is None else BY_NAME[name].check(value)
-    return found
+        values[name] = None if clearing and value is None else BY_NAME[name].check(value)
+    return values
 
 
 def effective(
@@ -329,7 +336,7 @@ def effective(
     store: Mapping[str, Any],
     replicas: int = 1,
 ) -> StoreConfig:
-    """The effective settings of a store, with the origin of each. `replicas`: their default."""
+    """The effective settings of a store, with the origin of each. `replicas` is a default."""
     values: dict[str, Any] = {}
     origins: dict[str, Origin] = {}
     for setting in TABLE:
@@ -376,7 +383,7 @@ MACHINE = (
 
 def for_machine(config: StoreConfig) -> dict[str, Any]:
     """The part of a store's settings that enters its log, in the machine's units."""
-    found: dict[str, Any] = {name: getattr(config, name) for name in MACHINE}
+    values: dict[str, Any] = {name: getattr(config, name) for name in MACHINE}
     for name in _MICROSECONDS:
-        found[name] = None if found[name] is None else round(found[name] * 1e6)
-    return found | {"indexed_payload": list(config.indexed_payload)}
+        values[name] = None if values[name] is None else round(values[name] * 1e6)
+    return values | {"indexed_payload": list(config.indexed_payload)}

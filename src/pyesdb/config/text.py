@@ -41,12 +41,12 @@ def duration(text: str, what: str) -> float:
 
     Months and years are not allowed, because their length varies.
     """
-    word = text.strip()
-    if _PLAIN.fullmatch(word):
-        return float(word)
-    if (found := _ISO.fullmatch(word)) is not None:
-        return sum(float(n) * s for n, s in zip(found.groups(), _ISO_SECONDS, strict=True) if n)
-    parts: list[tuple[str, str]] = _PART.findall(word) if _PARTS.fullmatch(word) else []
+    value = text.strip()
+    if _PLAIN.fullmatch(value):
+        return float(value)
+    if (match := _ISO.fullmatch(value)) is not None:
+        return sum(float(n) * s for n, s in zip(match.groups(), _ISO_SECONDS, strict=True) if n)
+    parts: list[tuple[str, str]] = _PART.findall(value) if _PARTS.fullmatch(value) else []
     if not parts or any(unit not in _UNITS for _, unit in parts):
         raise InvalidConfig(
             f'{what} must be a duration like "90" (seconds), "15min", "30d", "1h 30min" or '
@@ -66,19 +66,19 @@ _SIZE = re.compile(rf"({_NUMBER}) ?([a-z]*)")
 
 def size(text: str, what: str) -> int:
     """Bytes of "1000000", "10MB" (a thousand kB) or "10MiB" (1024 KiB); raises InvalidConfig."""
-    word = text.strip().lower()
-    if _INT.fullmatch(word):
-        return int(word)
-    found = _SIZE.fullmatch(word)
-    if found is None or found[2] not in _BYTES:
+    value = text.strip().lower()
+    if _INT.fullmatch(value):
+        return int(value)
+    match = _SIZE.fullmatch(value)
+    if match is None or match[2] not in _BYTES:
         raise InvalidConfig(
             f'{what} must be a number of bytes like "1000000", "10MB" or "10MiB", not {text!r:.60}'
         )
-    return int(Decimal(found[1]) * _BYTES[found[2]])
+    return int(Decimal(match[1]) * _BYTES[match[2]])
 
 
 def decoded(data: bytes) -> str:
-    """Decode a file, by its byte order mark on Windows. Raises UnicodeDecodeError."""
+    """Decode a file as UTF-8, or as UTF-16 if it has that BOM. Raises UnicodeDecodeError."""
     utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return data.decode("utf-16" if utf16 else "utf-8-sig").replace("\r\n", "\n")
 
@@ -117,12 +117,12 @@ def parse(name: str, text: str) -> Any:
                 raise InvalidConfig(f"{name} must be " + AN_INT + f", not {text!r:.60}")
             return int(text)
         case "list":
-            return _list(name, text)
+            return _parse_list(name, text)
         case "text":
             return text
 
 
-def _list(name: str, text: str) -> Any:
+def _parse_list(name: str, text: str) -> Any:
     if text.lstrip().startswith("["):
         try:
             return json.loads(text)

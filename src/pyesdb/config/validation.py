@@ -36,8 +36,8 @@ def _checks_of(kind: type) -> list[tuple[str, Callable[[Any], Any], bool]]:
 def _check_changes(settings: Mapping[str, Any]) -> dict[str, Any]:
     if (template := settings.get("template")) is not None:
         check_template_name(template)
-    own = {name: value for name, value in settings.items() if name != "template"}
-    return {**settings, **checked(own, clearing=True)}
+    changes = {name: value for name, value in settings.items() if name != "template"}
+    return {**settings, **checked(changes, clearing=True)}
 
 
 _NAMED_CHECKS: dict[Any, Any] = {"settings": checked, "setting changes": _check_changes}
