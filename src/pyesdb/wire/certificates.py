@@ -38,9 +38,9 @@ class Checked(NamedTuple):
 
 def check_for_clients(cert: Path, key: Path) -> Checked:
     """Check the certificate of a single server. Raises RequestError if no client accepts it."""
-    with _reading(cert, key):
-        server, chain = _server(cert, key), _chain(cert)
-        lenient, strict = _client(cert), _client(cert)
+    with _report_read_errors(cert, key):
+        server, chain = _server_context(cert, key), _read_chain(cert)
+        lenient, strict = _client_context(cert), _client_context(cert)
     _check_dates(cert, chain[0])
     for client in (lenient, strict):  # the authority is unknown, so the file itself is trusted
         client.check_hostname = False
@@ -55,17 +55,17 @@ def check_for_clients(cert: Path, key: Path) -> Checked:
                 f"allowed for servers, and have one of these keys: {', '.join(x509.COMMON_KEYS)}"
             )
         warnings.append(f"some clients will refuse the certificate {cert}: {_reason(error)}")
-    elif why := _reason(_handshake(server, strict)) or _missing_key_id(chain[0]):
+    elif reason := _reason(_handshake(server, strict)) or _missing_key_id(chain[0]):
         warnings.append(
-            f"clients on Python 3.13 or later will refuse the certificate {cert}: {why}"
+            f"clients on Python 3.13 or later will refuse the certificate {cert}: {reason}"
         )
     if not chain[0].has_alt_names:
         warnings.append(
             f"browsers and Go programs such as Prometheus will refuse the certificate {cert}: it "
             "has no subjectAltName"
         )
-    advised = tuple([f"{warning}. Replace it, then send SIGHUP" for warning in warnings])
-    return Checked(server, min(one.not_after for one in chain), advised)
+    messages = tuple([f"{warning}. Replace it, then send SIGHUP" for warning in warnings])
+    return Checked(server, min(member.not_after for member in chain), messages)
 
 
 def check_for_nodes(
@@ -77,31 +77,33 @@ def check_for_nodes(
     `ca`: the authorities; None for those of the system.
     `is_alone`: the cluster has one node, so only clients see the certificate.
     """
-    with _reading(cert, key, ca):
-        server, client = _server(cert, key), _client(ca)
+    with _report_read_errors(cert, key, ca):
+        server, client = _server_context(cert, key), _client_context(ca)
         _trust(server, ca)
         client.load_cert_chain(cert, key, password=lambda: "")
-        for_clients, chain = _server(cert, key), _chain(cert, ca)
+        context, chain = _server_context(cert, key), _read_chain(cert, ca)
     _check_dates(cert, chain[0])
     server.verify_mode = ssl.CERT_REQUIRED
     client.hostname_checks_common_name = is_alone  # nats-server ignores it
-    why = ("" if is_alone else _refusal_of_nats(chain)) or _reason(_handshake(server, client, host))
+    reason = ("" if is_alone else _refusal_of_nats(chain)) or _reason(
+        _handshake(server, client, host)
+    )
     client.verify_flags |= ssl.VERIFY_X509_STRICT
-    why_strictly = _reason(_handshake(server, client, host))
-    if why := why or (why_strictly if IS_STRICT and not is_alone else ""):
+    strict_reason = _reason(_handshake(server, client, host))
+    if reason := reason or (strict_reason if IS_STRICT and not is_alone else ""):
         authority = "the authorities of this system" if ca is None else ca
         raise RequestError(
-            f"the other nodes would refuse the certificate {cert}: {why}. It must be signed by "
+            f"the other nodes would refuse the certificate {cert}: {reason}. It must be signed by "
             f"{authority} (--tls-ca names another), name {host} in its subjectAltName, and be "
             "allowed for servers and clients. Its authority needs keyUsage=keyCertSign. See "
             '"Three machines" in the manual for commands that make such certificates'
         )
     warning = (
         f"clients and nodes on Python 3.13 or later will refuse the certificate {cert}: "
-        f'{why_strictly}. See "Renew certificates" in the manual'
+        f'{strict_reason}. See "Renew certificates" in the manual'
     )
-    expires = min(one.not_after for one in chain)
-    return Checked(for_clients, expires, (warning,) if why_strictly else ())
+    expires = min(member.not_after for member in chain)
+    return Checked(context, expires, (warning,) if strict_reason else ())
 
 
 def has_expired(expires: datetime) -> bool:
@@ -115,14 +117,14 @@ def expiry_warning(expires: datetime) -> str:
         return ""
     return (
         f"its certificate or an authority in the chain "
-        f"{'expired' if has_expired(expires) else 'expires'} on {_when(expires)}, and new "
+        f"{'expired' if has_expired(expires) else 'expires'} on {_utc(expires)}, and new "
         "connections fail from then on. Replace the files with renewed ones, then send SIGHUP to "
         "the server (systemctl reload)"
     )
 
 
 @contextmanager
-def _reading(*files: Path | None) -> Generator[None]:
+def _report_read_errors(*files: Path | None) -> Generator[None]:
     try:
         yield
     except (OSError, ValueError) as error:
@@ -133,14 +135,14 @@ def _reading(*files: Path | None) -> Generator[None]:
         ) from None
 
 
-def _server(cert: Path, key: Path) -> ssl.SSLContext:
+def _server_context(cert: Path, key: Path) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.load_cert_chain(cert, key, password=lambda: "")  # it must not ask at the terminal
     return context
 
 
-def _client(ca: Path | None) -> ssl.SSLContext:
+def _client_context(ca: Path | None) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     _trust(context, ca)
     return context
@@ -153,7 +155,7 @@ def _trust(context: ssl.SSLContext, ca: Path | None) -> None:
         context.load_verify_locations(ca)
 
 
-def _chain(cert: Path, ca: Path | None = None) -> list[x509.X509]:
+def _read_chain(cert: Path, ca: Path | None = None) -> list[x509.X509]:
     leaf, *others = x509.parse(cert.read_bytes())
     return x509.chain_of(leaf, others if ca is None else others + x509.parse(ca.read_bytes()))
 
@@ -161,12 +163,12 @@ def _chain(cert: Path, ca: Path | None = None) -> list[x509.X509]:
 def _check_dates(cert: Path, leaf: x509.X509) -> None:
     if has_expired(leaf.not_after):
         raise RequestError(
-            f"the certificate {cert} expired on {_when(leaf.not_after)}, so clients would refuse "
+            f"the certificate {cert} expired on {_utc(leaf.not_after)}, so clients would refuse "
             "it. Renew it"
         )
     if to_datetime(now_us()) < leaf.not_before:
         raise RequestError(
-            f"the certificate {cert} is not valid before {_when(leaf.not_before)}, so clients "
+            f"the certificate {cert} is not valid before {_utc(leaf.not_before)}, so clients "
             "would refuse it. Check the clock of this machine, or use the certificate later"
         )
 
@@ -181,9 +183,9 @@ def _refusal_of_nats(chain: list[x509.X509]) -> str:
     """Why nats-server would refuse a chain that OpenSSL may accept; else ""."""
     if not chain[0].has_alt_names:
         return "it has no subjectAltName, and nats-server ignores the common name"
-    if not all(one.key for one in chain):
+    if not all(member.key for member in chain):
         return f"nats-server needs one of these keys in the chain: {', '.join(x509.COMMON_KEYS)}"
-    if any(one.serial < 0 for one in chain):
+    if any(member.serial < 0 for member in chain):
         return "nats-server refuses a negative serial number"
     return ""
 
@@ -191,21 +193,21 @@ def _refusal_of_nats(chain: list[x509.X509]) -> str:
 def _handshake(
     server: ssl.SSLContext, client: ssl.SSLContext, host: str | None = None
 ) -> ssl.SSLError | None:
-    """Connect the two in memory, and return the error if that fails."""
+    """Run a TLS handshake in memory, and return the error if that fails."""
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    waiting = [
+    pending = [
         client.wrap_bio(down, up, server_hostname=host),
         server.wrap_bio(up, down, server_side=True),
     ]
-    while waiting:
-        for side in list(waiting):
+    while pending:
+        for side in list(pending):
             try:
                 side.do_handshake()
             except ssl.SSLWantReadError:
                 continue
             except ssl.SSLError as error:
                 return error
-            waiting.remove(side)
+            pending.remove(side)
     return None
 
 
@@ -215,5 +217,5 @@ def _reason(error: ssl.SSLError | None) -> str:
     return str(getattr(error, "verify_message", "") or error.reason or error).strip(".")
 
 
-def _when(time: datetime) -> str:
+def _utc(time: datetime) -> str:
     return f"{time:%Y-%m-%d %H:%M} UTC"

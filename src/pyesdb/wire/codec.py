@@ -80,18 +80,18 @@ class _Parked(msgspec.Struct, array_like=True):
 _without_origin = itemgetter(slice(1, None))
 
 
-def _rows(events: list[RecordedEvent]) -> list[Any]:
+def _to_rows(events: list[RecordedEvent]) -> list[Any]:
     return list(map(_without_origin, map(astuple, events)))
 
 
-def _events(rows: list[EventRow] | q.Columns, origin: Origin) -> list[RecordedEvent]:
+def _to_events(rows: list[EventRow] | q.Columns, origin: Origin) -> list[RecordedEvent]:
     if not isinstance(rows, list):
         return events_of(rows, origin)
     make: Any = RecordedEvent
     return [make(origin, *row) for row in rows]
 
 
-# -- what is sent
+# -- calls
 
 
 DEFINED_IN = q, browsing, a, monitoring
@@ -160,9 +160,9 @@ def encode_request(request: Request) -> bytes:
     Its ids and settings are checked first, because msgpack cannot encode every invalid value.
     Raises the same errors as the call does on a local directory.
     """
-    sent = validate(request)
+    valid_request = validate(request)
     try:
-        return _encoder.encode(sent)
+        return _encoder.encode(valid_request)
     except (TypeError, ValueError) as error:
         raise RequestError(f"an argument cannot be sent to the server: {error}") from None
 
@@ -185,28 +185,32 @@ def decode_job(data: bytes) -> Job:
 # -- answers
 
 _PACK: dict[Any, Callable[[Any], Any]] = {
-    q.Page: lambda page: _Page(_rows(page.events), page.version, page.head, page.following),
-    q.Examined: lambda f: _Examined(_rows(f.events), f.scanned, f.position, f.page, f.scanned_id),
-    q.PollResult: lambda f: _Polled(_rows(f.events), replace(f, events=[])),
+    q.Page: lambda page: _Page(_to_rows(page.events), page.version, page.head, page.following),
+    q.Examined: lambda f: _Examined(
+        _to_rows(f.events), f.scanned, f.position, f.page, f.scanned_id
+    ),
+    q.PollResult: lambda f: _Polled(_to_rows(f.events), replace(f, events=[])),
 }
 _UNPACK: dict[Any, tuple[Any, Callable[[Any, Origin], Any]]] = {
     q.Page: (
         _Page,
-        lambda f, o: q.Page(_events(f.events, o), f.version, f.head, f.following),
+        lambda f, o: q.Page(_to_events(f.events, o), f.version, f.head, f.following),
     ),
     q.Examined: (
         _Examined,
-        lambda f, o: q.Examined(_events(f.events, o), f.scanned, f.position, f.page, f.scanned_id),
+        lambda f, o: q.Examined(
+            _to_events(f.events, o), f.scanned, f.position, f.page, f.scanned_id
+        ),
     ),
     q.PollResult | None: (
         _Polled | None,
-        lambda f, o: f and replace(f.rest, events=_events(f.events, o)),
+        lambda f, o: f and replace(f.rest, events=_to_events(f.events, o)),
     ),
-    list[RecordedEvent]: (list[EventRow], _events),
+    list[RecordedEvent]: (list[EventRow], _to_events),
     list[ParkedEvent]: (
         list[_Parked],
         lambda parked, o: [
-            ParkedEvent(_events([p.event], o)[0], p.attempts, p.reason, p.parked) for p in parked
+            ParkedEvent(_to_events([p.event], o)[0], p.attempts, p.reason, p.parked) for p in parked
         ],
     ),
     StreamVersion: (int | StreamState, lambda version, _: version),
@@ -214,7 +218,7 @@ _UNPACK: dict[Any, tuple[Any, Callable[[Any, Origin], Any]]] = {
 
 
 @cache
-def _answer_to(
+def _answer_decoder(
     kind: type,
 ) -> tuple[msgspec.msgpack.Decoder[Any], Callable[[Any, Origin], Any] | None]:
     """How the answer to a kind of query, request or job is decoded."""
@@ -222,7 +226,7 @@ def _answer_to(
         if get_origin(base) in (q.Query, a.Request, a.Job):
             answer = get_args(base)[0]
             form, unpack = _UNPACK.get(answer, (answer, None))
-            return msgspec.msgpack.Decoder(form, ext_hook=_long_integer), unpack
+            return msgspec.msgpack.Decoder(form, ext_hook=_decode_long_integer), unpack
     raise AssertionError(kind)
 
 
@@ -234,7 +238,7 @@ def encode_answer(answer: object) -> bytes:
     if isinstance(answer, list) and answer:
         items = cast("list[Any]", answer)
         if isinstance(items[0], RecordedEvent):
-            return _encoder.encode(_rows(items))
+            return _encoder.encode(_to_rows(items))
         if isinstance(items[0], ParkedEvent):
             parked = [
                 _Parked(cast(Any, astuple(p.event)[1:]), p.attempts, p.reason, p.parked)
@@ -261,20 +265,17 @@ def _with_long_integers(value: Any) -> Any:
     return value
 
 
-def _long_integer(_code: int, digits: memoryview) -> int:
+def _decode_long_integer(_code: int, digits: memoryview) -> int:
     return int(bytes(digits))
 
 
 def decode_answer(asked: Query | Request | Job, data: bytes, origin: Origin) -> Any:
     """Decode the answer to `asked`. Its events get `origin`. Raises RequestError."""
-    decoder, unpack = _answer_to(type(asked))
-    found = _decode(decoder, data, "answer")
-    return found if unpack is None else unpack(found, origin)
+    decoder, unpack = _answer_decoder(type(asked))
+    answer = _decode(decoder, data, "answer")
+    return answer if unpack is None else unpack(answer, origin)
 
 
 def following_of(page: bytes) -> q.ReadState | None:
     """Where a read continues after a page, without decoding its events. Raises RequestError."""
     return _decode(_page_ends, page, "page").following
-
-
-# -- errors

@@ -34,34 +34,34 @@ def _events(columns: Columns, origin: Origin) -> list[RecordedEvent]:
     events = map(
         RecordedEvent,
         repeat(origin),
-        map(columns.stream_names.__getitem__, _numbers(columns.streams, count)),
-        _numbers(columns.versions, count),
+        map(columns.stream_names.__getitem__, _parse_numbers(columns.streams, count)),
+        _parse_numbers(columns.versions, count),
         positions,
-        map(columns.type_names.__getitem__, _numbers(columns.types, count)),
-        _parts(columns.data, columns.data_sizes, count),
+        map(columns.type_names.__getitem__, _parse_numbers(columns.types, count)),
+        _split_column(columns.data, columns.data_sizes, count),
         map(content_types.get, positions) if content_types else repeat(None),
-        _ids(count).unpack(columns.ids),
-        _numbers(columns.created, count),
+        _ids_layout(count).unpack(columns.ids),
+        _parse_numbers(columns.created, count),
         map(times.get, positions) if times else repeat(None),
-        _parts(columns.metadata, columns.metadata_sizes, count),
-        _parts(columns.tags, columns.tags_sizes, count),
+        _split_column(columns.metadata, columns.metadata_sizes, count),
+        _split_column(columns.tags, columns.tags_sizes, count),
     )
     return list(events)
 
 
 @lru_cache(maxsize=4)
-def _ids(count: int) -> Struct:
+def _ids_layout(count: int) -> Struct:
     return Struct("16s" * count)
 
 
-def _numbers(column: bytes, count: int) -> list[int]:
+def _parse_numbers(column: bytes, count: int) -> list[int]:
     numbers = _list(b"[%b]" % column)
     if len(numbers) != count:
         raise ValueError(f"a column has {len(numbers)} values for {count} events")
     return numbers
 
 
-def _parts(joined: bytes, sizes: bytes, count: int) -> Iterable[bytes]:
+def _split_column(joined: bytes, sizes: bytes, count: int) -> Iterable[bytes]:
     """Split a column into values of the given sizes, such as b"12,0,7"."""
     if not joined and sizes == (b"0," * count)[:-1]:
         return repeat(b"")

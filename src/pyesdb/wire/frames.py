@@ -20,18 +20,18 @@ _short, _medium, _long = Struct("!BB"), Struct("!BBH"), Struct("!BBQ")
 
 
 def binary(data: bytes, *, masked: bool) -> bytes:
-    """A binary message as one frame. What a client sends is masked."""
+    """A binary message as one frame. A client must mask its frames."""
     length, bit = len(data), _MASKED if masked else 0
     if length < 126:
-        head = _short.pack(_BINARY, bit | length)
+        header = _short.pack(_BINARY, bit | length)
     elif length < 1 << 16:
-        head = _medium.pack(_BINARY, bit | 126, length)
+        header = _medium.pack(_BINARY, bit | 126, length)
     else:
-        head = _long.pack(_BINARY, bit | 127, length)
+        header = _long.pack(_BINARY, bit | 127, length)
     if masked:
         mask = urandom(4)
-        return b"".join((head, mask, apply_mask(data, mask)))
-    return head + data
+        return b"".join((header, mask, apply_mask(data, mask)))
+    return header + data
 
 
 class Frames:
@@ -42,68 +42,68 @@ class Frames:
 
     def __init__(self, *, masked: bool) -> None:
         self._bit = _MASKED if masked else 0
-        self._mask = 4 if masked else 0
-        self._begun: bytes | None = None
+        self._mask_size = 4 if masked else 0
+        self._partial_header: bytes | None = None
         """An incomplete header, or None before the end of the handshake."""
-        self._last = b""
+        self._handshake_tail = b""
         """The end of the handshake so far."""
-        self._left = 0
+        self._missing_bytes = 0
         """The number of missing bytes of a frame whose beginning was passed to the library."""
-        self._usual = True
+        self._use_fast_path = True
         """False after the first fragmented message. From then on the library handles all data."""
 
     def split(self, data: bytes) -> Iterator[tuple[bool, bytes]]:
         """Divide received data, in order: (True, a message) or (False, data for the library)."""
-        if self._begun is None or not self._usual:
-            self._shake_hands(data)
+        if self._partial_header is None or not self._use_fast_path:
+            self._scan_handshake(data)
             yield False, data
             return
-        if self._begun:
-            data, self._begun = self._begun + data, b""
+        if self._partial_header:
+            data, self._partial_header = self._partial_header + data, b""
         at, end = 0, len(data)
-        if self._left:
-            at = min(self._left, end)
-            self._left -= at
+        if self._missing_bytes:
+            at = min(self._missing_bytes, end)
+            self._missing_bytes -= at
             yield False, data[:at]
         while at < end:
-            start, size = self._payload(data, at)
+            start, size = self._locate_payload(data, at)
             if not start:
-                self._begun = data[at:]
+                self._partial_header = data[at:]
                 return
-            following = start + size
+            frame_end = start + size
             if data[at] & _END == 0 or data[at + 1] & _MASKED != self._bit:
-                self._usual = False
+                self._use_fast_path = False
                 yield False, data[at:]
                 return
-            if data[at] == _BINARY and following <= end:
-                message = data[start:following]
+            if data[at] == _BINARY and frame_end <= end:
+                message = data[start:frame_end]
                 yield True, apply_mask(message, data[start - 4 : start]) if self._bit else message
             else:
-                self._left = max(0, following - end)
-                yield False, data[at:following]
-            at = following
+                self._missing_bytes = max(0, frame_end - end)
+                yield False, data[at:frame_end]
+            at = frame_end
 
-    def _shake_hands(self, data: bytes) -> None:
+    def _scan_handshake(self, data: bytes) -> None:
         """Search for the empty line that ends the handshake; frames begin with the next data."""
-        if self._begun is not None:
+        if self._partial_header is not None:
             return
-        seen = self._last + data
-        found = seen.find(b"\r\n\r\n")
-        if found < 0:
-            self._last = seen[-3:]
+        buffer = self._handshake_tail + data
+        index = buffer.find(b"\r\n\r\n")
+        if index < 0:
+            self._handshake_tail = buffer[-3:]
         else:
-            self._begun = b""
-            self._usual = found == len(seen) - 4
+            self._partial_header = b""
+            self._use_fast_path = index == len(buffer) - 4
 
-    def _payload(self, data: bytes, at: int) -> tuple[int, int]:
+    def _locate_payload(self, data: bytes, at: int) -> tuple[int, int]:
         """Where the payload of a frame begins, and its size; (0, 0) for an incomplete header."""
         if len(data) < at + 2:
             return 0, 0
         size = data[at + 1] & 0x7F
-        start = at + 2 + self._mask
+        start = at + 2 + self._mask_size
         if size < 126:
             return (start, size) if len(data) >= start else (0, 0)
         start += 2 if size == 126 else 8
         if len(data) < start:
             return 0, 0
-        return start, int.from_bytes(data[at + 2 : start - self._mask])
+        return start, int.from_bytes(data[at + 2 : start - self._mask_size])

@@ -16,7 +16,7 @@ _NAMES = {"localhost": ("127.0.0.1", "::1")}
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only programs of this machine reach an address. A name may lead anywhere."""
+    """Whether a host is loopback. Names other than "localhost" may resolve to any address."""
     try:
         return host == "localhost" or ip_address(host).is_loopback
     except ValueError:
@@ -34,12 +34,12 @@ def local_token(host: str, port: int) -> Generator[Secret]:
     """Keep a new token in the file while a server listens. Raises OSError, RuntimeError."""
     path, secret = _path(host, port), new_secret()
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    draft = path.with_suffix(f".{os.getpid()}")
-    draft.unlink(missing_ok=True)
-    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    staging = path.with_suffix(f".{os.getpid()}")
+    staging.unlink(missing_ok=True)
+    descriptor = os.open(staging, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with os.fdopen(descriptor, "w") as file:
         file.write(secret)
-    os.replace(draft, path)
+    os.replace(staging, path)
     try:
         yield secret
     finally:
@@ -54,8 +54,8 @@ def find_local_token(host: str, port: int) -> tuple[str, Secret]:
     """
     for address in _NAMES.get(host, (host,)):
         try:
-            if found := _read(_path(address, port)):
-                return address, found
+            if secret := _read(_path(address, port)):
+                return address, secret
         except RuntimeError:
             break
     return host, Secret("")

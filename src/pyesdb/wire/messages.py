@@ -90,7 +90,7 @@ class Call(msgspec.Struct, frozen=True, array_like=True, tag="call"):
     trace: str = ""
     """The caller's span, as a W3C traceparent."""
     id: bytes = b""
-    """Identifies a request, so that one that is sent again is not carried out twice."""
+    """Identifies a request, so that a resent request does not run twice."""
     again: bool = False
     """Whether an earlier connection has sent the request."""
     mark: Mark | None = None
@@ -231,7 +231,7 @@ def from_client(data: bytes) -> list[ToServer]:
 
 
 def count(data: bytes) -> int:
-    """How many messages a WebSocket message has; 0 if it has fewer than 16, or is no list."""
+    """How many messages a WebSocket message has; 0 if it has fewer than 16, or is not a list."""
     size = {0xDC: 2, 0xDD: 4}.get(data[0], 0) if data else 0
     return int.from_bytes(data[1 : 1 + size])
 

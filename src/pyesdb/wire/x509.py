@@ -54,30 +54,30 @@ class X509(NamedTuple):
 def parse(pem: bytes) -> list[X509]:
     """The certificates in a PEM file, in their order. Raises ValueError."""
     try:
-        return [_certificate(b64decode(body)) for body in _PEM.findall(pem)]
+        return [_parse_certificate(b64decode(body)) for body in _PEM.findall(pem)]
     except IndexError:
         raise ValueError("a certificate is incomplete") from None
 
 
 def chain_of(leaf: X509, others: Sequence[X509]) -> list[X509]:
-    """A certificate and its issuers among `others`. A renewed issuer replaces its former one."""
+    """A certificate and its issuers among `others`. A renewed issuer replaces the old one."""
     chain = [leaf]
     while not chain[-1].is_self_issued:
-        issuers = [one for one in others if one not in chain and chain[-1].is_issued_by(one)]
+        issuers = [cert for cert in others if cert not in chain and chain[-1].is_issued_by(cert)]
         if not issuers:
             break
-        chain.append(max(issuers, key=lambda one: one.not_after))
+        chain.append(max(issuers, key=lambda cert: cert.not_after))
     return chain
 
 
-def _certificate(der: bytes) -> X509:
+def _parse_certificate(der: bytes) -> X509:
     signed = _values(_values(der)[0])[0]
     fields = [(tag, value) for tag, value in _elements(signed) if tag != _VERSION]
     serial, _, issuer, validity, subject, public_key = [value for _, value in fields[:6]]
-    not_before, not_after = [_time(tag, value) for tag, value in _elements(validity)]
+    not_before, not_after = [_parse_time(tag, value) for tag, value in _elements(validity)]
     oids = [value for tag, value in _elements(_values(public_key)[0]) if tag == _OID]
-    listed = [_values(value)[0] for tag, value in fields[6:] if tag == _EXTENSIONS]
-    extensions = {one[0]: one[-1] for one in map(_values, _values(b"".join(listed)))}
+    sequences = [_values(value)[0] for tag, value in fields[6:] if tag == _EXTENSIONS]
+    extensions = {parts[0]: parts[-1] for parts in map(_values, _values(b"".join(sequences)))}
     return X509(
         int.from_bytes(serial, signed=True),
         issuer,
@@ -91,7 +91,7 @@ def _certificate(der: bytes) -> X509:
     )
 
 
-def _time(tag: int, value: bytes) -> datetime:
+def _parse_time(tag: int, value: bytes) -> datetime:
     text = value.decode("ascii")
     if tag == _UTC_TIME:  # its two digits stand for 1950 to 2049
         text = ("19" if text >= "50" else "20") + text
