@@ -18,8 +18,8 @@ import pyesdb
 from pyesdb.transfer.export_format import JSON, decode_metadata, is_json_text
 from pyesdb.transfer.times import moment
 
-_decode = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-_any = msgspec.json.Decoder().decode
+_decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_decode_value = msgspec.json.Decoder().decode
 _WORD = re.compile(r"(?<=[a-z0-9])(?=[A-Z])")
 _BETWEEN_WORDS = re.compile(r"[-_\s]*[-\s][-_\s]*")
 _INTEGER = re.compile(r"(-?\d{1,100})(?:\.(?:0|00|0{4,}))?")
@@ -33,8 +33,8 @@ NewId = Callable[[], UUID]
 class Row(NamedTuple):
     """An event of a file.
 
-    `place` is its position in the old store, and events must be in that order: a name, a number,
-    and the stream if the number counts only within the stream.
+    `place` is its position in the old store: the field's name, its value, and the stream if the
+    value counts only within that stream. The events must be sorted by it.
     """
 
     stream: str | None
@@ -62,16 +62,16 @@ class Cells:
 
     def __init__(self, raw: bytes, new_id: NewId) -> None:
         self.new_id = new_id
-        found = {plain(name): value for name, value in _decode(raw).items()}
-        self.names = set(found)
+        fields = {plain(name): value for name, value in _decode_fields(raw).items()}
+        self.names = set(fields)
         """The names of all fields, including those that are null."""
-        self._found = {name: value for name, value in found.items() if bytes(value) != b"null"}
+        self._fields = {name: value for name, value in fields.items() if bytes(value) != b"null"}
 
     def value(self, *names: str) -> Any:
-        """The first of these fields that exists, decoded; else None."""
+        """Decode the first of these fields that exists. Return None if none does."""
         for name in names:
-            if name in self._found:
-                return _any(self._found[name])
+            if name in self._fields:
+                return _decode_value(self._fields[name])
         return None
 
     def text(self, *names: str) -> str | None:
@@ -82,7 +82,7 @@ class Cells:
         raise pyesdb.InvalidEvent(f"{names[0]} must be text, not {value!r:.60}")
 
     def needed(self, *names: str) -> str:
-        """A required name. A number is converted to text."""
+        """Return a required, non-empty text field. An integer is converted to text."""
         value = self.value(*names)
         if type(value) is int:
             return str(value)
@@ -95,10 +95,10 @@ class Cells:
         value = self.value(*names)
         if value is None or type(value) is int:
             return value
-        raw = next(self.raw(name) for name in names if name in self._found)
-        written = value if isinstance(value, str) else raw.decode()
-        if found := _INTEGER.fullmatch(written.strip()):
-            return int(found[1])
+        raw = next(self.raw(name) for name in names if name in self._fields)
+        text = value if isinstance(value, str) else raw.decode()
+        if match := _INTEGER.fullmatch(text.strip()):
+            return int(match[1])
         raise pyesdb.InvalidEvent(f"{names[0]} must be an integer, not {value!r:.60}")
 
     def uuid(self, *names: str) -> UUID | None:
@@ -116,21 +116,23 @@ class Cells:
 
     def raw(self, name: str) -> bytes:
         """The JSON of a field, unchanged; b"" if it is missing."""
-        return bytes(self._found.get(name, b""))
+        return bytes(self._fields.get(name, b""))
 
     def json(self, *names: str) -> bytes | None:
-        """A field that is JSON: as a value, unchanged, or as the text of a column."""
+        """Return the JSON of a field, unchanged. If the field is a string, return its content."""
         for name in names:
-            if name in self._found:
-                raw = bytes(self._found[name])
-                return raw if raw[:1] != b'"' else json_text(_any(raw), name)
+            if name in self._fields:
+                raw = bytes(self._fields[name])
+                return raw if raw[:1] != b'"' else json_text(_decode_value(raw), name)
         return None
 
     def mapping(self, *names: str) -> dict[str, Any]:
         """A field that is a JSON object; {} if it is missing."""
         raw = self.json(*names) or b"{}"
         if not raw.startswith(b"{"):
-            raise pyesdb.InvalidEvent(f"{names[0]} must be a JSON object, not {_any(raw)!r:.60}")
+            raise pyesdb.InvalidEvent(
+                f"{names[0]} must be a JSON object, not {_decode_value(raw)!r:.60}"
+            )
         return decode_metadata(raw)
 
     def content(self, *names: str) -> tuple[bytes, str | None]:
@@ -145,7 +147,7 @@ class Cells:
             return self.json(*names) or b"", JSON
         data = value.encode()
         if value.startswith("\\x"):
-            data = _hex(value, names[0])
+            data = _decode_hex(value, names[0])
         elif not is_json_text(data) and not value.lstrip().startswith("<"):
             data = unpacked(value, names[0])
         if is_json_text(data):
@@ -164,7 +166,7 @@ def json_text(text: str, name: str) -> bytes:
     return data.strip()
 
 
-def _hex(value: str, name: str) -> bytes:
+def _decode_hex(value: str, name: str) -> bytes:
     try:
         return bytes.fromhex(value[2:])
     except ValueError:
@@ -182,14 +184,16 @@ def unpacked(value: str, name: str) -> bytes:
 
 
 def tags(value: object) -> list[str]:
-    """Tags: a JSON array, its text, or an array in the format of PostgreSQL ({a,b})."""
+    """Parse tags from a JSON array, a string that contains one, or a PostgreSQL array ({a,b})."""
     if isinstance(value, str):
         text = value.strip()
         if text.startswith("{") and text.endswith("}"):
             return [tag for row in csv.reader([text[1:-1]], escapechar="\\") for tag in row if tag]
-        value = _any(text) if text.startswith("[") and is_json_text(text.encode()) else value
+        value = (
+            _decode_value(text) if text.startswith("[") and is_json_text(text.encode()) else value
+        )
     if isinstance(value, list):
-        found = cast("list[Any]", value)
-        if all(isinstance(tag, str) for tag in found):
-            return found
+        items = cast("list[Any]", value)
+        if all(isinstance(tag, str) for tag in items):
+            return items
     raise pyesdb.InvalidEvent(f'tags must be a JSON array, as ["order:17"], not {value!r:.60}')

@@ -1,4 +1,4 @@
-"""CSV and JSON files that are no exports. Their first event determines their format.
+"""CSV and JSON files that are not exports. Their first event determines their format.
 
 JSON Lines, JSON arrays, objects over several lines and CSV, with our own fields, as CloudEvents, or
 from another event store. Invariant: an event with an ambiguous format is an error, never a guess.
@@ -37,7 +37,7 @@ Read = Callable[[bytes, NewId], Row]
 
 _DELIMITERS = ",;\t|"
 _HEADER_WITHIN = 20
-"""Lines in which the header of a table is searched, because some tables have a title above it."""
+"""How many lines are searched for the header, because some tables have a title above it."""
 _OWN = {"stream", "type"}
 _SPLIT = {"columns", "index", "data"}
 """The fields that pandas writes with orient='split'."""
@@ -62,7 +62,7 @@ class Records:
         self.names = ("lines:empty", "lines:empty")
         self._objects: Iterator[tuple[int, bytes]] = iter(())
         self._read: Read = own
-        self._places: dict[str | None, int] = {}
+        self._last_positions: dict[str | None, int] = {}
         if documents is None:
             return
         self._read = documents.read
@@ -72,7 +72,7 @@ class Records:
             digest = content_of(first[1], b"")
             self.names = (f"lines:{digest[:12].hex()}", *map(name_of, spellings(first[1])))
             self.row(Item(*first, digest), "")  # nothing is stored if it is not an event
-            self._places.clear()
+            self._last_positions.clear()
 
     def progress(self) -> tuple[int, int]:
         """Bytes read, and the total."""
@@ -86,7 +86,7 @@ class Records:
             yield Item(position, raw, content)
 
     def row(self, item: Item, source: str) -> Row:
-        """The event of the last item. An event without an id gets one."""
+        """Decode the item that was read last. An event without an id gets one."""
         self._item = item
         self._source = source
         try:
@@ -95,7 +95,7 @@ class Records:
         except UnicodeDecodeError as error:
             raise self.lines.not_utf8(error) from None
         except (pyesdb.RequestError, msgspec.MsgspecError, RecursionError) as error:
-            raise self._invalid(error, item.raw) from error
+            raise self._to_file_error(error, item.raw) from error
         if row.place is not None:
             self._check_order(*row.place)
         return row if stream == row.stream else row._replace(stream=stream)
@@ -104,24 +104,26 @@ class Records:
         name = self.names[1] if self._source in self.names else self._source
         return id_of(name, self._item.position, self._item.raw)
 
-    def _invalid(self, error: Exception, raw: bytes) -> InvalidExport:
+    def _to_file_error(self, error: Exception, raw: bytes) -> InvalidExport:
         if not raw.endswith(b"\n") and not self.lines.ended and "truncated" in str(error):
             return self.lines.truncated("its last line is incomplete")
-        _utf8(self.lines, raw)  # a wrong encoding is the more useful error
-        copied = b'\\\\"' in raw or b"\\\\\\\\x" in raw
-        return self.lines.invalid(f"{error}{COPIED}" if copied else explain_malformed(raw, error))
+        _decode_utf8(self.lines, raw)  # a wrong encoding is the more useful error
+        is_pg_copy = b'\\\\"' in raw or b"\\\\\\\\x" in raw
+        return self.lines.invalid(
+            f"{error}{COPIED}" if is_pg_copy else explain_malformed(raw, error)
+        )
 
     def _check_order(self, name: str, number: int, stream: str | None) -> None:
         """Refuse events of another store that are not in their original order."""
-        last = self._places.get(stream)
+        last = self._last_positions.get(stream)
         if last is not None and number <= last:
             raise self.lines.invalid(
                 f"{name} {number} comes after {last}{f' in {stream!r}' if stream else ''}, and the "
                 f"order of the events would be lost: sort them by {name}"
             )
-        if len(self._places) == 65_536:
-            self._places.clear()
-        self._places[stream] = number
+        if len(self._last_positions) == 65_536:
+            self._last_positions.clear()
+        self._last_positions[stream] = number
 
 
 # -- recognising the format
@@ -130,28 +132,28 @@ class Records:
 def recognised(lines: Lines, first: bytes) -> Documents | None:
     """The objects of a file and their reader; `first` is its first line, b"" for an array."""
     if not first:
-        return _of_objects(lines, enumerate(lines.objects(), 1))
+        return _json_documents(lines, enumerate(lines.objects(), 1))
     if first.lstrip().startswith(b"{"):
         if is_json_text(first):
-            return _of_objects(lines, chain([(lines.number, first)], _numbered(lines)))
-        return _of_objects(lines, enumerate(lines.objects(first), 1))
-    return _table(lines, first)
+            return _json_documents(lines, chain([(lines.number, first)], _number_lines(lines)))
+        return _json_documents(lines, enumerate(lines.objects(first), 1))
+    return _csv_documents(lines, first)
 
 
-def _numbered(lines: Lines) -> Iterator[tuple[int, bytes]]:
+def _number_lines(lines: Lines) -> Iterator[tuple[int, bytes]]:
     for line in lines:
         if not line.isspace():
             yield lines.number, line
 
 
-def _of_objects(lines: Lines, objects: Iterator[tuple[int, bytes]]) -> Documents | None:
+def _json_documents(lines: Lines, objects: Iterator[tuple[int, bytes]]) -> Documents | None:
     first = next(objects, None)
     if first is None:
         return None
     objects = chain([first], objects)
     if _fields(lines, first[1]).keys() == {"type", "payload"}:
-        return Documents(enumerate(_sourced(lines, objects), 1), cloudevent)
-    return Documents(objects, _reader(lines, first[1]))
+        return Documents(enumerate(_unwrap_eventsourcingdb(lines, objects), 1), cloudevent)
+    return Documents(objects, _choose_reader(lines, first[1]))
 
 
 def _fields(lines: Lines, raw: bytes) -> dict[str, msgspec.Raw]:
@@ -161,23 +163,25 @@ def _fields(lines: Lines, raw: bytes) -> dict[str, msgspec.Raw]:
         raise lines.invalid(f"not a file of events: {explain_malformed(raw, error)}") from None
 
 
-def _reader(lines: Lines, raw: bytes) -> Read:
-    found = _fields(lines, raw)
-    if "specversion" in found:
+def _choose_reader(lines: Lines, raw: bytes) -> Read:
+    fields = _fields(lines, raw)
+    if "specversion" in fields:
         return cloudevent
-    if found.keys() == _SPLIT or bytes(found.get("stream", b"")).startswith(b"{"):
+    if fields.keys() == _SPLIT or bytes(fields.get("stream", b"")).startswith(b"{"):
         raise lines.invalid(
             "the file has columns, but events must be rows: in pandas, use "
             "to_json(orient='records', lines=True)"
         )
-    if found.keys() >= _OWN:
+    if fields.keys() >= _OWN:
         return own
-    if "event" in found and bytes(found["event"])[:1] == b"{":
-        inner = _reader(lines, bytes(found["event"]))
-        return lambda raw, new: inner(bytes(msgspec.json.decode(raw, type=_Resolved).event), new)
-    if (store := other(found)) is not None:
+    if "event" in fields and bytes(fields["event"])[:1] == b"{":
+        read_inner = _choose_reader(lines, bytes(fields["event"]))
+        return lambda raw, new_id: read_inner(
+            bytes(msgspec.json.decode(raw, type=_Resolved).event), new_id
+        )
+    if (store := other(fields)) is not None:
         return store.row
-    raise lines.invalid(_unknown(found))
+    raise lines.invalid(_explain_unknown_format(fields))
 
 
 class _Resolved(msgspec.Struct):
@@ -186,14 +190,14 @@ class _Resolved(msgspec.Struct):
     event: msgspec.Raw
 
 
-def _unknown(found: Any) -> str:
-    names = ", ".join(map(repr, sorted(found)[:12]))
+def _explain_unknown_format(fields: Any) -> str:
+    names = ", ".join(map(repr, sorted(fields)[:12]))
     stores = ", ".join(sorted({store.name for store in OTHERS}))
-    inner = next((name for name, value in found.items() if bytes(value)[:2] == b"[{"), None)
-    if inner is not None:
+    list_field = next((name for name, value in fields.items() if bytes(value)[:2] == b"[{"), None)
+    if list_field is not None:
         return (
             f"the events are a list inside one object: extract them with "
-            f"jq -c '.[\"{inner}\"][]' FILE | pyesdb import -"
+            f"jq -c '.[\"{list_field}\"][]' FILE | pyesdb import -"
         )
     return (
         'not a file of events: expected an export, "stream" and "type" of each event, CloudEvents, '
@@ -219,7 +223,7 @@ def own(raw: bytes, new: NewId) -> Row:
 
 
 def _warn_of_text(line: export_format.Line) -> None:
-    """Warn of data that is JSON in a text. A query or pandas may have converted a JSON column."""
+    """Warn if data is a string that contains JSON. A query or pandas may have converted it."""
     if line.position is not None or line.metadata or line.tags or bytes(line.data)[:1] != b'"':
         return
     text = msgspec.json.decode(line.data)
@@ -233,7 +237,7 @@ def _warn_of_text(line: export_format.Line) -> None:
 
 
 def own_texts(raw: bytes, new: NewId) -> Row:
-    """The same for a row of CSV, whose fields are text."""
+    """Read an event in our own format from a CSV row, in which all fields are text."""
     cells = Cells(raw, new)
     if unknown := cells.names - _FIELDS:
         raise pyesdb.InvalidEvent(
@@ -248,23 +252,23 @@ def own_texts(raw: bytes, new: NewId) -> Row:
     return _own_row(_from_database(cells, "text"), new)
 
 
-def _own_row(line: export_format.Line, new: NewId) -> Row:
-    return Row(line.stream, export_format.event_of(line, line.id or new()), line.id is not None)
+def _own_row(line: export_format.Line, new_id: NewId) -> Row:
+    return Row(line.stream, export_format.event_of(line, line.id or new_id()), line.id is not None)
 
 
 _FIELDS = set(export_format.Line.__struct_fields__)
 
 
 def _json_columns(cells: Cells) -> Literal["json", "text"] | None:
-    """Whether a query returned JSON columns as JSON or as text; None: unknown."""
-    given = [raw for name in ("metadata", "tags") if (raw := cells.raw(name))]
-    if not given:
+    """Detect whether a query returned its JSON columns as JSON or as text. None if unknown."""
+    values = [raw for name in ("metadata", "tags") if (raw := cells.raw(name))]
+    if not values:
         return None
-    return "text" if any(raw.startswith(b'"') for raw in given) else "json"
+    return "text" if any(raw.startswith(b'"') for raw in values) else "json"
 
 
 def _from_database(cells: Cells, columns: Literal["json", "text"] | None) -> export_format.Line:
-    """An event from queries, pandas and spreadsheets: null for no value, times in any format."""
+    """Convert a row of a query, pandas or a spreadsheet. It may have nulls and any time format."""
     content_type = cells.text("content_type")
     data = cells.raw("data")
     if (
@@ -281,7 +285,7 @@ def _from_database(cells: Cells, columns: Literal["json", "text"] | None) -> exp
                 "text or the JSON is meant; to import the JSON, run: jq -c '.data |= fromjson' "
                 "FILE | pyesdb import -"
             )
-    packed = cells.text("data_base64")
+    data_base64 = cells.text("data_base64")
     return export_format.Line(
         cells.text("stream"),
         cells.needed("type"),
@@ -291,7 +295,7 @@ def _from_database(cells: Cells, columns: Literal["json", "text"] | None) -> exp
         tags=tags(cells.value("tags") or []),
         metadata=cells.mapping("metadata"),
         data=msgspec.Raw(data),
-        data_base64=None if packed is None else unpacked(packed, "data_base64"),
+        data_base64=None if data_base64 is None else unpacked(data_base64, "data_base64"),
     )
 
 
@@ -305,17 +309,17 @@ class _Subject(msgspec.Struct):
     subject: str | None = None
 
 
-def _sourced(lines: Lines, objects: Iterator[tuple[int, bytes]]) -> Iterator[bytes]:
+def _unwrap_eventsourcingdb(lines: Lines, objects: Iterator[tuple[int, bytes]]) -> Iterator[bytes]:
     """The CloudEvents in the output of EventSourcingDB, without the heartbeats between them."""
     for _, raw in objects:
         try:
-            found = msgspec.json.decode(_utf8(lines, raw), type=_Sourced)
+            line = msgspec.json.decode(_decode_utf8(lines, raw), type=_Sourced)
         except msgspec.MsgspecError as error:
             raise lines.invalid(str(error)) from None
-        if found.type == "event":
-            yield bytes(found.payload)
-        elif found.type != "heartbeat":
-            raise lines.invalid(f"a line of type {found.type!r:.60} is not an event")
+        if line.type == "event":
+            yield bytes(line.payload)
+        elif line.type != "heartbeat":
+            raise lines.invalid(f"a line of type {line.type!r:.60} is not an event")
 
 
 class _Sourced(msgspec.Struct):
@@ -334,7 +338,7 @@ class _Header(NamedTuple):
     """Whether a space follows each delimiter."""
 
 
-def _header(text: str) -> _Header | None:
+def _parse_header(text: str) -> _Header | None:
     """Parse the header of a table; None if the line is not one."""
     for delimiter in _DELIMITERS:
         try:
@@ -349,15 +353,15 @@ def _header(text: str) -> _Header | None:
     return None
 
 
-def _table(lines: Lines, first: bytes) -> Documents:
+def _csv_documents(lines: Lines, first: bytes) -> Documents:
     """Rows of CSV. Lines above the header are skipped: a title, or metadata of Excel."""
     for line in chain([first], lines):
-        if (header := _header(_utf8(lines, line))) is not None:
+        if (header := _parse_header(_decode_utf8(lines, line))) is not None:
             names = [plain(name) for name in header.names]
-            twice = [name for name in names if name and names.count(name) > 1]
-            if twice:
-                raise lines.invalid(f"two columns are called {twice[0]!r}")
-            return Documents(_csv(lines, header), header.read)
+            duplicates = [name for name in names if name and names.count(name) > 1]
+            if duplicates:
+                raise lines.invalid(f"two columns are called {duplicates[0]!r}")
+            return Documents(_read_csv_rows(lines, header), header.read)
         if lines.number == _HEADER_WITHIN:
             break
     raise lines.invalid(
@@ -367,11 +371,11 @@ def _table(lines: Lines, first: bytes) -> Documents:
     )
 
 
-def _csv(lines: Lines, header: _Header) -> Iterator[tuple[int, bytes]]:
+def _read_csv_rows(lines: Lines, header: _Header) -> Iterator[tuple[int, bytes]]:
     # The limit is global in the process.
     csv.field_size_limit(max(csv.field_size_limit(), export_format.LINE_BYTES_MAX))
     rows = csv.reader(
-        (_utf8(lines, line) for line in lines),
+        (_decode_utf8(lines, line) for line in lines),
         delimiter=header.delimiter,
         skipinitialspace=header.spaced,
         strict=True,
@@ -398,7 +402,7 @@ def _csv(lines: Lines, header: _Header) -> Iterator[tuple[int, bytes]]:
         yield number, msgspec.json.encode(row)
 
 
-def _utf8(lines: Lines, line: bytes) -> str:
+def _decode_utf8(lines: Lines, line: bytes) -> str:
     try:
         return line.decode()
     except UnicodeDecodeError as error:

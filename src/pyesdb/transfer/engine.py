@@ -14,7 +14,7 @@ from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.supply import Arrival, Known, Supply
 
 BATCH = 2_000
-"""Events in one append at most: a few tens of milliseconds, so that others can append between."""
+"""Maximum events per append. It takes tens of milliseconds, so other writers do not wait long."""
 BATCH_BYTES = 1 << 20
 
 
@@ -32,7 +32,7 @@ class ImportBatch:
         self._events_max = events_max
         self._bytes_max = bytes_max
         self._parts: list[tuple[str | None, int | None, list[pyesdb.NewEvent]]] = []
-        self._following: dict[str | None, int | None] = {}
+        self._next_versions: dict[str | None, int | None] = {}
         """The next version of each stream, or None if its versions are not kept."""
         self._bytes = 0
         self.count = 0
@@ -42,10 +42,10 @@ class ImportBatch:
         """Whether an event can be added without breaking the order or a limit."""
         if not self.count:
             return True
-        if (following := self._following.get(arrival.stream)) is not None:
-            is_in_order = arrival.version == following
+        if (next_version := self._next_versions.get(arrival.stream)) is not None:
+            is_in_order = arrival.version == next_version
         else:
-            is_new = arrival.stream not in self._following
+            is_new = arrival.stream not in self._next_versions
             is_in_order = is_new or arrival.stream == self._parts[-1][0]
         return (
             is_in_order
@@ -59,7 +59,7 @@ class ImportBatch:
         if not self._parts or self._parts[-1][0] != arrival.stream:
             self._parts.append((arrival.stream, version, []))
         self._parts[-1][2].append(arrival.event)
-        self._following[arrival.stream] = None if version is None else version + 1
+        self._next_versions[arrival.stream] = None if version is None else version + 1
         self._bytes += arrival.size
         self.count += 1
         self.position = arrival.position
@@ -83,7 +83,7 @@ class Writer:
     def __init__(self, store: pyesdb.Store, names: tuple[str, ...], after: int) -> None:
         self._store = store
         self._head = _head(store)  # before the cursor is read: see `store`
-        self.source, self.recorded = _cursor(store, names, after)
+        self.source, self.recorded = _read_cursor(store, names, after)
         self.events = self.duplicates = 0
 
     def store(self, batch: ImportBatch) -> None:
@@ -94,13 +94,13 @@ class Writer:
         without storing the first event of this batch. Therefore the stream of that event must have
         no event after the head at which the cursor was read.
         """
-        done = self._append(batch)
-        if done.duplicate:
+        result = self._append(batch)
+        if result.duplicate:
             self.duplicates += batch.count
             return
         self.events += batch.count
         self.recorded = batch.position
-        self._head = done.position or self._head
+        self._head = result.position or self._head
 
     def _append(self, batch: ImportBatch) -> pyesdb.AppendManyResult:
         stream = pyesdb.select.stream(batch.first_stream)
@@ -145,7 +145,7 @@ def run(
     batch = ImportBatch(events_max, bytes_max, keep_versions=keep_versions)
     arrivals = supply.events(writer.recorded, writer.source)
     try:
-        for arrival in _compared(store, writer.source, supply, arrivals):
+        for arrival in _check_and_yield(store, writer.source, supply, arrivals):
             if not batch.fits(arrival):
                 writer.store(batch)
                 batch = ImportBatch(events_max, bytes_max, keep_versions=keep_versions)
@@ -168,36 +168,36 @@ def run(
     )
 
 
-def _compared(
+def _check_and_yield(
     store: pyesdb.Store, source: str, supply: Supply, arrivals: Iterator[Arrival]
 ) -> Iterator[Arrival]:
-    """The events of the source, after a check that the store has the last skipped event."""
+    """Yield the arrivals, after checking that the store has the last skipped event."""
     first = next(arrivals, None)
     if supply.known is not None:
-        _check_known(store, source, supply.known)
+        _check_last_skipped(store, source, supply.known)
     if first is not None:
         yield first
         yield from arrivals
 
 
-def _check_known(store: pyesdb.Store, source: str, known: Known) -> None:
-    """The last skipped event must be in the store, if its stream is complete from its start."""
+def _check_last_skipped(store: pyesdb.Store, source: str, skipped: Known) -> None:
+    """Check that the store has the last skipped event, unless its stream has lost events."""
     try:
-        info = store.stream_info(known.stream)
+        info = store.stream_info(skipped.stream)
     except pyesdb.StreamNotFound:
         info = None
     if info is not None:
         if info.state != "active" or info.first_version > 0:
             return  # truncated or deleted since: this cannot be checked
-        for event in store.read(known.stream, backwards=True, missing_ok=True):
-            if event.id == known.id:
+        for event in store.read(skipped.stream, backwards=True, missing_ok=True):
+            if event.id == skipped.id:
                 return
     raise SourceConflict(
-        f"source {source!r} is recorded up to a position past {known.position}, but the event "
-        f"at that position now ({known.id} of {known.stream!r}) was never stored: other events "
+        f"source {source!r} is recorded up to a position past {skipped.position}, but the event "
+        f"at that position now ({skipped.id} of {skipped.stream!r}) was never stored: other events "
         "were imported under this name; give this import its own source name",
         source=source,
-        position=known.position,
+        position=skipped.position,
     )
 
 
@@ -205,7 +205,7 @@ def _head(store: pyesdb.Store) -> int:
     return store.read_all(backwards=True, limit=1).head
 
 
-def _cursor(store: pyesdb.Store, names: tuple[str, ...], after: int) -> tuple[str, int]:
+def _read_cursor(store: pyesdb.Store, names: tuple[str, ...], after: int) -> tuple[str, int]:
     """The name to track, and the position that the store has recorded under it or another name.
 
     An export that starts after a position continues the complete one if the store has recorded that
@@ -216,8 +216,8 @@ def _cursor(store: pyesdb.Store, names: tuple[str, ...], after: int) -> tuple[st
     recorded = max(store.tracked(name) or 0 for name in names)
     if not after:
         return source, recorded
-    own = f"{source}+{after}"
-    begun = store.tracked(own)
-    if begun is None and recorded >= after:
+    partial_source = f"{source}+{after}"
+    partial_position = store.tracked(partial_source)
+    if partial_position is None and recorded >= after:
         return source, recorded
-    return own, begun or 0
+    return partial_source, partial_position or 0

@@ -17,7 +17,7 @@ from pyesdb.model.json_text import escape_separators
 
 VERSION = 1
 LINE_BYTES_MAX = 4 << 20
-"""A line, 4 MiB: an event of 1 MiB as base64 or with every quote escaped, and its names."""
+"""Enough for an event of 1 MiB, as base64 or with every quote escaped, plus its names."""
 JSON = "application/json"
 EVENTS = "$events"
 HEADER_KEY = b'{"pyesdb_export":'
@@ -63,15 +63,15 @@ class Line(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     data_base64: bytes | None = None
 
 
-def _as_written(number: str) -> msgspec.Raw:
-    """A number of metadata, which is encoded again. A float would lose digits."""
+def _raw_number(number: str) -> msgspec.Raw:
+    """Keep a number in metadata as text. It is encoded again, and a float would lose digits."""
     _decode_json(number)  # refuses a number that readers cannot decode: 1e400
     return msgspec.Raw(number)
 
 
 encode = msgspec.json.Encoder().encode
-decode_line = msgspec.json.Decoder(Line, float_hook=_as_written).decode
-decode_metadata = msgspec.json.Decoder(dict[str, Any], float_hook=_as_written).decode
+decode_line = msgspec.json.Decoder(Line, float_hook=_raw_number).decode
+decode_metadata = msgspec.json.Decoder(dict[str, Any], float_hook=_raw_number).decode
 decode_header = msgspec.json.Decoder(Header).decode
 decode_trailer = msgspec.json.Decoder(Trailer).decode
 _decode_json = msgspec.json.Decoder().decode
@@ -84,11 +84,11 @@ def source_of(store: pyesdb.Store, select: pyesdb.Selector | None) -> tuple[Head
     which differs between databases that use the same ids.
     """
     info = store.info()
-    chosen = selection(select)
-    identity = (info.store_id, info.incarnation, info.created, chosen)
+    clauses = selection(select)
+    identity = (info.store_id, info.incarnation, info.created, clauses)
     digest = blake2b(encode(identity), digest_size=12).hexdigest()
     name = f"store:{info.store_id}@{info.incarnation}:{digest}"
-    header = Header(VERSION, info.store_id, info.incarnation, info.created, chosen, 0, 0, name)
+    header = Header(VERSION, info.store_id, info.incarnation, info.created, clauses, 0, 0, name)
     return header, name
 
 
@@ -160,8 +160,8 @@ def event_of(line: Line, id_: UUID, *, recorded: bool = False) -> pyesdb.NewEven
         raise pyesdb.InvalidEvent("an event has data or data_base64, not both")
     else:
         data = line.data_base64
-    new = pyesdb.NewEvent._as_stored if recorded else pyesdb.NewEvent  # pyright: ignore[reportPrivateUsage]
-    return new(
+    create_event = pyesdb.NewEvent._as_stored if recorded else pyesdb.NewEvent  # pyright: ignore[reportPrivateUsage]
+    return create_event(
         line.type,
         data,
         metadata=line.metadata or None,
@@ -177,8 +177,12 @@ def is_json(content_type: str) -> bool:
 
     Exports also write types such as application/json-seq that way; see `stands_as_json`.
     """
-    kind = content_type.partition(";")[0].strip().lower()
-    return content_type.startswith(JSON) or kind in (JSON, "text/json") or kind.endswith("+json")
+    media_type = content_type.partition(";")[0].strip().lower()
+    return (
+        content_type.startswith(JSON)
+        or media_type in (JSON, "text/json")
+        or media_type.endswith("+json")
+    )
 
 
 def copy_of(event: pyesdb.RecordedEvent, id_: UUID) -> pyesdb.NewEvent:

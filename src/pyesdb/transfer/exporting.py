@@ -43,11 +43,11 @@ def export_events(
     if format not in FORMATS:
         raise pyesdb.RequestError(f"format must be one of {FORMATS}, not {format!r:.40}")
     header, source = export_format.source_of(store, select)
-    found = store.read_all(after=after, before=before, select=select)
-    head = max(found.head, after)
+    all_events = store.read_all(after=after, before=before, select=select)
+    head = max(all_events.head, after)
     header = msgspec.structs.replace(header, after=after, head=head)
-    shown = visible(store, found)
-    lines = _jsonl(header, shown) if format == "jsonl" else _cloudevents(shown)
+    visible_events = visible(store, all_events)
+    lines = _jsonl(header, visible_events) if format == "jsonl" else _cloudevents(visible_events)
     digest = blake2b(digest_size=32)
     events = size = 0
     with writing(target, overwrite=overwrite) as file:
@@ -59,33 +59,33 @@ def export_events(
                 on_progress(position, head)
         if format == "jsonl":
             trailer = export_format.Trailer(events, digest.hexdigest())
-            size += file.write(_line(trailer))
+            size += file.write(_encode_line(trailer))
     if on_progress is not None:
         on_progress(head, head)
     return ExportResult(events, size, digest.hexdigest(), head, source)
 
 
-def _line(document: object) -> bytes:
+def _encode_line(document: object) -> bytes:
     return escape_separators(export_format.encode(document)) + b"\n"
 
 
 def _jsonl(
-    header: export_format.Header, found: Iterable[pyesdb.RecordedEvent]
+    header: export_format.Header, events: Iterable[pyesdb.RecordedEvent]
 ) -> Iterator[tuple[int, bytes]]:
     """Lines with the positions of their events; 0 for the header."""
-    yield 0, _line(header)
-    for event in found:
-        yield event.position, _line(export_format.line_of(event))
+    yield 0, _encode_line(header)
+    for event in events:
+        yield event.position, _encode_line(export_format.line_of(event))
 
 
-def _cloudevents(found: Iterable[pyesdb.RecordedEvent]) -> Iterator[tuple[int, bytes]]:
-    for event in found:
+def _cloudevents(events: Iterable[pyesdb.RecordedEvent]) -> Iterator[tuple[int, bytes]]:
+    for event in events:
         try:
             document = event._cloudevent(exact=True)  # pyright: ignore[reportPrivateUsage]
         except pyesdb.InvalidEvent as error:
             raise pyesdb.InvalidEvent(f"{event!r} cannot be a CloudEvent: {error}") from error
         if isinstance(document.get("data"), msgspec.Raw):
-            fits = export_format.stands_as_json(event.data, export_format.JSON)
-            data = event.data if fits else msgspec.json.format(event.data, indent=-1)
+            is_verbatim = export_format.stands_as_json(event.data, export_format.JSON)
+            data = event.data if is_verbatim else msgspec.json.format(event.data, indent=-1)
             document["data"] = msgspec.Raw(data)
-        yield event.position, _line(document)
+        yield event.position, _encode_line(document)

@@ -46,28 +46,28 @@ def writing(target: Place, *, overwrite: bool) -> Generator[BinaryIO]:
     path = os.path.realpath(path)
     refuse_own(path)
     folder, name = os.path.split(path)
-    handle, part = tempfile.mkstemp(prefix=f"{name}.", suffix=".part", dir=folder)
-    writer = os.getpid()
+    fd, temporary_path = tempfile.mkstemp(prefix=f"{name}.", suffix=".part", dir=folder)
+    writer_pid = os.getpid()
     try:
-        with os.fdopen(handle, "wb") as file:
-            with _packed(file, path) as packed:
-                yield packed
+        with os.fdopen(fd, "wb") as file:
+            with _with_compression(file, path) as output:
+                yield output
             file.flush()
             flush(file.fileno())
-        os.replace(part, path)
+        os.replace(temporary_path, path)
         _sync_folder(folder)
     except OSError as error:
-        _unlink(part, writer)
+        _unlink(temporary_path, writer_pid)
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise pyesdb.DiskFull(f"no room for {path}: it was not written") from error
         raise
     except BaseException:
-        _unlink(part, writer)
+        _unlink(temporary_path, writer_pid)
         raise
 
 
-def _packed(file: BinaryIO, path: str) -> AbstractContextManager[BinaryIO]:
-    """The file itself, or a compressing file, depending on the name."""
+def _with_compression(file: BinaryIO, path: str) -> AbstractContextManager[BinaryIO]:
+    """Wrap the file in a compressor if its name ends in .gz or .zst."""
     if path.endswith(".gz"):
         return cast("Any", gzip.GzipFile("", "wb", 4, file, mtime=0))
     if path.endswith(".zst"):
@@ -97,24 +97,24 @@ def refuse_own(path: str) -> None:
     Reading one is as harmful as writing it: closing any descriptor of a store's file drops the
     locks that the process has on it.
     """
-    place = Path(path)
-    for base in place.parents:
-        if place.relative_to(base).parts[0] in _OWN and (base / "pyesdb.json").is_file():
+    file = Path(path)
+    for base in file.parents:
+        if file.relative_to(base).parts[0] in _OWN and (base / "pyesdb.json").is_file():
             raise pyesdb.RequestError(
                 f"{path} is one of a database's own files: choose another name"
             )
 
 
 def _sync_folder(folder: str) -> None:
-    handle = os.open(folder, os.O_RDONLY)
+    fd = os.open(folder, os.O_RDONLY)
     try:
-        flush(handle)
+        flush(fd)
     finally:
-        os.close(handle)
+        os.close(fd)
 
 
-def _unlink(path: str, writer: int) -> None:
+def _unlink(path: str, writer_pid: int) -> None:
     """Delete an unfinished file. A forked child must not delete the file of its parent."""
-    if os.getpid() == writer:
+    if os.getpid() == writer_pid:
         with suppress(FileNotFoundError):
             os.unlink(path)

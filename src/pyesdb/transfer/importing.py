@@ -32,7 +32,7 @@ def import_events(
     CSV, compressed or not; the content determines the format. `source_id`: the name under which the
     store tracks its progress; by default that of the export (store, history, selection), else one
     derived from the first event. `allow_partial`: accept a truncated export. `encoding`: for text
-    that is not Unicode, like "cp1252". `batch`: events in one transaction at most.
+    that is not Unicode, like "cp1252". `batch`: maximum events per transaction.
     Ids, types, data, metadata, tags, content types and times are kept; versions, positions and
     `created` are new. `on_progress(done, total)` counts bytes; total is 0 if unknown.
     With `keep_versions`, the events of an export keep their versions, also in truncated streams. An
@@ -45,11 +45,11 @@ def import_events(
     if type(batch) is not int or batch < 1:
         raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}")
     if isinstance(source, (str, PathLike)) and os.path.isfile(source):
-        _check(source, encoding, store if source_id is None else None)
-    again = _again(source)
+        _check_file(source, encoding, store if source_id is None else None)
+    rewind = _rewind_function(source)
     for thorough in (False, True):
         with Lines(source, encoding) as lines:
-            supply = _supply(lines, store, allow_partial=allow_partial, thorough=thorough)
+            supply = _open_supply(lines, store, allow_partial=allow_partial, thorough=thorough)
             if keep_versions and not isinstance(supply, ExportFile):
                 raise pyesdb.RequestError(
                     "Versions can be kept only for an export of pyesdb. Nothing was stored. Import "
@@ -60,18 +60,18 @@ def import_events(
                     store, supply, source_id, batch, on_progress, keep_versions=keep_versions
                 )
             except Unproven:
-                if again is None:
+                if rewind is None:
                     name = source_id or supply.names[0]
                     raise conflict(name, store.tracked(name) or 0, _CHANGED) from None
-        again()
+        rewind()
     raise AssertionError("unreachable: an import with thorough=True cannot raise Unproven")
 
 
 _CHANGED = "its first events are different now, or there are fewer"
 
 
-def _again(source: Place) -> Callable[[], object] | None:
-    """How to read a source again from its start; None if it can be read only once."""
+def _rewind_function(source: Place) -> Callable[[], object] | None:
+    """Return a function that rewinds the source, or None if it can be read only once."""
     if isinstance(source, (str, PathLike)):
         return (lambda: None) if os.path.isfile(source) else None
     try:
@@ -84,23 +84,25 @@ def _again(source: Place) -> Callable[[], object] | None:
 def recognise(path: str | PathLike[str], encoding: str | None = None) -> None:
     """Raise InvalidExport or TruncatedExport if a file does not begin like a file of events."""
     with Lines(path, encoding) as lines:
-        _opened(lines, allow_partial=True)
+        _detect_format(lines, allow_partial=True)
 
 
-def _check(path: str | PathLike[str], encoding: str | None, store: pyesdb.Store | None) -> None:
+def _check_file(
+    path: str | PathLike[str], encoding: str | None, store: pyesdb.Store | None
+) -> None:
     """Refuse an export that was changed after it was written (takes 5 % of the time).
 
     Also refuse a file without a source name if the store has all its events except the first.
     """
     with Lines(path, encoding) as lines:
-        supply = _opened(lines, allow_partial=True)
+        supply = _detect_format(lines, allow_partial=True)
         if isinstance(supply, ExportFile):
             supply.check()
         elif store is not None:
             refuse_changed_start(store, supply)
 
 
-def _opened(lines: Lines, *, allow_partial: bool) -> ExportFile | Records:
+def _detect_format(lines: Lines, *, allow_partial: bool) -> ExportFile | Records:
     """Recognise the format of a file by its beginning."""
     if lines.begins_with(b"["):
         return Records(lines, recognised(lines, b""))
@@ -110,8 +112,10 @@ def _opened(lines: Lines, *, allow_partial: bool) -> ExportFile | Records:
     return Records(lines, recognised(lines, first) if first else None)
 
 
-def _supply(lines: Lines, store: pyesdb.Store, *, allow_partial: bool, thorough: bool) -> Supply:
-    opened = _opened(lines, allow_partial=allow_partial)
-    if isinstance(opened, ExportFile):
-        return opened
-    return Repeats(store, opened, thorough=thorough)
+def _open_supply(
+    lines: Lines, store: pyesdb.Store, *, allow_partial: bool, thorough: bool
+) -> Supply:
+    file = _detect_format(lines, allow_partial=allow_partial)
+    if isinstance(file, ExportFile):
+        return file
+    return Repeats(store, file, thorough=thorough)

@@ -33,17 +33,17 @@ def _row(
         id=given or cells.new_id(),
         time=time,
     )
-    name, number, within = place
-    where = None if number is None else (name, number, within)
-    return Row(stream, event, given is not None, where)
+    name, number, scope = place
+    old_position = None if number is None else (name, number, scope)
+    return Row(stream, event, given is not None, old_position)
 
 
-def _place(cells: Cells, everywhere: str, in_stream: str, stream: str) -> Any:
+def _old_position(cells: Cells, position_field: str, version_field: str, stream: str) -> Any:
     """The position in the log if there is one, else the version in the stream."""
-    number = cells.number(everywhere)
+    number = cells.number(position_field)
     if number is not None:
-        return everywhere, number, None
-    return in_stream, cells.number(in_stream), stream
+        return position_field, number, None
+    return version_field, cells.number(version_field), stream
 
 
 def _message_db(cells: Cells) -> Row:
@@ -54,7 +54,7 @@ def _message_db(cells: Cells) -> Row:
         cells.needed("type"),
         (cells.json("data") or b"{}", "application/json"),
         cells.mapping("metadata"),
-        _place(cells, "global_position", "position", stream),
+        _old_position(cells, "global_position", "position", stream),
         given=cells.uuid("id"),
         time=cells.moment("time", utc=True),  # its column has no zone, and is UTC by definition
     )
@@ -73,7 +73,7 @@ def _marten(cells: Cells) -> Row:
         cells.needed("type"),
         (cells.json("data") or b"{}", "application/json"),
         metadata,
-        _place(cells, "seq_id", "version", stream),
+        _old_position(cells, "seq_id", "version", stream),
         given=cells.uuid("id"),
         time=cells.moment("timestamp"),
     )
@@ -102,14 +102,14 @@ def _axon(cells: Cells) -> Row:
         cells.needed("payload_type"),
         cells.content("payload"),
         metadata,
-        _place(cells, "global_index", "sequence_number", stream),
+        _old_position(cells, "global_index", "sequence_number", stream),
         given=cells.uuid("event_identifier"),
         time=cells.moment("time_stamp"),
     )
 
 
 def _eventsourcing(cells: Cells) -> Row:
-    """In the format of `pyesdb.eventsourcing`, so that an application can continue with it."""
+    """Convert a row to the format of `pyesdb.eventsourcing`, so its application can continue."""
     stream = cells.needed("originator_id")
     try:
         stream = str(UUID(stream))  # its SQLite module writes them without hyphens
@@ -124,7 +124,7 @@ def _eventsourcing(cells: Cells) -> Row:
         cells.needed("topic"),
         cells.content("state"),
         {"originator_version": version},
-        _place(cells, "notification_id", "originator_version", stream),
+        _old_position(cells, "notification_id", "originator_version", stream),
     )
 
 
@@ -139,25 +139,25 @@ def _kurrent(cells: Cells) -> Row:
     metadata, content_type = cells.content("metadata", "meta_data", "custom_metadata")
     if content_type != "application/json":
         raise pyesdb.InvalidEvent("metadata must be a JSON object")
-    data, kind = cells.content("data")
-    binary = (
+    data, data_type = cells.content("data")
+    is_binary = (
         cells.value("is_json") in (False, "false", "f")
         or cells.text("content_type") == "application/octet-stream"
     )
-    if binary and cells.value("data") == "":
-        data, kind = b"", None
-    if kind is None and not binary:
+    if is_binary and cells.value("data") == "":
+        data, data_type = b"", None
+    if data_type is None and not is_binary:
         raise pyesdb.InvalidEvent("data is not JSON, and no field marks it as binary (isJson)")
     commit = cells.value("commit_position")
     place: Any = ("commit_position", cells.number("commit_position"), None)
     if commit is None:
-        versions = ("event_number", "revision", "stream_position")
-        place = ("event_number", cells.number(*versions), stream)
+        version_fields = ("event_number", "revision", "stream_position")
+        place = ("event_number", cells.number(*version_fields), stream)
     return _row(
         cells,
         stream,
         type_,
-        (data, kind),
+        (data, data_type),
         decode_metadata(metadata or b"{}"),
         place,
         given=cells.uuid("event_id", "id"),
@@ -196,5 +196,5 @@ OTHERS = (
 
 def other(names: Iterable[str]) -> Other | None:
     """The event store whose events have fields of these names."""
-    found = set(map(plain, names))
-    return next((other for other in OTHERS if other.fields <= found), None)
+    fields = set(map(plain, names))
+    return next((other for other in OTHERS if other.fields <= fields), None)

@@ -24,7 +24,7 @@ from pyesdb.transfer.files import Place, refuse_own, zstd_module
 T = TypeVar("T")
 _BLOCK = 1 << 16
 _SIGNATURE = 16
-"""Number of bytes that identify every kind of file."""
+"""Number of leading bytes that suffice to identify the kind of a file."""
 _ZSTD_WINDOW_LOG = 27
 """128 MiB, as in the program zstd. Larger windows need an option there, too."""
 
@@ -65,18 +65,18 @@ COPIED = (
 """Added to the message if doubled backslashes make JSON invalid. They cannot be detected if it is
 still valid."""
 _TOKEN = 12
-"""No word or escape sequence of JSON is longer. An error this close to the end may be a cut."""
+"""The longest JSON keyword or escape sequence. An error this near the end may be truncation."""
 
 
-def _unread(_: str) -> None:
+def _skip_number(_: str) -> None:
     """Numbers are not decoded here."""
 
 
-_OBJECTS = json.JSONDecoder(parse_int=_unread, parse_float=_unread)
+_OBJECTS = json.JSONDecoder(parse_int=_skip_number, parse_float=_skip_number)
 
 
 class _Blocks(io.RawIOBase):
-    """Any object with `read` as a raw file, so that it can be buffered and peeked."""
+    """Adapts any object with `read` to a raw file, so that it can be buffered and peeked."""
 
     def __init__(self, source: Any) -> None:
         self._source: Callable[[int], bytes] = getattr(source, "read1", source.read)
@@ -146,32 +146,32 @@ class Lines(Iterator[bytes]):
             check_local_file(str(self.name))
             refuse_own(os.path.realpath(self.name))
             self._raw = cast("BinaryIO", open(self.name, "rb"))  # noqa: SIM115  (see __exit__)
-            self._owned = True
+            self._owns_file = True
         else:
             self.name = str(getattr(source, "name", "the stream"))
             self._raw = source
-            self._owned = False
-        self._damage: tuple[type[Exception], ...] = (gzip.BadGzipFile, zlib.error)
-        self.size = os.fstat(self._raw.fileno()).st_size if self._owned else 0
+            self._owns_file = False
+        self._compression_errors: tuple[type[Exception], ...] = (gzip.BadGzipFile, zlib.error)
+        self.size = os.fstat(self._raw.fileno()).st_size if self._owns_file else 0
         try:
             self._file = _buffered(self._raw)
-            self._guarded(self._unpack)
-            self._file = self._guarded(lambda: self._decoded(encoding))
-            start = self._guarded(self._peek)
+            self._convert_errors(self._decompress)
+            self._file = self._convert_errors(lambda: self._as_utf8(encoding))
+            start = self._convert_errors(self._peek)
             if b"\r" in start[:-1] and b"\n" not in start:
                 self._file = _buffered(_OldMac(self._file))
         except BaseException:
             self.__exit__()
             raise
 
-    def _unpack(self) -> None:
+    def _decompress(self) -> None:
         if self._peek().startswith(b"\x1f\x8b"):
             self._file = _buffered(gzip.GzipFile(fileobj=self._file))
         elif self._peek().startswith(b"\x28\xb5\x2f\xfd"):
             self._file = _buffered(self._zstd())
-        for magic, what in _BINARY.items():
+        for magic, description in _BINARY.items():
             if self._peek().startswith(magic):
-                raise self.invalid(f"not a file of events but {what}", 1)
+                raise self.invalid(f"not a file of events but {description}", 1)
 
     def _zstd(self) -> Any:
         if (zstd := zstd_module()) is None:
@@ -180,11 +180,11 @@ class Lines(Iterator[bytes]):
                 "(zstd -dc FILE | pyesdb import -)",
                 1,
             )
-        self._damage = (*self._damage, zstd.ZstdError)
+        self._compression_errors = (*self._compression_errors, zstd.ZstdError)
         options = {zstd.DecompressionParameter.window_log_max: _ZSTD_WINDOW_LOG}
         return zstd.ZstdFile(self._file, options=options)
 
-    def _decoded(self, encoding: str | None) -> io.BufferedReader:
+    def _as_utf8(self, encoding: str | None) -> io.BufferedReader:
         start = self._peek()
         for mark, name in _MARKS:
             if start.startswith(mark):
@@ -206,12 +206,12 @@ class Lines(Iterator[bytes]):
     def _peek(self) -> bytes:
         return self._file.peek()
 
-    def _guarded(self, read: Callable[[], T]) -> T:
+    def _convert_errors(self, read: Callable[[], T]) -> T:
         try:
             return read()
         except EOFError:
             raise self.truncated("the compressed data ends early") from None
-        except self._damage as error:
+        except self._compression_errors as error:
             raise self.invalid(f"the compressed data is damaged ({error})") from None
         except UnicodeDecodeError as error:
             raise self.invalid(f"this is not text in {error.encoding} ({error.reason})") from None
@@ -222,7 +222,7 @@ class Lines(Iterator[bytes]):
 
     def __next__(self) -> bytes:
         self.number += 1
-        line = self._guarded(lambda: self._file.readline(LINE_BYTES_MAX + 1))
+        line = self._convert_errors(lambda: self._file.readline(LINE_BYTES_MAX + 1))
         if not line:
             raise StopIteration
         self.ended = line.endswith(b"\n")
@@ -232,7 +232,7 @@ class Lines(Iterator[bytes]):
 
     def begins_with(self, start: bytes) -> bool:
         """Whether the next bytes after white space are these. It consumes nothing."""
-        return self._guarded(self._peek).lstrip().startswith(start)
+        return self._convert_errors(self._peek).lstrip().startswith(start)
 
     def objects(self, first: bytes = b"") -> Iterator[bytes]:
         """The JSON objects of an array, or of a sequence.
@@ -240,34 +240,34 @@ class Lines(Iterator[bytes]):
         `first`: a line of it that was read already.
         """
         text = _Text(self, first)
-        inside = wanted = False
+        in_array = needs_comma = False
         while True:
             match text.next():
                 case "":
-                    if inside:
+                    if in_array:
                         raise self.truncated("its array has no closing bracket")
                     return
-                case "[" if not inside:
-                    inside, wanted = True, False
+                case "[" if not in_array:
+                    in_array, needs_comma = True, False
                     text.skip()
-                case "]" if inside:
-                    inside = False
+                case "]" if in_array:
+                    in_array = False
                     text.skip()
-                case "," if inside and wanted:
-                    wanted = False
+                case "," if in_array and needs_comma:
+                    needs_comma = False
                     text.skip()
-                case "{" if not (inside and wanted):
+                case "{" if not (in_array and needs_comma):
                     yield text.object()
-                    wanted = True
+                    needs_comma = True
                 case other:
                     raise self.invalid(f"expected an event, a JSON object, and found {other!r}")
 
     def more(self, size: int) -> bytes:
         """A block of at least `size` bytes, if the file has them."""
-        return self._guarded(lambda: self._file.read(max(_BLOCK, size)))
+        return self._convert_errors(lambda: self._file.read(max(_BLOCK, size)))
 
     def invalid(self, why: str, number: int = 0) -> InvalidExport:
-        """The error of a line, by default the last one."""
+        """Return the error for an invalid line, by default the line that was read last."""
         number = number or self.number
         return InvalidExport(f"{self.name}, line {number}: {why}", file=self.name, line=number)
 
@@ -288,7 +288,7 @@ class Lines(Iterator[bytes]):
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self._owned:
+        if self._owns_file:
             self._raw.close()
 
 
@@ -298,7 +298,7 @@ class _Text:
     def __init__(self, lines: Lines, first: bytes) -> None:
         self._lines = lines
         self._decoder = codecs.getincrementaldecoder("utf-8")()
-        self._at = self._passed = 0
+        self._offset = self._uncounted_lines = 0
         self._ended = False
         self._text = ""
         if first:
@@ -311,56 +311,56 @@ class _Text:
             text = self._decoder.decode(block, final=not block)
         except UnicodeDecodeError as error:
             raise self._lines.not_utf8(error) from None
-        self._text, self._at, self._ended = self._text[self._at :] + text, 0, not block
+        self._text, self._offset, self._ended = self._text[self._offset :] + text, 0, not block
 
     def next(self) -> str:
         """The next character except white space, "" at the end; `lines.number` is its line."""
-        self._lines.number += self._passed
-        self._passed = 0
+        self._lines.number += self._uncounted_lines
+        self._uncounted_lines = 0
         while True:
-            found = _SPACE.match(self._text, self._at)
-            end = found.end() if found else self._at
-            self._lines.number += self._text.count("\n", self._at, end)
-            self._at = end
+            match = _SPACE.match(self._text, self._offset)
+            end = match.end() if match else self._offset
+            self._lines.number += self._text.count("\n", self._offset, end)
+            self._offset = end
             if end < len(self._text) or self._ended:
                 return self._text[end : end + 1]
             self._add(self._lines.more(0))
 
     def skip(self) -> None:
         """Skip one character."""
-        self._at += 1
+        self._offset += 1
 
     def object(self) -> bytes:
         """The object that starts here."""
         while True:
             end = self._end()
             if end:
-                found = self._text[self._at : end]
-                self._passed = found.count("\n")
-                self._at = end
-                return found.encode()
-            self._add(self._lines.more(len(self._text) - self._at))
+                text = self._text[self._offset : end]
+                self._uncounted_lines = text.count("\n")
+                self._offset = end
+                return text.encode()
+            self._add(self._lines.more(len(self._text) - self._offset))
 
     def _end(self) -> int:
         """The end of the object; 0 if more text is needed."""
         try:
-            return _OBJECTS.raw_decode(self._text, self._at)[1]
+            return _OBJECTS.raw_decode(self._text, self._offset)[1]
         except RecursionError:
             raise self._lines.invalid("an event is nested too deeply") from None
         except json.JSONDecodeError as error:
-            if not self._may_be_cut(error):
-                number = self._lines.number + self._text.count("\n", self._at, error.pos)
-                copied = '\\\\"' in self._text[self._at : error.pos + 1]
+            if not self._may_be_truncated(error):
+                number = self._lines.number + self._text.count("\n", self._offset, error.pos)
+                is_pg_copy = '\\\\"' in self._text[self._offset : error.pos + 1]
                 raise self._lines.invalid(
-                    f"this is not JSON: {error.msg}{COPIED if copied else ''}", number
+                    f"this is not JSON: {error.msg}{COPIED if is_pg_copy else ''}", number
                 ) from None
         if self._ended:
             raise self._lines.truncated("its last event is incomplete")
-        if len(self._text) - self._at > LINE_BYTES_MAX:
+        if len(self._text) - self._offset > LINE_BYTES_MAX:
             raise self._lines.invalid(f"an event is longer than {LINE_BYTES_MAX:,} bytes")
         return 0
 
-    def _may_be_cut(self, error: json.JSONDecodeError) -> bool:
+    def _may_be_truncated(self, error: json.JSONDecodeError) -> bool:
         """Whether the error may be caused only by the end of the text."""
         if error.msg.startswith("Unterminated"):
             return True

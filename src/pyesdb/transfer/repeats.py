@@ -1,8 +1,8 @@
-"""Which events of a file earlier imports have stored. This is proven for each event, not assumed.
+"""Finds the events of a file that earlier imports have stored, with proof for each event.
 
 A file without a header is identified only by its content, and the target tracks a number of lines.
 So the target also records a seal: how many events are stored, with a digest over their content. If
-the seal proves nothing (the import was killed, an older version made it, the file has become
+the seal proves nothing (the import was killed, an older version ran it, the file has become
 shorter), every event that would be skipped is looked up in its stream.
 
 Invariants: an event that was never stored is never skipped, and no event is stored twice.
@@ -49,7 +49,7 @@ class Records(Protocol):
         ...
 
     def row(self, item: Item, source: str) -> Row:
-        """The event of the last item. Without an id it gets one derived from `source`."""
+        """Decode the item that was read last. A missing id is derived from `source`."""
         ...
 
     def progress(self) -> tuple[int, int]:
@@ -62,15 +62,15 @@ class Unproven(Exception):
 
 
 def content_of(raw: bytes, before: bytes) -> bytes:
-    """A digest of the value of a JSON object, independent of its format, and of those before it."""
-    return blake2b(before + _value(raw), digest_size=16).digest()
+    """Digest the value of a JSON object, ignoring its formatting, chained to `before`."""
+    return blake2b(before + _normalise(raw), digest_size=16).digest()
 
 
 _DIGITS_MAX = 15
 """Digits of a decimal number that a float represents exactly."""
 
 
-def _number(text: str) -> Any:
+def _normalise_number(text: str) -> Any:
     """Normalise a number with a fraction: 1.50 is 1.5, 2.0 is 2, and no digit is lost."""
     if "." in text and "e" not in text and "E" not in text:
         text = text.rstrip("0")
@@ -80,11 +80,11 @@ def _number(text: str) -> Any:
     return int(value) if value.is_integer() else value
 
 
-_decode = msgspec.json.Decoder(float_hook=_number).decode
+_decode = msgspec.json.Decoder(float_hook=_normalise_number).decode
 _encode = msgspec.json.Encoder(order="sorted").encode
 
 
-def _value(data: bytes) -> bytes:
+def _normalise(data: bytes) -> bytes:
     """Normalise JSON, so that equal values have equal bytes."""
     try:
         return _encode(_decode(data))
@@ -93,7 +93,7 @@ def _value(data: bytes) -> bytes:
 
 
 def spellings(raw: bytes) -> list[bytes]:
-    """A line as it is, and with the white space that it may have had in an earlier file.
+    """Return a line, and the variants of its white space that an earlier file may have had.
 
     Files are tracked by the bytes of their first line, and an event without an id gets one derived
     from its bytes. With these variants both are found again.
@@ -120,7 +120,7 @@ class _Rest:
     """A digest of the events after the first one, at a few lengths.
 
     A file is identified by its first event. If that one is corrected, these digests show that the
-    file is not new.
+    file is not new. The target records the digest for the largest length that the file reaches.
     """
 
     LENGTHS = frozenset({2, *(2**power - 1 for power in range(11))})
@@ -130,7 +130,7 @@ class _Rest:
         self._length = 0
 
     def add(self, raw: bytes) -> str | None:
-        """Add the next event. Returns the name of the events so far, at one of the lengths."""
+        """Add the next event. At one of `LENGTHS`, return a tracking name with the digest."""
         if self._length == max(self.LENGTHS):
             return None
         self._length += 1
@@ -145,16 +145,17 @@ class _Rest:
 def refuse_changed_start(store: pyesdb.Store, records: Records) -> None:
     """Raise SourceConflict for a file whose events are stored already, except the first ones.
 
-    Its first event was corrected or removed, or another one was inserted before it.
+    Its first event was corrected or removed, or another one was inserted before it. Pipes are not
+    checked, because the check would have to wait for a thousand events.
     """
     if any(store.tracked(name) for name in records.names):
         return
-    begun: list[_Rest] = []
+    digests: list[_Rest] = []
     for item in islice(records.items(), max(_Rest.LENGTHS) + 2):
-        if len(begun) < 3:
-            begun.append(_Rest())
-        for rest in begun:
-            name = rest.add(item.raw)
+        if len(digests) < 3:
+            digests.append(_Rest())
+        for digest in digests:
+            name = digest.add(item.raw)
             if name is not None and store.tracked(name):
                 raise SourceConflict(
                     f"events up to {item.position} of the file were imported before, from a file "
@@ -182,8 +183,8 @@ class Repeats:
         self.names = records.names
         self.progress = records.progress
         self.skipped = 0
-        self._rest = _Rest()
-        self._rest_name: str | None = None
+        self._tail = _Rest()
+        self._tail_name: str | None = None
         self._last: Item | None = None
         """The last event that was skipped or returned."""
 
@@ -192,15 +193,15 @@ class Repeats:
 
         Raises SourceConflict, Unproven.
         """
-        self._sealed = f"import-seal:{blake2b(source.encode(), digest_size=16).hexdigest()}"
-        self._seal = self._store.tracked(self._sealed) or 0
+        self._seal_name = f"import-seal:{blake2b(source.encode(), digest_size=16).hexdigest()}"
+        self._seal = self._store.tracked(self._seal_name) or 0
         names = self.names[1:] if source in self.names else [source] * len(spellings(b""))
         look_up = _LookUp(self._store, source, names, strict=self._thorough)
-        self._also = names[:1] if source in self.names else []
+        self._legacy_names = names[:1] if source in self.names else []
         sealed = 0 if self._thorough else min(self._seal >> _DIGEST_BITS, past)
         for item in self._records.items():
             if self._last is not None:
-                self._rest_name = self._rest.add(item.raw) or self._rest_name
+                self._tail_name = self._tail.add(item.raw) or self._tail_name
             if item.position > past:
                 if past:
                     self._prove(sealed, look_up)
@@ -236,14 +237,14 @@ class Repeats:
         if last is None or last.position != position:
             return
         with suppress(pyesdb.PyesdbError):
-            self._keep(_seal(last), position)
+            self._record_proof(_seal(last), position)
 
-    def _keep(self, seal: int, position: int) -> None:
+    def _record_proof(self, seal: int, position: int) -> None:
         if position < _SEALED_MAX and seal >> _DIGEST_BITS > self._seal >> _DIGEST_BITS:
-            self._store.append(None, [], tracking=(self._sealed, seal))
-        if self._also and self._rest_name and self._store.tracked(self._rest_name) is None:
-            self._store.append(None, [], tracking=(self._rest_name, position))
-        for name in self._also:
+            self._store.append(None, [], tracking=(self._seal_name, seal))
+        if self._legacy_names and self._tail_name and self._store.tracked(self._tail_name) is None:
+            self._store.append(None, [], tracking=(self._tail_name, position))
+        for name in self._legacy_names:
             if (self._store.tracked(name) or 0) < position:
                 self._store.append(None, [], tracking=(name, position))
 
@@ -274,18 +275,18 @@ class _LookUp:
         self._names = names
         """The names of the file, one for each variant of its lines."""
         self._strict = strict
-        self._waiting: dict[str, list[_Sought]] = {}
+        self._pending: dict[str, list[_Sought]] = {}
         self._events = self._bytes = 0
         self._last = 0
         self._versions: dict[str, int] = {}
         """The version at which the search in a stream continues."""
-        self._found = False
-        self._lost: _Sought | None = None
+        self._has_match = False
+        self._first_lost: _Sought | None = None
 
     def add(self, item: Item, row: Row) -> None:
         """Look up this event, now or together with later ones."""
         sought = _Sought(item.position, item.raw, row)
-        self._waiting.setdefault(row.stream or export_format.EVENTS, []).append(sought)
+        self._pending.setdefault(row.stream or export_format.EVENTS, []).append(sought)
         self._events += 1
         self._bytes += len(item.raw)
         self._last = item.position
@@ -295,50 +296,55 @@ class _LookUp:
     def finish(self) -> None:
         """Raise SourceConflict unless all added events are stored."""
         self._look_up()
-        if self._lost is not None and not self._found:
-            raise self._conflict(self._lost, "cannot be found, and its stream was truncated since")
+        if self._first_lost is not None and not self._has_match:
+            raise self._conflict(
+                self._first_lost, "cannot be found, and its stream was truncated since"
+            )
 
     def _look_up(self) -> None:
-        missing = [record for name, records in self._waiting.items()
+        missing = [record for name, records in self._pending.items()
                    if (record := self._first_missing(name, records)) is not None]  # fmt: skip
         if missing:
             raise self._conflict(min(missing), "was never stored")
-        self._waiting.clear()
+        self._pending.clear()
         self._events = self._bytes = 0
         if len(self._versions) > _CURSORS_MAX:
             self._versions.clear()
 
     def _first_missing(self, name: str, records: list[_Sought]) -> _Sought | None:
-        left: dict[UUID, list[_Sought]] = {}
+        missing: dict[UUID, list[_Sought]] = {}
         for record in records:
-            left.setdefault(record.row.event.id, []).append(record)
-        others = {} if all(record.row.own_id for record in records) else self._other_ids(records)
+            missing.setdefault(record.row.event.id, []).append(record)
+        aliases = {} if all(record.row.own_id for record in records) else self._other_ids(records)
         start = self._versions.get(name, 0)
         with self._store.read(name, from_version=start, missing_ok=True) as events:
             for event in events:
-                id_ = others.get(event.id, event.id)
-                if id_ not in left:
+                id_ = aliases.get(event.id, event.id)
+                if id_ not in missing:
                     continue
-                found = next(
-                    (one for one in left[id_] if not one.row.own_id or _same(one, event)), None
+                match = next(
+                    (item for item in missing[id_] if not item.row.own_id or _is_same(item, event)),
+                    None,
                 )
-                if found is None:
-                    raise self._conflict(left[id_][0], "was stored with this id but other content")
-                left[id_].remove(found)
-                if not left[id_]:
-                    del left[id_]
-                self._found = True
+                if match is None:
+                    raise self._conflict(
+                        missing[id_][0], "was stored with this id but other content"
+                    )
+                missing[id_].remove(match)
+                if not missing[id_]:
+                    del missing[id_]
+                self._has_match = True
                 self._versions[name] = event.version + 1
-                if not left:
+                if not missing:
                     return None
-        first = min(records[0] for records in left.values())
-        if self._strict or not self._cut(name):
+        first = min(records[0] for records in missing.values())
+        if self._strict or not self._may_have_lost_events(name):
             return first
-        self._lost = self._lost or first
+        self._first_lost = self._first_lost or first
         return None
 
     def _other_ids(self, records: list[_Sought]) -> dict[UUID, UUID]:
-        """The ids of events whose lines had other white space when they were stored."""
+        """Map the ids that events would have with other white space to their current ids."""
         return {
             id_of(name, record.position, raw): record.row.event.id
             for record in records
@@ -346,7 +352,7 @@ class _LookUp:
             for name, raw in zip(self._names, spellings(record.raw), strict=True)
         }
 
-    def _cut(self, name: str) -> bool:
+    def _may_have_lost_events(self, name: str) -> bool:
         """Whether a stream may have lost events: it was truncated or deleted."""
         try:
             info = self._store.stream_info(name)
@@ -354,33 +360,33 @@ class _LookUp:
             return False
         return info.state != "active" or info.first_version > 0
 
-    def _conflict(self, sought: _Sought, what: str) -> SourceConflict:
+    def _conflict(self, sought: _Sought, problem: str) -> SourceConflict:
         return conflict(
             self._source,
             self._last,
             f"event {sought.position} of the file ({sought.row.event.type!r} of "
-            f"{sought.row.stream or export_format.EVENTS!r}) {what}",
+            f"{sought.row.stream or export_format.EVENTS!r}) {problem}",
         )
 
 
-def _same(sought: _Sought, event: pyesdb.RecordedEvent) -> bool:
-    """Whether the stored event equals that of the file."""
+def _is_same(sought: _Sought, event: pyesdb.RecordedEvent) -> bool:
+    """True if the stored event equals the event in the file."""
     expected = sought.row.event
     return (
         (expected.type, expected.content_type, expected.tags)
         == (event.type, event.content_type, event.tags)
         and expected.time in (None, event.time)
         and _comparable(expected.metadata) == _comparable(event.metadata)
-        and (expected.data == event.data or _value(expected.data) == _value(event.data))
+        and (expected.data == event.data or _normalise(expected.data) == _normalise(event.data))
     )
 
 
 def _comparable(metadata: Mapping[str, Any]) -> Mapping[str, Any]:
     """Metadata without the details of a CloudEvent's format that version 0.1.0 did not record."""
-    kept = metadata.get("cloudevent")
-    if not isinstance(kept, dict):
+    cloudevent = metadata.get("cloudevent")
+    if not isinstance(cloudevent, dict):
         return metadata
-    attributes: dict[str, Any] = dict(cast("dict[str, Any]", kept))
+    attributes: dict[str, Any] = dict(cast("dict[str, Any]", cloudevent))
     for name in ("time", "datacontenttype", "data"):
         attributes.pop(name, None)
     return {**metadata, "cloudevent": attributes}

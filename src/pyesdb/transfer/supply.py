@@ -56,7 +56,7 @@ class Supply(Protocol):
         ...
 
     def progress(self) -> tuple[int, int]:
-        """Done and total; total is 0 if unknown."""
+        """Return the work done so far and the total. The total is 0 if it is unknown."""
         ...
 
     def stored(self, position: int) -> None:
@@ -69,14 +69,14 @@ class ExportFile:
 
     def __init__(self, lines: Lines, first: bytes, *, allow_partial: bool) -> None:
         self.lines = lines
-        self.first = _unix(first)
+        self.first = _with_lf(first)
         self.known: Known | None = None
         self.skipped = 0
         self._allow_partial = allow_partial
         try:
             self.header = export_format.decode_header(first)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            raise self._broken(error) from None
+            raise self._to_file_error(error) from None
         if self.header.pyesdb_export != export_format.VERSION:
             raise lines.invalid(_TOO_OLD)
         self.names = (self.header.source,)
@@ -123,7 +123,7 @@ class ExportFile:
         """The lines of the events. At the end, the trailer is compared with them."""
         digest = blake2b(self.first, digest_size=32)
         for count, line in enumerate(self.lines):
-            raw = _unix(line)
+            raw = _with_lf(line)
             if raw.startswith(export_format.TRAILER_KEY):
                 self._check_trailer(raw, count, digest.hexdigest())
                 return
@@ -136,7 +136,7 @@ class ExportFile:
             raw.decode()  # the decoder does not check the encoding of data
             return export_format.decode_line(raw)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise self._broken(error) from None
+            raise self._to_file_error(error) from None
 
     def _event(self, line: export_format.Line, id_: UUID) -> pyesdb.NewEvent:
         try:
@@ -150,7 +150,7 @@ class ExportFile:
         except pyesdb.RequestError as error:
             raise self.lines.invalid(str(error)) from error
 
-    def _broken(self, error: Exception) -> InvalidExport:
+    def _to_file_error(self, error: Exception) -> InvalidExport:
         if not self.lines.ended:
             return self.lines.truncated("its last line is incomplete")
         return self.lines.invalid(str(error))
@@ -166,21 +166,21 @@ class ExportFile:
 
     def _check_trailer(self, raw: bytes, count: int, digest: str) -> None:
         try:
-            found = export_format.decode_trailer(raw)
+            trailer = export_format.decode_trailer(raw)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            raise self._broken(error) from None
-        if (found.pyesdb_export_end, found.blake2b) != (count, digest):
+            raise self._to_file_error(error) from None
+        if (trailer.pyesdb_export_end, trailer.blake2b) != (count, digest):
             raise self.lines.invalid(
                 f"the file was changed after it was written: the number of events ({count:,} "
-                f"found, {found.pyesdb_export_end:,} written) or their digest differs: export it "
+                f"found, {trailer.pyesdb_export_end:,} written) or their digest differs: export it "
                 "again"
             )
         if not all(line.isspace() for line in self.lines):
             raise self.lines.invalid("there is more data after the end of the export")
 
 
-def _unix(line: bytes) -> bytes:
-    """Restore the original line end: some programs on Windows write another."""
+def _with_lf(line: bytes) -> bytes:
+    """Restore the LF line end, which some Windows programs change to CRLF."""
     return line[:-2] + b"\n" if line.endswith(b"\r\n") else line
 
 
@@ -197,7 +197,7 @@ class StoreSupply:
         self._store = store
         self._select = select
         self._before = before
-        self._done = self._head = 0
+        self._last_position = self._head = 0
         self.names = (export_format.source_of(store, select)[1],)
         self.after = after
         self.known: Known | None = None
@@ -207,27 +207,27 @@ class StoreSupply:
         """The events after a position, up to the current head."""
         if past:
             self._find_last_stored(past)
-        found = self._store.read_all(
+        events = self._store.read_all(
             after=max(past, self.after), before=self._before, select=self._select
         )
-        self._head = found.head
-        for event in visible(self._store, found):
-            self._done = event.position
+        self._head = events.head
+        for event in visible(self._store, events):
+            self._last_position = event.position
             copy = export_format.copy_of(event, event.id)
             stream = export_format.stream_of(event.stream)
             yield Arrival(event.position, stream, copy, _size(event), event.version)
 
     def _find_last_stored(self, past: int) -> None:
         """Find the last event that an earlier run stored. An event visible now was visible then."""
-        before = self._store.read_all(before=past + 1, select=self._select, backwards=True)
-        with before:
-            last = next(visible(self._store, before), None)
+        events = self._store.read_all(before=past + 1, select=self._select, backwards=True)
+        with events:
+            last = next(visible(self._store, events), None)
         if last is not None:
             self.known = Known(last.position, last.stream, last.id)
 
     def progress(self) -> tuple[int, int]:
         """Position and head."""
-        return self._done, self._head
+        return self._last_position, self._head
 
     def stored(self, position: int) -> None:
         """Nothing to record: the ids of the events are sufficient proof."""

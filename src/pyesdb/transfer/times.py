@@ -35,7 +35,7 @@ _NUMBER = re.compile(r"\d{1,100}(?:\.\d*)?")
 
 
 def moment(value: object, name: str, *, utc: bool = False) -> datetime:
-    """A time: ISO 8601, a date with a certain order of day and month, or a number since 1970.
+    """Parse ISO 8601, a date with an unambiguous order of day and month, or a Unix time.
 
     Between 1973 and 2100, the size of a number determines its unit. A time without a zone is an
     error unless `utc` is set. Raises InvalidEvent.
@@ -45,27 +45,27 @@ def moment(value: object, name: str, *, utc: bool = False) -> datetime:
     if isinstance(value, int | float) and not isinstance(value, bool):
         for per_second in (1, 1_000, 1_000_000, 1_000_000_000):
             if _YEAR_1973 * per_second <= value < _YEAR_2100 * per_second:
-                return _since(value, per_second)
+                return _from_unix_time(value, per_second)
         raise pyesdb.InvalidEvent(f"{name} is a number of unknown unit: {value}; use ISO 8601")
     if not isinstance(value, str):
         raise pyesdb.InvalidEvent(f"{name} must be a time, not {value!r:.60}")
     text = value.strip()
     try:
-        found = _parse(re.sub(r" ?(UTC|GMT)$", "+00:00", text))
+        time = _parse(re.sub(r" ?(UTC|GMT)$", "+00:00", text))
     except ValueError:
         # 31/01/2024 is refused, too: otherwise an import would stop at the first of February
-        what = "is not a time"
+        problem = "is not a time"
         if _DAY_OR_MONTH_FIRST.match(text):
-            what = "has an ambiguous format, in which the day or the month may come first"
-        raise pyesdb.InvalidEvent(f"{name} {what}: {text!r:.60}; {_ADVICE}") from None
-    if found.tzinfo is not None:
-        return found
+            problem = "has an ambiguous format, in which the day or the month may come first"
+        raise pyesdb.InvalidEvent(f"{name} {problem}: {text!r:.60}; {_ADVICE}") from None
+    if time.tzinfo is not None:
+        return time
     if not utc:
         raise pyesdb.InvalidEvent(f"{name} has no zone: {text!r:.60}; append Z if it is UTC")
-    return found.replace(tzinfo=UTC)
+    return time.replace(tzinfo=UTC)
 
 
-def _since(value: float, per_second: int) -> datetime:
+def _from_unix_time(value: float, per_second: int) -> datetime:
     if isinstance(value, float):
         return _EPOCH + timedelta(seconds=value / per_second)
     seconds, rest = divmod(value, per_second)
@@ -79,8 +79,8 @@ def _parse(text: str) -> datetime:
     except ValueError:
         words = " ".join(text.lower().split())
         for form in _FORMS:
-            if found := form.fullmatch(words):
-                return datetime.fromisoformat(_as_iso(found.groupdict("")))
+            if match := form.fullmatch(words):
+                return datetime.fromisoformat(_as_iso(match.groupdict("")))
         raise
 
 

@@ -19,12 +19,12 @@ def visible(
     The first visible version of a stream is read once, at its first event. So events that are
     hidden during the transfer may be included, as they were visible at its start.
     """
-    firsts: dict[str, int] = {}
+    first_versions: dict[str, int] = {}
     for event in events:
-        first = firsts.get(event.stream)
+        first = first_versions.get(event.stream)
         if first is None:
-            if len(firsts) == _KNOWN_MAX:
-                firsts.clear()
-            first = firsts[event.stream] = store.stream_info(event.stream).first_version
+            if len(first_versions) == _KNOWN_MAX:
+                first_versions.clear()
+            first = first_versions[event.stream] = store.stream_info(event.stream).first_version
         if event.version >= first:
             yield event

@@ -30,17 +30,19 @@ def compare_streams(
 def _difference_of_stream(
     store: pyesdb.Store, source: KurrentSource, name: str, stream: str
 ) -> str:
-    theirs, ours = source.last_revision(stream), _end_of(store, stream, backwards=True)
-    if ours is None:
-        return "" if theirs is None else f"it ends at revision {theirs} in KurrentDB, but is empty"
-    if theirs is None:
-        # it may have another origin, and max_age counts from the import of an event
-        if old_position_of(ours, name) is None or store.stream_info(stream).max_age:
+    revision, last = source.last_revision(stream), _end_of(store, stream, backwards=True)
+    if last is None:
+        return (
+            "" if revision is None else f"it ends at revision {revision} in KurrentDB, but is empty"
+        )
+    if revision is None:
+        # The stream may have another origin. Also, max_age counts from the import of an event.
+        if old_position_of(last, name) is None or store.stream_info(stream).max_age:
             return ""
-        return f"it is empty in KurrentDB, but ends at revision {ours.version}"
-    if theirs != ours.version:
-        return f"it ends at revision {theirs} in KurrentDB, but at {ours.version}"
-    first = _end_of(store, stream, backwards=False) or ours
+        return f"it is empty in KurrentDB, but ends at revision {last.version}"
+    if revision != last.version:
+        return f"it ends at revision {revision} in KurrentDB, but at {last.version}"
+    first = _end_of(store, stream, backwards=False) or last
     if first.version and not (state := source.stream(stream)).hides(first.version - 1):
         return f"it begins at revision {state.first} in KurrentDB, but at {first.version}"
     return ""

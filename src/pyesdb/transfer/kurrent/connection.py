@@ -37,7 +37,7 @@ class Connection:
         if user:  # a header, because gRPC sends call credentials only over TLS
             login = b64encode(f"{user}:{password}".encode()).decode()
             self._headers += (("authorization", f"Basic {login}"),)
-        self._leader = "requires-leader", str(options.node_preference == "leader").lower()
+        self._leader_header = "requires-leader", str(options.node_preference == "leader").lower()
         if options.tls:
             keys = client.root_certificates, client.private_key, client.certificate_chain
             tls = _grpc.ssl_channel_credentials(*keys)
@@ -74,7 +74,7 @@ class Connection:
                 "uuid_option": {"string": {}},
             }
         )
-        headers = *self._headers, self._leader
+        headers = *self._headers, self._leader_header
         try:
             responses = list(self._streams.Read(request, timeout=timeout, metadata=headers))
         except _grpc.RpcError as error:
@@ -99,8 +99,8 @@ def _to_client_error(error: Any) -> Exception:
     code, details = error.code().name, error.details() or ""
     if code == "FAILED_PRECONDITION" and "is deleted" in details:
         return errors.StreamIsDeletedError(details)
-    kinds = {
+    error_types = {
         "UNAUTHENTICATED": errors.UnauthenticatedError,
         "PERMISSION_DENIED": errors.AccessDeniedError,
     }
-    return kinds.get(code, errors.GrpcError)(details or code)
+    return error_types.get(code, errors.GrpcError)(details or code)

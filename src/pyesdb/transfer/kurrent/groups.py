@@ -13,8 +13,12 @@ _GENERATION = "imported"
 def import_group(store: pyesdb.Store, source: str, given: Any) -> ImportedGroup:
     """Create or update one group, or say why not. `given` is the client's `SubscriptionInfo`."""
     stream, checkpoint = given.event_source, given.last_checkpointed_event_position
-    start = _number(given.start_from) if _number(checkpoint) is None else _number(checkpoint)
-    if start is not None and _number(checkpoint) is not None and stream != "$all":
+    start = (
+        _parse_position(given.start_from)
+        if _parse_position(checkpoint) is None
+        else _parse_position(checkpoint)
+    )
+    if start is not None and _parse_position(checkpoint) is not None and stream != "$all":
         start += 1
     if stream == "$all":
         reason = "KurrentDB does not report its filter. Create it again"
@@ -34,50 +38,54 @@ def import_group(store: pyesdb.Store, source: str, given: Any) -> ImportedGroup:
     return ImportedGroup(stream, given.group_name, checkpoint, not reason, reason and f"{reason}.")
 
 
-def _number(text: str) -> int | None:
+def _parse_position(text: str) -> int | None:
     """Parse a revision, or a position such as C:12/P:12. The end, -1, is None."""
     digits = text.removeprefix("C:").partition("/")[0]
     return int(digits) if digits.isascii() and digits.isdigit() and int(digits) < 2**62 else None
 
 
-def _create(store: pyesdb.Store, given: Any, start: int) -> str:
-    """Return why the group was not created, or nothing."""
+def _create(store: pyesdb.Store, original: Any, start: int) -> str:
+    """Create the group. Return "" on success, or else the reason for the failure."""
     try:
         from pyesdb.server.kurrent.filters import Selection
         from pyesdb.server.kurrent.group import Group, Settings, group_of
     except ImportError:
         return 'Install "pyesdb[kurrent]", and repeat the import'
     settings = Settings(
-        strategy=given.consumer_strategy,
-        resolve_links=given.resolve_links,
-        timeout_ms=round(given.message_timeout * 1000),
-        max_retries=given.max_retry_count,
-        max_subscribers=given.max_subscriber_count,
-        extra_statistics=given.extra_statistics,
-        checkpoint_after_ms=round(given.checkpoint_after * 1000),
-        min_checkpoint_count=given.min_checkpoint_count,
-        max_checkpoint_count=given.max_checkpoint_count,
-        live_buffer_size=given.live_buffer_size,
-        read_batch_size=given.read_batch_size,
-        history_buffer_size=given.history_buffer_size,
+        strategy=original.consumer_strategy,
+        resolve_links=original.resolve_links,
+        timeout_ms=round(original.message_timeout * 1000),
+        max_retries=original.max_retry_count,
+        max_subscribers=original.max_subscriber_count,
+        extra_statistics=original.extra_statistics,
+        checkpoint_after_ms=round(original.checkpoint_after * 1000),
+        min_checkpoint_count=original.min_checkpoint_count,
+        max_checkpoint_count=original.max_checkpoint_count,
+        live_buffer_size=original.live_buffer_size,
+        read_batch_size=original.read_batch_size,
+        history_buffer_size=original.history_buffer_size,
     )
-    if "::" in given.group_name:
+    if "::" in original.group_name:
         return "Its name has two adjacent colons. Create it under another name"
     try:
-        events = store.read(given.event_source, from_version=start, limit=1, missing_ok=True)
+        events = store.read(original.event_source, from_version=start, limit=1, missing_ok=True)
         first = events.first()
         after = events.head if first is None else first.position - 1
-        names = given.event_source, given.group_name
+        names = original.event_source, original.group_name
         group = Group(*names, start, settings, Selection(), _GENERATION, after, first_version=start)
         try:
             info = store.subscription_info(group.name)
         except pyesdb.SubscriptionNotFound:
             info = None
         if info is not None:
-            old = group_of(info)
-            if old is None or old.generation != _GENERATION or info.position > old.after:
+            existing = group_of(info)
+            if (
+                existing is None
+                or existing.generation != _GENERATION
+                or info.position > existing.after
+            ):
                 return "It is already in use in the target, and was not changed"
-            if (old.start, old.settings) == (start, settings):
+            if (existing.start, existing.settings) == (start, settings):
                 return ""
             store.remove_subscription(group.name)
         options = group.subscription_settings()

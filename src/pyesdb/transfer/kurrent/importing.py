@@ -75,7 +75,7 @@ def import_kurrentdb(
 
 
 class _Import:
-    """One run."""
+    """One run of the import."""
 
     def __init__(
         self,
@@ -90,15 +90,15 @@ class _Import:
         self._events_max = min(batch, self._limits.max_append_events)
         self._target = TargetStreams(store, name, self._limits.max_append_events)
         positions.head_of(store)  # brings a node of a cluster up to date
-        self._recorded = self._settled = store.tracked(name)
+        self._recorded = self._copied_position = store.tracked(name)
         self._batch = self._new_batch()
         self._states: dict[str, SourceStream] = {}
-        self._following: dict[str, int] = {}
+        self._next_revisions: dict[str, int] = {}
         """The next revision of the streams that this run has appended to."""
-        self._unsettled: dict[str, tuple[int, int] | None] = {}
+        self._changed_streams: dict[str, tuple[int, int] | None] = {}
         """Streams whose state must be copied, with revision and position of a hidden last event."""
         self._events = self._skipped = self._hidden = 0
-        self._warned: defaultdict[str, set[str]] = defaultdict(set)
+        self._streams_by_warning: defaultdict[str, set[str]] = defaultdict(set)
         """The streams that each warning concerns."""
         self._absent: set[str] = set()
         """Streams that had events only in the source when their state was copied."""
@@ -110,25 +110,25 @@ class _Import:
     def run(self, on_progress: Callable[[int, int], None] | None, *, compare: bool) -> ImportResult:
         head = self._source.head()
         self._check_source(head)
-        whole = position = self._recorded
+        last_whole_commit = position = self._recorded
         for count, event in enumerate(self._source.events(self._recorded, head), 1):
             if event.commit_position != position:
-                whole, position = position, event.commit_position
-            self._take(event)
+                last_whole_commit, position = position, event.commit_position
+            self._import_event(event)
             if count % self._events_max == 0:
-                self._settle(whole)
+                self._copy_stream_states(last_whole_commit)
                 if on_progress is not None:
                     on_progress(event.commit_position, head)
         self._store_batch()
         if not self._source.logs_metadata():
             for event, _ in positions.imported(self._store, self._name):
-                self._unsettle(event.stream)
-        self._settle(head)
+                self._mark_changed(event.stream)
+        self._copy_stream_states(head)
         self._store_batch()
         if on_progress is not None:
             on_progress(head, head)
         groups, warnings = self._import_groups()
-        for text, streams in self._warned.items():
+        for text, streams in self._streams_by_warning.items():
             warnings.append(f"{text}: {len(streams):,}, such as {min(streams)!r}.")
         differing, differences = self._compare() if compare else (0, [])
         counts = self._events, self._skipped, 0, head, self._hidden
@@ -137,19 +137,24 @@ class _Import:
     def _compare(self) -> tuple[int, list[str]]:
         absent = (stream for stream in sorted(self._absent) if not self._store.exists(stream))
         streams = chain(self._store.streams(), absent)
-        wanted = (stream for stream in streams if stream not in self._skipped_streams)
-        return compare_streams(self._store, self._source, self._name, wanted)
+        included = (stream for stream in streams if stream not in self._skipped_streams)
+        return compare_streams(self._store, self._source, self._name, included)
 
     def _check_source(self, head: int) -> None:
-        """The source must have the last imported event at its position, or a reason to lack it."""
+        """Check that the source has the last imported event, or that its absence is explained."""
         is_same = head >= (self._recorded or 0)
-        found = positions.imported(self._store, self._name, backwards=True)
-        last = next((pair for pair in found if pair[0].type != PLACEHOLDER), None)
+        imported_events = positions.imported(self._store, self._name, backwards=True)
+        last = next((pair for pair in imported_events if pair[0].type != PLACEHOLDER), None)
         if is_same and last is not None:
-            event, old = last
-            there = self._source.event_at(old) if old <= head else None
-            if there is None or (there.id, there.commit_position) != (event.id, old):
-                is_same = old <= head and self._explains(event, old, there)
+            event, old_position = last
+            source_event = self._source.event_at(old_position) if old_position <= head else None
+            if source_event is None or (source_event.id, source_event.commit_position) != (
+                event.id,
+                old_position,
+            ):
+                is_same = old_position <= head and self._is_absence_explained(
+                    event, old_position, source_event
+                )
         if not is_same:
             raise SourceConflict(
                 f"Store {self._store.id!r} has imported another database under the source name "
@@ -159,24 +164,24 @@ class _Import:
                 position=self._recorded or 0,
             )
 
-    def _explains(self, event: pyesdb.RecordedEvent, old: int, there: Any) -> bool:
+    def _is_absence_explained(self, event: pyesdb.RecordedEvent, old: int, at_old: Any) -> bool:
         """True if the event was scavenged, or is part of a transaction with one position."""
         state = self._source.stream(event.stream)
         if state.hides(event.version):
             return state.state != "missing" or bool(self._source.metadata(event.stream).document)
-        if there is not None and there.commit_position == old and there.prepare_position == old:
+        if at_old is not None and at_old.commit_position == old and at_old.prepare_position == old:
             return False
-        same = self._source.event_of(event.stream, event.version)
-        if same is None:
+        in_stream = self._source.event_of(event.stream, event.version)
+        if in_stream is None:
             return False
-        is_in_gap = same.stream_position > event.version
-        return is_in_gap or (same.id == event.id and (same.prepare_position or 0) < old)
+        is_in_gap = in_stream.stream_position > event.version
+        return is_in_gap or (in_stream.id == event.id and (in_stream.prepare_position or 0) < old)
 
-    def _take(self, event: Any) -> None:
+    def _import_event(self, event: Any) -> None:
         stream = event.stream_name
-        is_last = event.stream_position >= _TOMBSTONE_REVISION_MIN
-        if stream.startswith("$$") or (is_last and event.type == "$streamDeleted"):
-            self._unsettle(stream.removeprefix("$$"))
+        may_be_tombstone = event.stream_position >= _TOMBSTONE_REVISION_MIN
+        if stream.startswith("$$") or (may_be_tombstone and event.type == "$streamDeleted"):
+            self._mark_changed(stream.removeprefix("$$"))
         elif not (stream.startswith("$") or stream in self._skipped_streams):
             if stream not in self._states:
                 self._states[stream] = self._source.stream(stream)
@@ -186,30 +191,30 @@ class _Import:
                 return
             self._hidden += 1
             if state.first is None:
-                self._unsettled[stream] = event.stream_position, event.commit_position
+                self._changed_streams[stream] = event.stream_position, event.commit_position
 
-    def _unsettle(self, stream: str) -> None:
+    def _mark_changed(self, stream: str) -> None:
         if not (stream.startswith("$") or stream in self._skipped_streams):
-            self._unsettled.setdefault(stream, None)
+            self._changed_streams.setdefault(stream, None)
 
     def _add(self, event: Any, state: SourceStream) -> None:
         stream, revision = event.stream_name, event.stream_position
         arrival = self._convert(event)
-        if self._following.get(stream) != revision and not self._prepare(event, state):
+        if self._next_revisions.get(stream) != revision and not self._prepare(event, state):
             return
         if not self._batch.fits(arrival):
             self._store_batch()
         self._batch.add(arrival)
-        self._following[stream] = revision + 1
-        if self._unsettled.get(stream) is not None:
-            self._unsettled[stream] = None
+        self._next_revisions[stream] = revision + 1
+        if self._changed_streams.get(stream) is not None:
+            self._changed_streams[stream] = None
 
     def _convert(self, event: Any) -> Arrival:
         """Convert an event. If the store would refuse it, store the events before it and raise."""
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
         tag, limit = positions.tag_of(self._name, old), self._limits.max_event_bytes
         try:
-            new = new_event(
+            converted = new_event(
                 event.id,
                 event.type,
                 event.data,
@@ -218,7 +223,7 @@ class _Import:
                 time=event.recorded_at,
                 tags=(tag,),
             )
-            size = pyesdb.Append(stream, new, first_version=revision).part(None, None).size
+            size = pyesdb.Append(stream, converted, first_version=revision).part(None, None).size
             if size > limit:
                 text = f"it has {size:,} bytes, but max_event_bytes is {limit:,}"
                 raise pyesdb.LimitExceeded(text, setting="max_event_bytes", limit=limit, value=size)
@@ -231,21 +236,28 @@ class _Import:
             )
             error.args = (text,)
             raise
-        return Arrival(old, stream, new, size, revision)
+        return Arrival(old, stream, converted, size, revision)
 
     def _prepare(self, event: Any, state: SourceStream) -> bool:
         """Make the target's stream ready for an event. Return False to leave the event out."""
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
-        if stream in self._following:
+        if stream in self._next_revisions:
             self._store_batch()
         info = self._target.info(stream)
-        following = 0 if info is None else info.version + 1
-        if revision < following:
-            if any(one.id == event.id for one in positions.events_at(self._store, self._name, old)):
+        next_revision = 0 if info is None else info.version + 1
+        if revision < next_revision:
+            if any(
+                stored.id == event.id
+                for stored in positions.events_at(self._store, self._name, old)
+            ):
                 self._skipped += 1
                 return False
-            shown = self._source.event_of(stream, revision)
-            if shown is not None and shown.stream_position == revision and shown.id != event.id:
+            visible = self._source.event_of(stream, revision)
+            if (
+                visible is not None
+                and visible.stream_position == revision
+                and visible.id != event.id
+            ):
                 self._hidden += 1  # `$all` has this revision twice, and the stream shows the other
                 return False
             self._store_batch()
@@ -253,24 +265,26 @@ class _Import:
         if info is not None and (info.max_count or info.max_age):
             # a limit that the source has lifted would hide the new events for good
             self._target.update_metadata(info, self._source.metadata(stream).document)
-        if revision > following and revision != state.first:
-            state = self._bridge(event, info, following)
-        if info is not None and following and state.hides(revision - 1):
+        if revision > next_revision and revision != state.first:
+            state = self._fill_gap(event, info, next_revision)
+        if info is not None and next_revision and state.hides(revision - 1):
             self._store_batch()
             self._target.hide_before(stream, revision, old)
         else:
             self._target.check(info)
         return True
 
-    def _bridge(self, event: Any, info: pyesdb.StreamInfo | None, following: int) -> SourceStream:
+    def _fill_gap(
+        self, event: Any, info: pyesdb.StreamInfo | None, next_revision: int
+    ) -> SourceStream:
         """Account for the revisions that the target lacks before an event. Return the new state."""
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
-        shown = self._source.event_of(stream, following)
+        visible = self._source.event_of(stream, next_revision)
         state = self._states[stream] = self._source.stream(stream)
         if state.hides(revision - 1):  # it was truncated during this run
             return state
         self._store_batch()
-        if shown is None or shown.stream_position < revision:
+        if visible is None or visible.stream_position < revision:
             raise SourceConflict(
                 f"Stream {stream!r} has events before revision {revision} that an earlier run "
                 "has left out, because they were hidden or skipped. The import stopped. Import "
@@ -279,72 +293,74 @@ class _Import:
                 position=old,
             )
         self._target.check(info)
-        self._target.fill(stream, following, revision, old)
-        self._warned[_GAP].add(stream)
+        self._target.fill(stream, next_revision, revision, old)
+        self._streams_by_warning[_GAP].add(stream)
         return state
 
     def _store_batch(self) -> None:
-        """Store the batch, and with it the position up to which everything was stored before."""
-        batch, settled = self._batch, self._settled
-        tracking = None if settled is None or settled == self._recorded else (self._name, settled)
+        """Store the batch, and track the position up to which everything was already copied."""
+        batch, position = self._batch, self._copied_position
+        tracking = (
+            None if position is None or position == self._recorded else (self._name, position)
+        )
         if not (batch.count or tracking):
             return
         self._batch = self._new_batch()
         try:
             appends = batch.appends() or [pyesdb.Append(None, [])]
-            done = self._store.append_many(appends, tracking=tracking)
+            result = self._store.append_many(appends, tracking=tracking)
         except pyesdb.WrongExpectedVersion as error:
             self._target.check(self._target.info(error.stream))
             raise pyesdb.TrackingConflict(
                 f"Another import of {self._name!r} is running. No event is stored twice. Repeat "
                 "this import when the other one has ended.",
                 source=self._name,
-                position=settled or 0,
+                position=position or 0,
                 recorded=self._store.tracked(self._name) or 0,
             ) from None
-        if done.duplicate:
+        if result.duplicate:
             self._skipped += batch.count
         else:
             self._events += batch.count
-            self._recorded = settled
+            self._recorded = position
 
-    def _settle(self, position: int | None) -> None:
+    def _copy_stream_states(self, position: int | None) -> None:
         """Store the batch, and copy the states of the streams that have changed."""
         self._store_batch()
-        for stream, hidden in self._unsettled.items():
+        for stream, hidden in self._changed_streams.items():
             state = self._states[stream] = self._source.stream(stream)
             try:
                 info = self._target.info(stream)
             except pyesdb.InvalidStreamName:  # it is refused only if it has a visible event
                 continue
-            is_known = info is not None and info.version >= 0
-            keeps_revision = state.state == "active" or (state.state == "missing" and is_known)
+            has_revision = info is not None and info.version >= 0
+            keeps_revision = state.state == "active" or (state.state == "missing" and has_revision)
             if hidden is not None and state.first is None and keeps_revision:
                 self._target.hide_before(stream, hidden[0] + 1, hidden[1])
-            if state.first is not None and not (info and is_known and info.state == "active"):
+            if state.first is not None and not (info and has_revision and info.state == "active"):
                 self._absent.add(stream)
             metadata = {} if state.state == "tombstoned" else self._read_metadata(stream)
             self._target.follow(stream, state, metadata)
-            self._following.pop(stream, None)
-        self._unsettled.clear()
-        self._settled = position
+            self._next_revisions.pop(stream, None)
+        self._changed_streams.clear()
+        self._copied_position = position
         if len(self._states) > _KNOWN_MAX:
             self._states.clear()
-            self._following.clear()
+            self._next_revisions.clear()
 
     def _read_metadata(self, stream: str) -> dict[str, Any]:
         """Return the metadata of a stream, and record a warning for what will not be copied."""
         metadata = self._source.metadata(stream)
         if metadata.document.get("$acl"):
-            self._warned[_ACL].add(stream)
+            self._streams_by_warning[_ACL].add(stream)
         if metadata.has_ignored_settings:
-            self._warned[_IGNORED].add(stream)
+            self._streams_by_warning[_IGNORED].add(stream)
         return metadata.document
 
     def _import_groups(self) -> tuple[tuple[ImportedGroup, ...], list[str]]:
         try:
-            found = self._source.groups()
+            groups = self._source.groups()
         except (SourceUnavailable, pyesdb.AccessDenied) as error:  # old releases cannot list them
             return (), [f"The persistent subscriptions could not be listed. {error}"]
-        wanted = [one for one in found if one.event_source not in self._skipped_streams]
-        return tuple(import_group(self._store, self._name, one) for one in wanted), []
+        included = [group for group in groups if group.event_source not in self._skipped_streams]
+        return tuple(import_group(self._store, self._name, group) for group in included), []

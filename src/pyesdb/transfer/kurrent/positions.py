@@ -68,14 +68,14 @@ def position_from_kurrentdb(
             f"Store {store.id!r} {state} from the source {source!r}, so position "
             f"{commit_position} is not known. Run the import first."
         )
-    if exact := events_at(store, source, commit_position):
-        return exact[-1].position
+    if matches := events_at(store, source, commit_position):
+        return matches[-1].position
     low, high = 0, head  # a binary search: old positions grow with the new ones
     while low < high:
         middle = (low + high) // 2
-        found = next(imported(store, source, after=middle, before=high + 1), None)
-        if found is not None and found[1] <= commit_position:
-            low = found[0].position
+        candidate = next(imported(store, source, after=middle, before=high + 1), None)
+        if candidate is not None and candidate[1] <= commit_position:
+            low = candidate[0].position
         else:
             high = middle
     return low

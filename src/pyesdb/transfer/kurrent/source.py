@@ -44,8 +44,8 @@ class KurrentSource:
     """A connection to a KurrentDB. Its events are the `RecordedEvent` objects of the client."""
 
     def __init__(self, address: str) -> None:
-        found = _ADDRESS.fullmatch(address) if isinstance(address, str) else None  # pyright: ignore[reportUnnecessaryIsInstance]
-        if found is None:
+        match = _ADDRESS.fullmatch(address) if isinstance(address, str) else None  # pyright: ignore[reportUnnecessaryIsInstance]
+        if match is None:
             raise pyesdb.RequestError(
                 "The source is not a connection string of KurrentDB. Nothing was stored. Write it "
                 "as kurrentdb://USER:PASSWORD@HOST:PORT, or as kurrentdb://HOST:PORT?tls=false."
@@ -56,13 +56,14 @@ class KurrentSource:
             text = 'To import from KurrentDB: pip install "pyesdb[kurrent-import]"'
             raise pyesdb.RequestError(text) from None
         self._errors: Any = connection.errors
-        self.hosts = found["hosts"]
-        # The client neither decodes nor accepts all characters here, so each call gets them too.
-        user, _, password = map(unquote, (found["user"] or "").partition(":"))
+        self.hosts = match["hosts"]
+        # The client does not decode the credentials in a URI, and rejects some characters there.
+        # So each call also sends them in a header.
+        user, _, password = map(unquote, (match["user"] or "").partition(":"))
         login = ":".join(quote(part, safe="!$&'()*+,;=%") for part in (user, password))
         self._login = f"{login}@" if user else ""
-        scheme = "kurrentdb+discover" if found["discover"] else "kurrentdb"
-        uri = f"{scheme}://{self._login}{self.hosts}{found['options'] or ''}"
+        scheme = "kurrentdb+discover" if match["discover"] else "kurrentdb"
+        uri = f"{scheme}://{self._login}{self.hosts}{match['options'] or ''}"
         self._client = self._call(lambda: connection.Connection(uri, user, password), connects=True)
 
     def close(self) -> None:
@@ -76,10 +77,10 @@ class KurrentSource:
         try:
             return call()
         except expected as error:
-            converted = self._converted(error)
+            converted = self._convert_error(error)
         raise converted  # outside `except`, so that it has no context
 
-    def _converted(self, error: Exception) -> pyesdb.PyesdbError:
+    def _convert_error(self, error: Exception) -> pyesdb.PyesdbError:
         errors, where = self._errors, f"KurrentDB at {self.hosts}"
         reason = " ".join(str(error).replace(f"//{self._login}", "//").split())[:300].rstrip(".")
         if not isinstance(error, errors.KurrentDBClientError):
@@ -98,18 +99,18 @@ class KurrentSource:
             f"tlsCaFile. {_REPEAT}"
         )
 
-    def _one_of_all(self, timeout: float, **options: Any) -> Any:
+    def _read_one_of_all(self, timeout: float, **options: Any) -> Any:
         with self._client.read_all(timeout=timeout, limit=1, **options) as events:
             return next(iter(events), None)
 
     def head(self) -> int:
         """Return the position of the last event, which may be a system event."""
-        last = self._call(lambda: self._one_of_all(CONNECT_S, backwards=True))
+        last = self._call(lambda: self._read_one_of_all(CONNECT_S, backwards=True))
         return 0 if last is None else last.commit_position
 
     def logs_metadata(self) -> bool:
         """False for a server of PyESDB, whose `$all` has no events for metadata and deletions."""
-        first = self._call(lambda: self._one_of_all(CALL_S))
+        first = self._call(lambda: self._read_one_of_all(CALL_S))
         return first is None or (first.stream_name, first.type) != ("$store", "$StoreCreated")
 
     def event_at(self, position: int) -> Any:
@@ -119,18 +120,18 @@ class KurrentSource:
 
         def read() -> Any:
             with suppress(*invalid, errors.UnknownError):
-                return self._one_of_all(CALL_S, commit_position=position)
+                return self._read_one_of_all(CALL_S, commit_position=position)
 
         return self._call(read)
 
     def events(self, after: int | None, head: int) -> Iterator[Any]:
         """Return the events of `$all` after a position, up to and including `head`."""
-        while page := self._call(partial(self._page, after, head)):
+        while page := self._call(partial(self._read_page, after, head)):
             yield from page
             after = page[-1].commit_position
 
-    def _page(self, after: int | None, head: int) -> list[Any]:
-        """Read whole commits: the events of a transaction of old clients share their position."""
+    def _read_page(self, after: int | None, head: int) -> list[Any]:
+        """Read a page of whole commits. The events of an explicit transaction share a position."""
         page: list[Any] = []
         size, end = 0, time.monotonic() + PAGE_S
         with self._client.read_all(timeout=CALL_S, commit_position=after) as events:
@@ -144,7 +145,7 @@ class KurrentSource:
                     size += len(event.data) + len(event.metadata)
         return page
 
-    def _one_of_stream(self, stream: str, revision: int | None) -> tuple[Any, Any]:
+    def _read_one_of_stream(self, stream: str, revision: int | None) -> tuple[Any, Any]:
         """Return the state of a stream, and its first event from a revision on (None: its last)."""
         errors = self._errors
 
@@ -160,21 +161,21 @@ class KurrentSource:
 
     def stream(self, stream: str) -> SourceStream:
         """Return the state of a stream. A deleted stream is missing."""
-        state, first = self._one_of_stream(stream, 0)
+        state, first = self._read_one_of_stream(stream, 0)
         return SourceStream(state, None if first is None else first.stream_position)
 
     def event_of(self, stream: str, revision: int) -> Any:
         """Return the first visible event of a stream from a revision on, or None."""
-        return self._one_of_stream(stream, revision)[1]
+        return self._read_one_of_stream(stream, revision)[1]
 
     def last_revision(self, stream: str) -> int | None:
         """Return the last visible revision of a stream, or None."""
-        _, last = self._one_of_stream(stream, None)
+        _, last = self._read_one_of_stream(stream, None)
         return None if last is None else last.stream_position
 
     def metadata(self, stream: str) -> SourceMetadata:
         """Return the metadata of a stream, as KurrentDB applies it."""
-        _, last = self._one_of_stream(f"$${stream}", None)
+        _, last = self._read_one_of_stream(f"$${stream}", None)
         return SourceMetadata({}) if last is None else parse_metadata(last.data, last.content_type)
 
     def groups(self) -> list[Any]:

@@ -46,9 +46,9 @@ class TargetStreams:
         """Hide the events below a revision, and let the next event get at least that revision."""
         info = self.info(stream)
         self.check(info)
-        following = revision - 1 if info is None or info.version < 0 else info.version + 1
-        self.fill(stream, following, revision, old_position)
-        if following < revision or (info and info.first_version < revision):
+        next_revision = revision - 1 if info is None or info.version < 0 else info.version + 1
+        self.fill(stream, next_revision, revision, old_position)
+        if next_revision < revision or (info and info.first_version < revision):
             self._store.truncate_stream(stream, before_version=revision)
 
     def fill(self, stream: str, start: int, end: int, old_position: int) -> None:
@@ -61,10 +61,10 @@ class TargetStreams:
 
     def update_metadata(self, info: pyesdb.StreamInfo, metadata: dict[str, Any]) -> None:
         """Apply the source's metadata, but not its truncation or deletion."""
-        wanted = _settings_of(metadata)
-        if _settings_in(info) != _comparable(wanted):
+        settings = _source_settings(metadata)
+        if _target_settings(info) != _comparable(settings):
             self.check(info)
-            self._store.set_stream_metadata(info.stream, **wanted, missing_ok=True)
+            self._store.set_stream_metadata(info.stream, **settings, missing_ok=True)
 
     def follow(self, stream: str, source: SourceStream, metadata: dict[str, Any]) -> None:
         """Apply the state of the source's stream, unless the target's stream already has it."""
@@ -79,11 +79,11 @@ class TargetStreams:
         if source.state == "missing" and info is not None and info.state == "active":
             self.check(info)
             info = store.delete_stream(stream, expected=expected)
-        wanted = _settings_of(metadata)
+        settings = _source_settings(metadata)
         first = last + 1 if source.first is None else min(source.first, last + 1)
-        if _settings_in(info) != _comparable(wanted) or (info and info.first_version < first):
+        if _target_settings(info) != _comparable(settings) or (info and info.first_version < first):
             self.check(info)
-            store.set_stream_metadata(stream, **wanted, before_version=first, missing_ok=True)
+            store.set_stream_metadata(stream, **settings, before_version=first, missing_ok=True)
 
 
 def changed(stream: str) -> TargetChanged:
@@ -96,23 +96,23 @@ def changed(stream: str) -> TargetChanged:
     )
 
 
-def _settings_of(metadata: dict[str, Any]) -> dict[str, Any]:
+def _source_settings(metadata: dict[str, Any]) -> dict[str, Any]:
     """Return the arguments of `set_stream_metadata`. `$acl` is left out: it is not enforced."""
     custom = {key: value for key, value in metadata.items() if key != "$acl"}
     if custom.get("$tb") == DELETED:
         del custom["$tb"]
 
-    def pop(key: str, most: int) -> int | None:
+    def pop(key: str, maximum: int) -> int | None:
         value = custom.pop(key, None)
-        return min(value, most) if type(value) is int and value > 0 else None
+        return min(value, maximum) if type(value) is int and value > 0 else None
 
     count, age = pop("$maxCount", DELETED), pop("$maxAge", _AGE_MAX_S)
     return {"max_count": count, "max_age": age, "custom": custom}
 
 
-def _settings_in(info: pyesdb.StreamInfo | None) -> dict[str, Any]:
+def _target_settings(info: pyesdb.StreamInfo | None) -> dict[str, Any]:
     if info is None:
-        return _settings_of({})
+        return _source_settings({})
     age = info.max_age and info.max_age.total_seconds()
     return {"max_count": info.max_count, "max_age": age, "custom": dict(info.custom)}
 
