@@ -36,15 +36,15 @@ OPEN_BATCHES_MAX = 64
 BATCHES_IN_FLIGHT_MAX = 256
 """How many batches of one call are stored at once. Further messages wait."""
 _BATCH_BYTES = 4 << 10
-"""The memory that a batch counts besides its events."""
+"""The memory that is charged for a batch, in addition to its events."""
 _HEAD_BYTES_MAX = 2 << 10
 """A batch keeps its correlation id and its target, so their size is limited."""
 
 
 def _event_of(encoded: bytes) -> NewEvent:
     check_parseable(encoded)
-    given = m.ProposedEvent.FromString(encoded)
-    type_, content_type = given.system.get("type"), given.system.get("content-type")
+    event = m.ProposedEvent.FromString(encoded)
+    type_, content_type = event.system.get("type"), event.system.get("content-type")
     if type_ is None or content_type is None:
         raise Failure(
             Code.INVALID_ARGUMENT,
@@ -53,7 +53,7 @@ def _event_of(encoded: bytes) -> NewEvent:
             required_metadata_properties="type,content-type",
         )
     is_json = content_type == JSON
-    return new_event(uuid_of(given.id), type_, given.data, given.metadata, is_json=is_json)
+    return new_event(uuid_of(event.id), type_, event.data, event.metadata, is_json=is_json)
 
 
 async def _store(request: Request, target: m.Target, events: list[NewEvent]) -> m.Appended:
@@ -70,10 +70,10 @@ async def _store(request: Request, target: m.Target, events: list[NewEvent]) -> 
         raise stream_deleted(stream) from None
     if position is None or not events:
         position = await request.head()
-    place = m.Position(commit=position, prepare=position)
+    log_position = m.Position(commit=position, prepare=position)
     if revision is None:
-        return m.Appended(no_stream={}, position=place)
-    return m.Appended(revision=revision, position=place)
+        return m.Appended(no_stream={}, position=log_position)
+    return m.Appended(revision=revision, position=log_position)
 
 
 def _conflict_fields(error: e.WrongExpectedVersion) -> dict[str, object]:
@@ -117,8 +117,10 @@ class _Batch:
         # A copy, because a part of a message keeps the whole message in memory.
         self._head = m.BatchHead(correlation=first.correlation, target=first.target)
         self.stream = first.target.stream.name
-        left_s = _timeout_s(first.target)
-        self._deadline = None if left_s is None else asyncio.get_running_loop().time() + left_s
+        remaining_s = _timeout_s(first.target)
+        self._deadline = (
+            None if remaining_s is None else asyncio.get_running_loop().time() + remaining_s
+        )
         self._proposed = Proposed(request)
         self._events: list[NewEvent] = []
         self._error: Exception | None = None
@@ -180,36 +182,36 @@ class _Batch:
 def _timeout_s(target: m.Target) -> float | None:
     """Return the time that a batch may take, if that is less than any store's timeout."""
     if target.HasField("within"):
-        left_s = target.within.seconds + target.within.nanos / 1e9
+        remaining_s = target.within.seconds + target.within.nanos / 1e9
     elif target.HasField("until"):
-        moment, until = now(), target.until
-        left_s = until.seconds - moment["seconds"] + (until.nanos - moment["nanos"]) / 1e9
+        current, until = now(), target.until
+        remaining_s = until.seconds - current["seconds"] + (until.nanos - current["nanos"]) / 1e9
     else:
         return None
-    return left_s if left_s < limits.TIMEOUT_MAX_S else None
+    return remaining_s if remaining_s < limits.TIMEOUT_MAX_S else None
 
 
 async def batch_append(request: Request) -> None:
     """Answer the method BatchAppend. Some clients send all their appends through one call."""
     open_batches: dict[bytes, _Batch] = {}
     in_flight: set[asyncio.Task[None]] = set()
-    awaited: dict[str, asyncio.Task[None]] = {}  # what the next batch of a stream must wait for
+    blockers: dict[str, asyncio.Task[None]] = {}  # the next batch of a stream waits for this task
 
-    def finished(stream: str, task: asyncio.Task[None]) -> None:
+    def on_done(stream: str, task: asyncio.Task[None]) -> None:
         in_flight.discard(task)
-        if awaited.get(stream) is task:
-            del awaited[stream]
+        if blockers.get(stream) is task:
+            del blockers[stream]
         if not task.cancelled() and (error := task.exception()):
             request.call.fail(failure_of(error))
 
     try:
-        while (received := await _receive_batch(request, open_batches)) is not None:
-            await received.prepare()
-            earlier = awaited.get(received.stream)
-            in_flight.add(task := asyncio.create_task(received.answer(earlier)))
-            task.add_done_callback(partial(finished, received.stream))
-            if earlier is not None or received.can_be_overtaken:
-                awaited[received.stream] = task
+        while (batch := await _receive_batch(request, open_batches)) is not None:
+            await batch.prepare()
+            earlier = blockers.get(batch.stream)
+            in_flight.add(task := asyncio.create_task(batch.answer(earlier)))
+            task.add_done_callback(partial(on_done, batch.stream))
+            if earlier is not None or batch.can_be_overtaken:
+                blockers[batch.stream] = task
             if len(in_flight) >= BATCHES_IN_FLIGHT_MAX:
                 await asyncio.wait(in_flight, return_when=asyncio.FIRST_COMPLETED)
         for task in list(in_flight):
@@ -225,8 +227,8 @@ async def batch_append(request: Request) -> None:
 async def _receive_batch(request: Request, open_batches: dict[bytes, _Batch]) -> _Batch | None:
     """Receive messages until a batch is complete. Returns None at the end of the request."""
     while (data := await request.call.receive(MESSAGE_BYTES_MAX)) is not None:
-        kind = m.BatchRequest if len(data) <= limits.COMMAND_BYTES_MAX else m.BatchHead
-        message = kind.FromString(data)
+        message_type = m.BatchRequest if len(data) <= limits.COMMAND_BYTES_MAX else m.BatchHead
+        message = message_type.FromString(data)
         key = uuid_of(message.correlation).bytes
         batch = open_batches.pop(key, None) or _Batch(request, message)
         batch.add(message, len(data))
@@ -242,26 +244,26 @@ async def _receive_batch(request: Request, open_batches: dict[bytes, _Batch]) ->
 
 
 def _status_of(error: Exception, stream: m.StreamName) -> m.Status:
-    """Return the error of one batch. Clients need exactly one detail, and know only these."""
+    """Return the status of a failed batch. Clients need exactly one detail, of a known type."""
     if isinstance(error, e.WrongExpectedVersion):
         code, text, name = Code.ALREADY_EXISTS, "WrongExpectedVersion", "WrongExpectedVersion"
-        found = m.BatchWrongRevision(**_conflict_fields(error))
+        body = m.BatchWrongRevision(**_conflict_fields(error))
     elif isinstance(error, TimeoutError):
-        code, text, name, found = Code.DEADLINE_EXCEEDED, "Timeout", "Timeout", m.Flag()
+        code, text, name, body = Code.DEADLINE_EXCEEDED, "Timeout", "Timeout", m.Flag()
     else:
         failure = failure_of(error)
-        code, text, name, found = (
+        code, text, name, body = (
             failure.code,
             failure.text,
             "BadRequest",
             m.Text(text=failure.text),
         )
         if failure.trailers.get("exception") == "stream-deleted":
-            code, name, found = Code.NOT_FOUND, "StreamDeleted", m.NamedStream(stream=stream)
+            code, name, body = Code.NOT_FOUND, "StreamDeleted", m.NamedStream(stream=stream)
         elif limit := failure.trailers.get("maximum_append_size"):
-            name, found = "MaximumAppendSizeExceeded", m.SizeLimit(limit=limit)
+            name, body = "MaximumAppendSizeExceeded", m.SizeLimit(limit=limit)
         elif code == Code.PERMISSION_DENIED:
-            name, found = "AccessDenied", m.Flag()
+            name, body = "AccessDenied", m.Flag()
         elif code in (Code.ABORTED, Code.UNAVAILABLE):  # the same append may succeed later
-            code, name, found = Code.DEADLINE_EXCEEDED, "Timeout", m.Flag()
-    return m.Status(code=code, message=text, details=[detail(f"event_store.client.{name}", found)])
+            code, name, body = Code.DEADLINE_EXCEEDED, "Timeout", m.Flag()
+    return m.Status(code=code, message=text, details=[detail(f"event_store.client.{name}", body)])

@@ -32,11 +32,11 @@ REQUEST_BYTES_MAX = 64 << 10
 WINDOW_BYTES = 1 << 20
 """How much a client may send on one call before the handler asks for it."""
 CALL_BYTES = 16 << 10
-"""The memory that an open call counts in its token's share. It bounds the number of calls."""
+"""The memory that an open call charges to its token's share. It bounds the number of calls."""
 _PAGES_BYTES_MAX = limits.TOKEN_BYTES_MAX * 3 // 4
 """Readers get no page beyond this part of their token's share. The rest is for its other calls."""
 _CROWDED_BYTES, _CROWDED_S = limits.TOKEN_BYTES_MAX // 4, 0.1
-"""While a token uses this much memory, its readers keep their pages for so long a stall."""
+"""While a token uses more than these bytes, a stalled reader keeps its pages only this long."""
 _DISCOVERY_BYTES_MAX = 1 << 10
 """The largest request of a method that needs no token. Clients send an empty message."""
 _PREFIX_BYTES = 5
@@ -96,9 +96,9 @@ class Call(BaseExchange):
         """True if a page was refused since the last pause."""
         self._is_paused = False
         self._received = bytearray()
-        self._window_used = self._receives = self._answer_bytes = 0
+        self._window_used = self._receive_count = self._answer_bytes = 0
         self._arrived, self._has_room = asyncio.Event(), asyncio.Event()
-        self._sending = asyncio.Lock()
+        self._send_lock = asyncio.Lock()
         self._failure: Failure | None = None
         self._needs_no_token = False
 
@@ -112,13 +112,13 @@ class Call(BaseExchange):
                     super().cancel(_seconds_of(timeout))
                 await handler(self)
         except Exception as error:  # noqa: BLE001  (the status has it)
-            failure = self._why_cancelled() if self._limit.expired() else failure_of(error)
+            failure = self._cancellation_status() if self._limit.expired() else failure_of(error)
         finally:
             self._end()
         trailers = _OK if failure is None else _trailers_of(failure)
         self.connection.end_call(self, trailers if self.has_sent else _HEAD + trailers)
 
-    def _why_cancelled(self) -> Failure:
+    def _cancellation_status(self) -> Failure:
         if self._failure is not None:
             return self._failure
         if self.handle_ended is not None and self.handle_ended.done():
@@ -145,9 +145,12 @@ class Call(BaseExchange):
         self._needs_no_token = True
 
     def hold_answer(self, size: int, *, is_poll: bool) -> None:
-        """Count the answer of a query instead of the previous answer. Raises RateLimited."""
+        """Charge a query's answer to the token, replacing the previous one. Raises RateLimited."""
         if not (self._is_over or self._is_paused) and size > SMALL_BYTES:
-            if self.can_pause and self._taken - self._answer_bytes + 2 * size > _PAGES_BYTES_MAX:
+            if (
+                self.can_pause
+                and self._share_used - self._answer_bytes + 2 * size > _PAGES_BYTES_MAX
+            ):
                 self.lacks_room = True
                 raise RateLimited("The readers of this token have too many pages.", retry_after=1.0)
             self.release_answer()
@@ -155,7 +158,7 @@ class Call(BaseExchange):
             self._answer_bytes = 2 * size
 
     @property
-    def _taken(self) -> int:
+    def _share_used(self) -> int:
         return 0 if self.traffic is None else self.traffic.share.taken
 
     def release_answer(self) -> None:
@@ -182,7 +185,7 @@ class Call(BaseExchange):
         self._arrived.set()
 
     def end_received(self) -> None:
-        """Note that the client sends nothing more."""
+        """Record that the client has ended its side of the call."""
         self.has_received_all = True
         self._arrived.set()
 
@@ -191,8 +194,8 @@ class Call(BaseExchange):
 
         The message no longer counts in the token's share. Use `hold` to keep it for long.
         """
-        self._receives += 1
-        if self.traffic is not None and not self._receives % _RECEIVES_PER_TURN:
+        self._receive_count += 1
+        if self.traffic is not None and not self._receive_count % _RECEIVES_PER_TURN:
             await self.traffic.step()
         received = self._received
         if not await self._fill(_PREFIX_BYTES):
@@ -270,7 +273,7 @@ class Call(BaseExchange):
         message may have been sent.
         """
         data = b"".join(map(framed, messages))
-        async with self._sending:
+        async with self._send_lock:
             if rest := self._begin_send(data):
                 await self._send_slowly(rest)
             self.connection.forgive(len(data))
@@ -284,13 +287,14 @@ class Call(BaseExchange):
         return view[self.connection.send_data(self, view) :]
 
     async def offer(self, messages: list[bytes]) -> bytes:
-        """Send messages, from the only task that sends. If the client stalls, return the rest.
+        """Send messages. If the client stalls, return the unsent bytes.
 
-        The caller must then drop its pages, and pass the rest to `pause`.
+        The caller must then drop its pages, and pass those bytes to `pause`. No other task may send
+        on this call.
         """
         data = b"".join(map(framed, messages))
         if rest := self._begin_send(data):
-            wait_s = _CROWDED_S if self._taken > _CROWDED_BYTES else STALLED_S
+            wait_s = _CROWDED_S if self._share_used > _CROWDED_BYTES else STALLED_S
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
                     while rest:
@@ -309,13 +313,13 @@ class Call(BaseExchange):
             self.connection.forgive(len(unsent))
         while self.lacks_room:
             await asyncio.sleep(random.uniform(1, 5) * _CROWDED_S)  # not all readers at once
-            self.lacks_room = self._taken + 2 * ANSWER_BYTES > _PAGES_BYTES_MAX
+            self.lacks_room = self._share_used + 2 * ANSWER_BYTES > _PAGES_BYTES_MAX
         self._is_paused = False
 
     async def _send_slowly(self, data: memoryview) -> None:
-        """Wait for the client as long as it has a token with room for the bytes that wait.
+        """Send to a slow client. Fail if it stalls with no token, or with too many unsent bytes.
 
-        A subscriber may work for minutes on the events in its buffers, so time alone is no limit.
+        A subscriber may work for minutes on the events in its buffers, so there is no timeout.
         """
         traffic, size = self.traffic, len(data) + self._held
         check_at = self._loop.time() + STALLED_S
@@ -344,10 +348,10 @@ class Call(BaseExchange):
 
 
 def _seconds_of(timeout: bytes) -> float:
-    found = _TIMEOUT.fullmatch(timeout)
-    if found is None:
+    match = _TIMEOUT.fullmatch(timeout)
+    if match is None:
         raise Failure(Code.INVALID_ARGUMENT, "The header grpc-timeout is malformed.")
-    return int(found[1]) * _UNITS_S[found[2]]
+    return int(match[1]) * _UNITS_S[match[2]]
 
 
 def _too_large(bytes_max: int) -> Failure:
@@ -357,10 +361,12 @@ def _too_large(bytes_max: int) -> Failure:
 
 def _trailers_of(failure: Failure) -> Headers:
     fields = {"grpc_status": int(failure.code), "grpc_message": failure.text, **failure.trailers}
-    return [(name.replace("_", "-").encode(), _escaped(value)) for name, value in fields.items()]
+    return [
+        (name.replace("_", "-").encode(), _escape_trailer(value)) for name, value in fields.items()
+    ]
 
 
-def _escaped(value: str | int | bytes) -> bytes:
+def _escape_trailer(value: str | int | bytes) -> bytes:
     """Encode the value of a trailer. It must be printable ASCII without spaces at its ends."""
     if isinstance(value, bytes):
         return b64encode(value)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HEADER_BYTES_MAX = 16 << 10
-"""The headers of one call, encoded and decoded."""
+"""The maximum size of a call's headers, both encoded and decoded."""
 FRAME_BYTES_MAX = 16 << 10
 """The default of HTTP/2."""
 UNSENT_BYTES_MAX = 2 << 20
@@ -62,7 +62,7 @@ class _H2(H2Connection):
 
 
 class _FrameCounter:
-    """Checks the heads of a client's frames before h2 gets them.
+    """Checks the headers of a client's frames before h2 gets them.
 
     h2 would buffer a frame of 16 MiB before it refuses it, and it reports only some frames.
     It would also end the open calls at a client's GOAWAY, so that frame gets an unknown type.
@@ -76,27 +76,29 @@ class _FrameCounter:
         self._skip = len(PREFACE)
         """The bytes until the next frame."""
         self._head = b""
-        """The start of a frame's head, which the next bytes complete."""
+        """The start of a frame header, which the next bytes complete."""
 
     def count(self, data: bytes, *, counts_data: bool) -> bytes | None:
         """Count the idle frames. Return the bytes for h2.
 
         Return None if a frame or a header block is too large.
         """
-        data, at = self._head + data, self._skip
-        while at + _FRAME_HEAD_BYTES <= len(data):
-            size, kind = int.from_bytes(data[at : at + 3]), data[at + 3]
-            if kind in (_HEADERS, _PUSH_PROMISE, _CONTINUATION):
-                self._header_bytes = size + (self._header_bytes if kind == _CONTINUATION else 0)
-            self.idle += counts_data or kind != _DATA or size < _MESSAGE_BYTES_MIN
+        data, offset = self._head + data, self._skip
+        while offset + _FRAME_HEAD_BYTES <= len(data):
+            size, frame_type = int.from_bytes(data[offset : offset + 3]), data[offset + 3]
+            if frame_type in (_HEADERS, _PUSH_PROMISE, _CONTINUATION):
+                self._header_bytes = size + (
+                    self._header_bytes if frame_type == _CONTINUATION else 0
+                )
+            self.idle += counts_data or frame_type != _DATA or size < _MESSAGE_BYTES_MIN
             if size > FRAME_BYTES_MAX or self._header_bytes > HEADER_BYTES_MAX:
                 return None
-            if kind == _GOAWAY_TYPE:
+            if frame_type == _GOAWAY_TYPE:
                 self.has_goaway = True
-                data = data[: at + 3] + _IGNORED_TYPE + data[at + 4 :]
-            at += _FRAME_HEAD_BYTES + size
-        self._skip, self._head = max(0, at - len(data)), data[at:]
-        return data[:at]
+                data = data[: offset + 3] + _IGNORED_TYPE + data[offset + 4 :]
+            offset += _FRAME_HEAD_BYTES + size
+        self._skip, self._head = max(0, offset - len(data)), data[offset:]
+        return data[:offset]
 
     def forgive(self, count: int) -> None:
         self.idle = max(0, self.idle - count)
@@ -116,7 +118,7 @@ class Http2Connection(asyncio.Protocol):
         self._outer, self._http1, self._handler = outer, http1, handler
         self._connections, self._is_stopping = connections, is_stopping
         self._loop = asyncio.get_running_loop()
-        self._opening: bytes | None = b""
+        self._first_bytes: bytes | None = b""
         """The bytes so far, until they show the version of HTTP."""
         self.calls: dict[int, tuple[Call, asyncio.Task[None]]] = {}
         self._is_admitted = self._is_flush_due = False
@@ -125,7 +127,7 @@ class Http2Connection(asyncio.Protocol):
         self._frames = _FrameCounter()
         self._unparsed = b""
         self._unflushed = self._window_used = 0
-        self._heard_at = self._used_at = self._loop.time()
+        self._received_at = self._used_at = self._loop.time()
         self._unused_max_s: float = HEAD_S
         self._paused_at: float | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -136,7 +138,7 @@ class Http2Connection(asyncio.Protocol):
         self._connections.add(self)
 
     def _begin(self) -> None:
-        self._opening = None
+        self._first_bytes = None
         self._outer.keep_open()
         self.is_tls = self._transport.get_extra_info("ssl_object") is not None
         self.client: tuple[str, int] = (self._transport.get_extra_info("peername") or ("", 0))[:2]
@@ -176,8 +178,8 @@ class Http2Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Parse the bytes that have arrived."""
-        if self._opening is not None:
-            data = self._opening = self._opening + data
+        if self._first_bytes is not None:
+            data = self._first_bytes = self._first_bytes + data
             if not PREFACE.startswith(data[: len(PREFACE)]):
                 self._connections.discard(self)
                 self._outer.continue_with(self._http1, data)
@@ -185,18 +187,18 @@ class Http2Connection(asyncio.Protocol):
             if len(data) < len(PREFACE):
                 return
             self._begin()
-        self._heard_at = self._loop.time()
+        self._received_at = self._loop.time()
         self._unparsed += data
         self._parse()
 
     def _parse(self) -> None:
-        """Parse what has arrived, unless the first calls must show their token first.
+        """Parse the received bytes, or pause until one of the first calls is authenticated.
 
         A client may start many calls at once. Until its token is accepted, that looks like a flood.
         """
         while self._unparsed and not self._transport.is_closing():
-            most = IDLE_FRAMES_MAX if self._is_admitted else IDLE_FRAMES_UNAUTHENTICATED_MAX
-            if self._frames.idle > most:
+            idle_max = IDLE_FRAMES_MAX if self._is_admitted else IDLE_FRAMES_UNAUTHENTICATED_MAX
+            if self._frames.idle > idle_max:
                 if self.calls and not self._is_admitted:
                     self._transport.pause_reading()
                 else:
@@ -225,18 +227,21 @@ class Http2Connection(asyncio.Protocol):
         if self._frames.has_goaway:
             self.go_away()
 
-    def _handle(self, found: list[events.Event]) -> None:
-        reset = {event.stream_id for event in found if isinstance(event, events.StreamReset)}
-        for event in found if reset else ():  # a client may acknowledge events and cancel at once
-            if isinstance(event, events.DataReceived) and event.stream_id in reset:
+    def _handle(self, h2_events: list[events.Event]) -> None:
+        reset_ids = {
+            event.stream_id for event in h2_events if isinstance(event, events.StreamReset)
+        }
+        # A client may acknowledge events and cancel at once.
+        for event in h2_events if reset_ids else ():
+            if isinstance(event, events.DataReceived) and event.stream_id in reset_ids:
                 self._receive(event)
-        for stream_id in reset:  # first, because h2 refuses to send on these streams already
+        for stream_id in reset_ids:  # first, because h2 refuses to send on these streams already
             self._cancel(stream_id)
-        for event in found:
+        for event in h2_events:
             match event:
-                case events.DataReceived() if event.stream_id not in reset:
+                case events.DataReceived() if event.stream_id not in reset_ids:
                     self._receive(event)
-                case events.RequestReceived() if event.stream_id not in reset:
+                case events.RequestReceived() if event.stream_id not in reset_ids:
                     self._start(event.stream_id, dict(cast("Headers", event.headers)))
                 case events.StreamEnded() if event.stream_id in self.calls:
                     self.calls[event.stream_id][0].end_received()
@@ -259,8 +264,8 @@ class Http2Connection(asyncio.Protocol):
             self.calls[stream_id] = call, self._loop.create_task(call.run(self._handler))
 
     def _receive(self, event: events.DataReceived) -> None:
-        if found := self.calls.get(event.stream_id):
-            found[0].data_received(event.data, event.flow_controlled_length)
+        if entry := self.calls.get(event.stream_id):
+            entry[0].data_received(event.data, event.flow_controlled_length)
         # The windows of the calls limit what is buffered, so one call cannot block the others.
         self._window_used += event.flow_controlled_length
         if self._is_admitted and self._window_used > WINDOW_BYTES:
@@ -279,9 +284,9 @@ class Http2Connection(asyncio.Protocol):
             self._frames.forgive(8 + sent // 2048)
 
     def _cancel(self, stream_id: int) -> None:
-        if found := self.calls.pop(stream_id, None):
+        if entry := self.calls.pop(stream_id, None):
             self._used_at = self._loop.time() if self._is_admitted else self._used_at
-            found[1].cancel()
+            entry[1].cancel()
 
     # -- sending
 
@@ -317,7 +322,7 @@ class Http2Connection(asyncio.Protocol):
                 self._h2.reset_stream(call.stream_id, ErrorCodes.NO_ERROR)
             self._flush_soon()
         self.calls.pop(call.stream_id, None)
-        if call.has_sent:  # after gossip or features, a program may prepare its first call for long
+        if call.has_sent:  # a program may make its first call long after gossip or features
             self._unused_max_s = KEEP_ALIVE_S
         if call.traffic is not None:
             self._used_at = self._loop.time()
@@ -360,28 +365,28 @@ class Http2Connection(asyncio.Protocol):
         self._timer = self._loop.call_later(CHECK_S, self._check)
         self._frames.forgive(IDLE_FRAMES_PER_CHECK)
         now = self._loop.time()
-        stuck_s = now - min(self._heard_at, self._paused_at or now)
+        stuck_s = now - min(self._received_at, self._paused_at or now)
         is_busy = bool(self.calls) and self._is_admitted
         if stuck_s > limits.CLIENT_READ_MAX_S or self._transport.is_closing():
             self._transport.abort()
         elif self._last_stream_id is not None and not is_busy:
             self.close()
         elif not is_busy and now > self._used_at + self._unused_max_s:
-            self._last_stream_id = _STREAM_ID_MAX  # a call that is on its way is still answered
+            self._last_stream_id = _STREAM_ID_MAX  # a call in transit is still answered
             self._send_goaway(ErrorCodes.NO_ERROR)
-        elif now > self._heard_at + PING_S:
+        elif now > self._received_at + PING_S:
             self._h2.ping(bytes(8))
             self._flush()
 
     def go_away(self) -> None:
         """Ask the client to make further calls on a new connection. Its open calls continue."""
-        if self._opening is None and self._last_stream_id is None:
+        if self._first_bytes is None and self._last_stream_id is None:
             self._send_goaway(ErrorCodes.NO_ERROR)
 
     def _send_goaway(self, code: ErrorCodes) -> None:
-        """h2 would refuse to send anything after its own GOAWAY, so this writes the frame.
+        """Write a GOAWAY frame directly, because h2 sends nothing more after its own GOAWAY.
 
-        A stopping server does not refuse the calls that are on their way. gRPC's C core would
+        A stopping server does not refuse the calls that are in transit. gRPC's C core would
         repeat them by itself, and can wait forever if it then finds no server.
         """
         self._flush()
@@ -394,7 +399,7 @@ class Http2Connection(asyncio.Protocol):
 
     def close(self, code: ErrorCodes = ErrorCodes.NO_ERROR) -> None:
         """Cancel all calls, and close the connection."""
-        if self._opening is None:
+        if self._first_bytes is None:
             self._send_goaway(code)
         for stream_id in list(self.calls):
             self._cancel(stream_id)

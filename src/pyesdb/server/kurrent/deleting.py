@@ -58,6 +58,6 @@ async def _delete(
             return -1
         if expected is StreamState.EXISTS and exists(info):
             return await _delete(request, stream, StreamState.ANY, tombstone=tombstone)
-        # Deleting twice is no error, and neither is deleting a stream that has only metadata.
+        # Deleting twice is not an error, and neither is deleting a stream that has only metadata.
         return None if expected in (*_MAY_BE_MISSING, info.version) else info.version
     return None

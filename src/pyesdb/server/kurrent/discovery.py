@@ -1,4 +1,4 @@
-"""What clients ask at their start: the members of the cluster, the features, the projections."""
+"""The methods that clients call at startup: gossip, server features and projections."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def gossip(call: Call, health: Health) -> None:
     if not host:
         raise Failure(Code.INVALID_ARGUMENT, "The header :authority or host is not an address.")
     scheme = call.headers.get(b":scheme", b"https").decode("latin-1")
-    high, low = (int.from_bytes(_MEMBER_ID[at : at + 8], signed=True) for at in (0, 8))
+    high, low = (int.from_bytes(_MEMBER_ID[offset : offset + 8], signed=True) for offset in (0, 8))
     member = m.GossipMember(
         id={"halves": {"high": high, "low": low}},
         ticks=10 * clock.now_us(),

@@ -73,10 +73,10 @@ def _id_as_halves(id_: bytes) -> bytes:
 def made_up_event(
     stream: str, version: int, position: int, type_: str, data: bytes, created_us: int
 ) -> RecordedEvent:
-    """Return an event with JSON data that no store has. Its id is the same at each read."""
+    """Return a synthetic event with JSON data. Its id is the same at each read."""
     id_ = blake2b(f"{version}@{stream}".encode() + data, digest_size=16).digest()
-    place = Origin("", 0), stream, version, position
-    return RecordedEvent(*place, type_, data, None, id_, created_us, None, b"", b"")
+    location = Origin("", 0), stream, version, position
+    return RecordedEvent(*location, type_, data, None, id_, created_us, None, b"", b"")
 
 
 class Encoder:
@@ -89,11 +89,11 @@ class Encoder:
         self, *, ids_as_text: bool, resolve_links: bool, virtual_stream: str | None = None
     ) -> None:
         self._id_field = _id_as_text if ids_as_text else _id_as_halves
-        self._resolves, self._virtual_stream = resolve_links, virtual_stream
+        self._resolve_links, self._virtual_stream = resolve_links, virtual_stream
 
     def must_resolve(self, event: RecordedEvent) -> bool:
         """True if the event is a link that a client wrote, and the reader wants its target."""
-        return self._resolves and event.type == LINK
+        return self._resolve_links and event.type == LINK
 
     async def encode_resolved(
         self, store: AsyncStore, event: RecordedEvent, retries: int | None = None
@@ -103,15 +103,15 @@ class Encoder:
             return self.encode(event, retries)
         target = await target_of(store, event)
         link = event if self._virtual_stream is None else self._link_to(event)
-        return self._response(target, link, event.position, retries)
+        return self._encode_response(target, link, event.position, retries)
 
     def encode(self, event: RecordedEvent, retries: int | None = None) -> bytes:
         """Return the response for an event. `retries` is for persistent subscriptions."""
         if self._virtual_stream is None:
-            return self._response(event, None, event.position, retries)
-        if self._resolves:
-            return self._response(event, self._link_to(event), event.position, retries)
-        return self._response(self._link_to(event), None, event.position, retries)
+            return self._encode_response(event, None, event.position, retries)
+        if self._resolve_links:
+            return self._encode_response(event, self._link_to(event), event.position, retries)
+        return self._encode_response(self._link_to(event), None, event.position, retries)
 
     def sent_id(self, event: RecordedEvent) -> bytes:
         """Return the id by which a client acknowledges an event. A virtual link has its own."""
@@ -132,20 +132,20 @@ class Encoder:
             _metadata=b"",
         )
 
-    def _response(
+    def _encode_response(
         self,
         event: RecordedEvent | None,
         link: RecordedEvent | None,
         position: int,
         retries: int | None,
     ) -> bytes:
-        body = b"" if event is None else _field(b"\x0a", self._event(event))
+        body = b"" if event is None else _field(b"\x0a", self._encode_event(event))
         if link is not None:
-            body += _field(b"\x12", self._event(link))
+            body += _field(b"\x12", self._encode_event(link))
         body += b"\x18" + _varint(position)
         return _field(b"\x0a", body if retries is None else body + b"\x28" + _varint(retries))
 
-    def _event(self, event: RecordedEvent) -> bytes:
+    def _encode_event(self, event: RecordedEvent) -> bytes:
         position, data = _varint(event.position), event.data
         metadata = event._metadata and original_metadata(event._metadata)
         ticks = b"%d" % (10 * (event._created if event._time is None else event._time))
@@ -173,10 +173,10 @@ def source_stream_of(event: RecordedEvent) -> str:
 
 async def target_of(store: AsyncStore, link: RecordedEvent) -> RecordedEvent | None:
     """Return the event that a link points to, or None if there is no such event."""
-    found = _LINK_DATA.fullmatch(link.data)
-    if found is None:
+    match = _LINK_DATA.fullmatch(link.data)
+    if match is None:
         return None
-    version, stream = int(found[1]), found[2].decode(errors="replace")
+    version, stream = int(match[1]), match[2].decode(errors="replace")
     try:
         return await store.read(stream, from_version=version, to_version=version).first()
     except (StreamNotFound, StreamDeleted, StreamTombstoned, InvalidStreamName):

@@ -22,16 +22,16 @@ def exists(info: StreamInfo | None) -> bool:
 
 
 async def store_parts(request: Request, parts: list[Append]) -> list[Stored]:
-    """Like `store_once`. A store does not count metadata, so that is checked after a conflict."""
+    """Like `store_once`, but after a conflict, treat a stream with only metadata as existing."""
     try:
         return await store_once(request, parts)
     except WrongExpectedVersion as error:
         if error.expected is not StreamState.EXISTS or not request.may_read:
             raise
-    return await store_once(request, [await _checked(request, part) for part in parts])
+    return await store_once(request, [await _relax_expected_state(request, part) for part in parts])
 
 
-async def _checked(request: Request, part: Append) -> Append:
+async def _relax_expected_state(request: Request, part: Append) -> Append:
     """Return the part, without its expected state if metadata alone satisfies that state."""
     if part.expected is StreamState.EXISTS:
         info = await request.stream_info(str(part.stream))

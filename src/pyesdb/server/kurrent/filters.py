@@ -1,4 +1,7 @@
-"""Selects the events of a filter or a virtual stream. Regular expressions run in linear time."""
+"""Selects the events of a filter or a virtual stream. Regular expressions run in linear time.
+
+They use RE2. A short expression can take minutes in `re`, and hundreds of megabytes in `regex`.
+"""
 
 # pyright: reportMissingTypeStubs=false, reportUnknownMemberType=false, reportUnknownVariableType=false
 
@@ -51,8 +54,8 @@ class Selection(NamedTuple):
             return None
         # A selector has no escape for *, so it gets the text before the first one.
         patterns = {prefix.partition("*")[0] + "*" for prefix in self.prefixes}
-        selectors = [select.pattern(**{self.field: one}) for one in sorted(patterns)]
-        return Selector(tuple(clause for one in selectors for clause in one.clauses))
+        selectors = [select.pattern(**{self.field: pattern}) for pattern in sorted(patterns)]
+        return Selector(tuple(clause for selector in selectors for clause in selector.clauses))
 
     @property
     def needs_test(self) -> bool:
@@ -118,7 +121,8 @@ def _matcher(regex: str) -> Callable[[str], bool]:
         )
     try:
         tests: list[tuple[Any, bool]] = [
-            (re2.compile(part, _OPTIONS), wanted) for part, wanted in _without_look_ahead(regex)
+            (re2.compile(part, _OPTIONS), must_match)
+            for part, must_match in _without_look_ahead(regex)
         ]
     except re2.error as error:
         reason = error.args[0]
@@ -131,7 +135,7 @@ def _matcher(regex: str) -> Callable[[str], bool]:
 
     @lru_cache(1024)
     def matches(name: str) -> bool:
-        return all((test.search(name) is not None) is wanted for test, wanted in tests)
+        return all((test.search(name) is not None) is must_match for test, must_match in tests)
 
     return matches
 
@@ -145,7 +149,9 @@ def _without_look_ahead(regex: str) -> list[tuple[str, bool]]:
     if not any(character == "|" and depth == 0 for _, character, depth in _operators(regex)):
         while regex.startswith(("^(?!", "^(?=")) and len(parts) < LOOK_AHEADS_MAX:
             ends = (
-                at for at, character, depth in _operators(regex) if (character, depth) == (")", 1)
+                index
+                for index, character, depth in _operators(regex)
+                if (character, depth) == (")", 1)
             )
             end = next(ends, None)
             if end is None or regex[end + 1 : end + 2] in ("*", "+", "?", "{"):
@@ -157,17 +163,17 @@ def _without_look_ahead(regex: str) -> list[tuple[str, bool]]:
 
 def _operators(regex: str) -> Iterator[tuple[int, str, int]]:
     """Yield each character outside escapes and classes, with its index and the depth before it."""
-    depth = at = 0
-    while at < len(regex):
-        character = regex[at]
+    depth = index = 0
+    while index < len(regex):
+        character = regex[index]
         if character == "\\":
-            at += 1
+            index += 1
         elif character == "[":
-            at += 2 if regex.startswith("[^", at) else 1
-            at += regex.startswith("]", at)
-            while at < len(regex) and regex[at] != "]":
-                at += 2 if regex[at] == "\\" else 1
+            index += 2 if regex.startswith("[^", index) else 1
+            index += regex.startswith("]", index)
+            while index < len(regex) and regex[index] != "]":
+                index += 2 if regex[index] == "\\" else 1
         else:
-            yield at, character, depth
+            yield index, character, depth
             depth += (character == "(") - (character == ")")
-        at += 1
+        index += 1

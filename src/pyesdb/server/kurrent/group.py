@@ -1,6 +1,6 @@
 """A group: KurrentDB's persistent subscription, stored as the subscription `STREAM::GROUP`.
 
-The subscription's custom metadata has what the engine has no setting for.
+The subscription's custom metadata holds the group's start, filter and client settings.
 """
 
 from __future__ import annotations
@@ -144,17 +144,17 @@ def requested_group(options: m.SaveGroupOptions) -> Group:
     return group if group.has_positions or start >= END else replace(group, first_version=start)
 
 
-def _settings_of(given: m.GroupSettings, source: str, group: str) -> Settings:
+def _settings_of(message: m.GroupSettings, source: str, group: str) -> Settings:
     names: tuple[str, ...] = get_args(Strategy)
-    fields = {name: getattr(given, name) for name in Settings.__struct_fields__}
-    fields["strategy"] = given.strategy or dict(enumerate(names)).get(given.strategy_number)
+    fields = {name: getattr(message, name) for name in Settings.__struct_fields__}
+    fields["strategy"] = message.strategy or dict(enumerate(names)).get(message.strategy_number)
     if fields["strategy"] not in names:
         raise failed(source, group, f"The consumer strategy must be one of {', '.join(names)}.")
-    if 0 < given.history_buffer_size <= given.read_batch_size:
+    if 0 < message.history_buffer_size <= message.read_batch_size:
         raise failed(source, group, "The read batch must be smaller than the history buffer.")
-    fields["timeout_ms"] = given.timeout_ms or _ms_of(given.timeout_ticks)
-    fields["checkpoint_after_ms"] = given.checkpoint_after_ms or _ms_of(
-        given.checkpoint_after_ticks
+    fields["timeout_ms"] = message.timeout_ms or _ms_of(message.timeout_ticks)
+    fields["checkpoint_after_ms"] = message.checkpoint_after_ms or _ms_of(
+        message.checkpoint_after_ticks
     )
     return Settings(**fields)
 

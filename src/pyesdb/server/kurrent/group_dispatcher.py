@@ -93,7 +93,7 @@ class Dispatcher(BaseExchange):
         """For `Pinned`: the first position of each stream that was requeued since `distribute`."""
         self._reservations = Reservations()
         self._has_claimed_ahead = False
-        """Until then, the engine itself delivers retries first, and nothing is reserved."""
+        """While False, the engine itself delivers retries first, and nothing is reserved."""
         self._changed = asyncio.Event()
         self._turn = self._answer_bytes = self._accepted = self._rejected = 0
         self.task = asyncio.create_task(self._run(list(closing)), context=Context())
@@ -114,7 +114,7 @@ class Dispatcher(BaseExchange):
         self.traffic = traffic
 
     def hold_answer(self, size: int, *, is_poll: bool) -> None:
-        """Count the answer of a query instead of the previous answer. Raises RateLimited."""
+        """Charge a query's answer to the token, replacing the previous one. Raises RateLimited."""
         self.release(self._answer_bytes)
         self._answer_bytes = 0
         if size > SMALL_BYTES and not self._is_over:
@@ -134,11 +134,11 @@ class Dispatcher(BaseExchange):
         self.members.remove(member)
         self.sent_before += member.sent_total
         for position in list(member.queued.deliveries):
-            self._give_back(position)
+            self._requeue(position)
         for position, delivery in list(member.sent.items()):
             # The engine delivers returned events before retries, so a mix would change the order.
             if self._has_claimed_ahead or self._is_last_attempt(delivery.event):
-                self._give_back(position)
+                self._requeue(position)
             else:
                 self._settle(position, "retry", "the connection was closed")
         if self.members:
@@ -156,13 +156,13 @@ class Dispatcher(BaseExchange):
         self._changed.set()
 
     def _resize(self) -> None:
-        """Claim what the members can take. Events that must wait do not use up the window."""
+        """Size the window to the members' buffers, plus the events that cannot be sent yet."""
         size = sum(len(m.sent) if m.is_stalled else m.buffer_size for m in self.members)
-        passed_over = sum(max(0, len(m.queued) + len(m.sent) - m.buffer_size) for m in self.members)
+        overflow = sum(max(0, len(m.queued) + len(m.sent) - m.buffer_size) for m in self.members)
         rejected = size * (self._rejected // (self._accepted + 1))
         # Doubling gets past the events of a stuck member in a few claims.
-        ahead = min(_AHEAD_MAX, rejected + len(self._unassigned) + 2 * passed_over)
-        self._has_claimed_ahead |= bool(rejected or passed_over)
+        ahead = min(_AHEAD_MAX, rejected + len(self._unassigned) + 2 * overflow)
+        self._has_claimed_ahead |= bool(rejected or overflow)
         self._consumer.set_window(max(1, min(size + ahead, limits.SUBSCRIPTION_WINDOW_MAX)))
 
     # -- settling
@@ -176,7 +176,7 @@ class Dispatcher(BaseExchange):
             self._settle_late(late, action, reason)
 
     def _settle(self, position: int, action: Action, reason: str) -> None:
-        delivery = self._take(position)
+        delivery = self._pop_delivery(position)
         event = delivery.event
         if not self._is_running:
             return
@@ -190,7 +190,11 @@ class Dispatcher(BaseExchange):
             self._remember_ack(event)
 
     def _settle_late(self, event: DeliveredEvent, action: Action, reason: str) -> None:
-        """Settle an event after its timeout. It may be with any member or node, or parked."""
+        """Settle an event after its timeout. It may be with any member or node, or parked.
+
+        The engine ignores some acks of requeued events, so the ack is repeated if the event
+        returns.
+        """
         if not self._is_running or event._lease != self._steps.in_flight.lease:  # after a reset
             return
         if self._holds(event.position):
@@ -208,9 +212,9 @@ class Dispatcher(BaseExchange):
     def _is_last_attempt(self, event: DeliveredEvent) -> bool:
         return event.attempt > self._steps.kept.max_retries
 
-    def _give_back(self, position: int) -> None:
+    def _requeue(self, position: int) -> None:
         """Return an event to the subscription, without counting this attempt."""
-        delivery = self._take(position)
+        delivery = self._pop_delivery(position)
         event = delivery.event
         if self._is_running:
             self._steps.give_back(event, "", 0)
@@ -222,13 +226,13 @@ class Dispatcher(BaseExchange):
         if self._steps.kept.in_order:
             self._blocked[stream] = min(position, self._blocked.get(stream, position))
         if self.members and self._has_claimed_ahead:
-            queue = self._pinned(delivery.key).queued if delivery.key else self._unassigned
+            queue = self._member_for(delivery.key).queued if delivery.key else self._unassigned
             self._reservations.add(position, delivery.key, queue)
 
     def _holds(self, position: int) -> bool:
         return position in self._owners or position in self._unassigned.deliveries
 
-    def _take(self, position: int) -> Delivery:
+    def _pop_delivery(self, position: int) -> Delivery:
         """Take an event from its member, or from the unassigned events."""
         return self._owners.pop(position, self._unassigned).remove(position)
 
@@ -236,7 +240,7 @@ class Dispatcher(BaseExchange):
 
     async def _run(self, closing: list[asyncio.Task[None]]) -> None:
         EXCHANGE.set(ref(self))
-        checking = asyncio.create_task(self._check())
+        check_task = asyncio.create_task(self._check())
         try:
             async with self._limit:
                 if closing:
@@ -248,7 +252,7 @@ class Dispatcher(BaseExchange):
         except Exception as error:  # noqa: BLE001  (the members' status has it)
             self._fail(error)
         finally:
-            checking.cancel()
+            check_task.cancel()
             self._end()
 
     def _fail(self, error: Exception) -> None:
@@ -268,10 +272,10 @@ class Dispatcher(BaseExchange):
                     continue
                 key = await self._key_of(event)
                 if not self.has_ended:
-                    began = time.perf_counter()
+                    started_at = time.perf_counter()
                     self._enqueue(event, key)
                     self.distribute()
-                    spent_s += time.perf_counter() - began
+                    spent_s += time.perf_counter() - started_at
                     if spent_s > STEP_S:
                         await self.handle.give_way(spent_s)
                         spent_s = 0.0
@@ -299,18 +303,22 @@ class Dispatcher(BaseExchange):
         if self._holds(position):  # the engine has taken it back
             if self._is_being_handled(event):
                 return
-            self._take(position)
+            self._pop_delivery(position)
         if self._acked.get(position) == event._lease or not self._is_selected(event):
             self._consumer.ack(event)
         elif key:
-            member = self._pinned(key)
+            member = self._member_for(key)
             self._reservations.move(key, member.queued)
             self._assign(member, Delivery(event, key, time.monotonic()))
         else:
             self._unassigned.add(Delivery(event, key, time.monotonic()))
 
     def _is_being_handled(self, event: DeliveredEvent) -> bool:
-        """True if a client has this attempt, which was taken back only for an earlier event."""
+        """True if a client has this attempt, which was taken back only for an earlier event.
+
+        With `Pinned`, the engine also takes back the later events of a requeued event's stream.
+        They must not be sent twice.
+        """
         member = self._owners.get(event.position)
         if member is None or (sent := member.sent.get(event.position)) is None:
             return False
@@ -338,7 +346,7 @@ class Dispatcher(BaseExchange):
         for queue in self._queues():
             for position, delivery in list(queue.deliveries.items()):
                 if position > self._blocked.get(delivery.event.stream, position):
-                    self._give_back(position)
+                    self._requeue(position)
         self._blocked.clear()
 
     def _is_selected(self, event: DeliveredEvent) -> bool:
@@ -355,7 +363,7 @@ class Dispatcher(BaseExchange):
         return is_selected
 
     async def _key_of(self, event: RecordedEvent) -> str:
-        """Return what events of one member have in common, or "" if the strategy pins nothing."""
+        """Return the key that pins an event to a member, or "" if the strategy does not pin."""
         settings, key = self.group.settings, None
         if settings.strategy == "PinnedByCorrelation":
             if settings.resolve_links and event.type == LINK:
@@ -366,8 +374,8 @@ class Dispatcher(BaseExchange):
             return ""
         return str(key or source_stream_of(event))[:_KEY_CHARACTERS_MAX]
 
-    def _pinned(self, key: str) -> Member:
-        """Choose by a hash that moves few keys when members change, and none with open events."""
+    def _member_for(self, key: str) -> Member:
+        """Return the member with unsettled events of this key, or else use rendezvous hashing."""
         # The hashes of tuples with the same key are correlated, and would split the keys unevenly.
         return max(self.members, key=lambda m: (key in m.keys, hash(f"{id(m)}/{key}")))
 
@@ -384,8 +392,8 @@ class Dispatcher(BaseExchange):
     # -- timeouts and updates
 
     async def _check(self) -> None:
-        """Check the timeouts, and meanwhile watch the group, which may have to wait for a node."""
-        watching = asyncio.create_task(self._watch())
+        """Check the timeouts. A separate task watches the group, because that read may block."""
+        watch_task = asyncio.create_task(self._watch())
         try:
             while True:
                 await asyncio.sleep(CHECK_S)
@@ -395,7 +403,7 @@ class Dispatcher(BaseExchange):
                     self._check_timeouts(member, time.monotonic())
                 self.distribute()
         finally:
-            watching.cancel()
+            watch_task.cancel()
 
     def _check_queues(self, before: float) -> None:
         """Return the events of each queue that has waited since `before`."""
@@ -405,7 +413,7 @@ class Dispatcher(BaseExchange):
                 if member is not None:
                     member.is_stalled = member.is_sending
                 for position in list(queue.deliveries):
-                    self._give_back(position)
+                    self._requeue(position)
                 self._steps.return_ready()
 
     def _check_timeouts(self, member: Member, now: float) -> None:
@@ -421,7 +429,7 @@ class Dispatcher(BaseExchange):
             try:
                 with from_any_copy():
                     is_current = await self._is_current()
-                if not (is_current or await self._is_current()):  # that copy may have lagged
+                if not (is_current or await self._is_current()):  # that replica may have lagged
                     self.end(dropped(self.group))
             except Failure as failure:
                 self.end(failure)

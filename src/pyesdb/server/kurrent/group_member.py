@@ -1,4 +1,4 @@
-"""One connection to a group: the events that it is given, and its acks and nacks."""
+"""One connection to a group: its assigned events, and its acks and nacks."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Member:
         self.buffer_size = max(1, min(options.buffer_size, limits.SUBSCRIPTION_WINDOW_MAX))
         self.queued = EventQueue(request.call)
         self.sent: dict[int, Delivery] = {}
-        """By position, in the order of sending. These events have lost their data."""
+        """By position, in the order of sending. Their data is dropped to save memory."""
         self.keys = Counter[str]()
         """How many queued and sent events have each key."""
         self.sent_total = 0
@@ -116,10 +116,10 @@ class Member:
             while True:
                 await self._can_send.wait()
                 self._can_send.clear()
-                while events := self._take():
+                while events := self._take_batch():
                     self.is_sending = True
                     encode, store = self._encoder.encode_resolved, request.store
-                    responses = [await encode(store, one, one.attempt - 1) for one in events]
+                    responses = [await encode(store, event, event.attempt - 1) for event in events]
                     await request.call.send(*responses)
                     self.is_sending = self.is_stalled = False
                     on_sent()
@@ -128,7 +128,7 @@ class Member:
         except Exception as error:  # noqa: BLE001  (the status has it)
             request.call.fail(failure_of(error))
 
-    def _take(self) -> list[DeliveredEvent]:
+    def _take_batch(self) -> list[DeliveredEvent]:
         """Mark the events of one write as sent, and return them."""
         events: list[DeliveredEvent] = []
         size, now = 0, time.monotonic()
@@ -139,8 +139,8 @@ class Member:
             self.queued.remove(event.position)
             events.append(event)
             size += delivery.size
-            bare = replace(event, data=b"", _metadata=b"")
-            self.sent[event.position] = Delivery(bare, delivery.key, now)
+            without_data = replace(event, data=b"", _metadata=b"")
+            self.sent[event.position] = Delivery(without_data, delivery.key, now)
             self._positions.setdefault(self._encoder.sent_id(event), []).append(event.position)
         self.sent_total += len(events)
         self.request.call.hold(EVENT_BYTES * len(events))

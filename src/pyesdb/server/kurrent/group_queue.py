@@ -31,7 +31,7 @@ class Delivery(NamedTuple):
 
 
 class EventQueue:
-    """Unsent events, whose memory counts for `exchange`."""
+    """Unsent events. Their memory is charged to `exchange`."""
 
     def __init__(self, exchange: BaseExchange) -> None:
         self._exchange = exchange

@@ -80,33 +80,40 @@ class Groups:
 
     async def stop(self, timeout_s: float) -> None:
         """Release all events, so that clients need not wait for their leases on another node."""
-        running = [one for dispatchers in self._running.values() for one in dispatchers]
+        running = [
+            dispatcher for dispatchers in self._running.values() for dispatcher in dispatchers
+        ]
         for dispatcher in running:
             dispatcher.end(Failure(Code.UNAVAILABLE, "The server is stopping. Connect again."))
         if running:
-            await asyncio.wait([one.task for one in running], timeout=timeout_s)
+            await asyncio.wait([dispatcher.task for dispatcher in running], timeout=timeout_s)
 
     # -- changing
 
     async def _update(self, request: Request) -> None:
-        wanted = requested_group((await request.receive(m.SaveGroupRequest)).options)
+        requested = requested_group((await request.receive(m.SaveGroupRequest)).options)
 
         async def update() -> None:
             store = request.store
-            before, info = await load(store, wanted.source, wanted.group)
+            previous, info = await load(store, requested.source, requested.group)
             group = replace(
-                wanted, selection=before.selection, after=before.after, live_after=before.live_after
+                requested,
+                selection=previous.selection,
+                after=previous.after,
+                live_after=previous.live_after,
             )
-            if group.start != before.start and info.position <= before.after:
+            if group.start != previous.start and info.position <= previous.after:
                 group = replace(group, after=await _position_before(request, group))
                 await store.reset_subscription(group.name, after=group.after)
-            else:  # the progress wins, so a later start must skip nothing
-                group = replace(group, first_version=min(group.first_version, before.first_version))
+            else:  # the group keeps its progress, so a later start must not skip events
+                group = replace(
+                    group, first_version=min(group.first_version, previous.first_version)
+                )
             settings = group.subscription_settings()
             await store.update_subscription(group.name, custom=group.custom(), **settings)
-            self._end(request, before, dropped(group))
+            self._end(request, previous, dropped(group))
 
-        await _changing(request, wanted.source, wanted.group, update)
+        await _run_change(request, requested.source, requested.group, update)
 
     async def _delete(self, request: Request) -> None:
         options = (await request.receive(m.DeleteGroupRequest)).options
@@ -117,11 +124,11 @@ class Groups:
             await request.store.remove_subscription(group.name)
             self._end(request, group, missing(source, options.group))
 
-        await _changing(request, source, options.group, delete)
+        await _run_change(request, source, options.group, delete)
 
-    def _end(self, request: Request, group: Group, why: Failure) -> None:
+    def _end(self, request: Request, group: Group, failure: Failure) -> None:
         for dispatcher in self._dispatchers(request, group):
-            dispatcher.end(why)
+            dispatcher.end(failure)
 
     async def _restart(self, request: Request) -> None:
         """Drop this server's connections to the groups of the caller's store."""
@@ -135,8 +142,8 @@ class Groups:
 
     def _dispatchers(self, request: Request, group: Group) -> list[Dispatcher]:
         """Return the dispatchers that serve this generation of a group."""
-        found = self._running.get((request.store_id, group.name), ())
-        return [d for d in found if d.group.generation == group.generation and not d.has_ended]
+        running = self._running.get((request.store_id, group.name), ())
+        return [d for d in running if d.group.generation == group.generation and not d.has_ended]
 
     async def _read(self, request: Request) -> None:
         options = (await request.receive(m.JoinRequest)).options
@@ -148,18 +155,19 @@ class Groups:
         member = Member(request, options, group)
         dispatcher = self._dispatcher_for(request, group)
         dispatcher.join(member)
-        sending = None
+        send_task = None
         try:
             await request.send(m.JoinResponse(confirmation={"text": group.name}))
-            sending = asyncio.create_task(member.send_events(dispatcher.distribute))
+            send_task = asyncio.create_task(member.send_events(dispatcher.distribute))
             while (data := await request.call.receive(_SETTLEMENT_BYTES_MAX)) is not None:
                 count = _settle(dispatcher, member, data)
                 dispatcher.distribute()
                 if count > _IDS_PER_STEP:
                     await request.handle.give_way()
         finally:
-            if sending is not None:
-                sending.cancel()
+            if send_task is not None:
+                send_task.cancel()
+            # A client may cancel its call in the same packet as its last acks.
             with suppress(DecodeError, Failure):
                 for data in request.call.unread():
                     _settle(dispatcher, member, data)
@@ -168,7 +176,7 @@ class Groups:
     def _dispatcher_for(self, request: Request, group: Group) -> Dispatcher:
         """Return the dispatcher of the caller's token. Raises Failure if the group is full."""
         running, identity = self._dispatchers(request, group), request.handle.identity
-        if 0 < group.settings.max_subscribers <= sum(len(one.members) for one in running):
+        if 0 < group.settings.max_subscribers <= sum(len(other.members) for other in running):
             raise Failure(
                 Code.FAILED_PRECONDITION,
                 f"Maximum subscriptions reached for subscription group {group.group} on stream "
@@ -177,19 +185,19 @@ class Groups:
                 stream_name=group.source,
                 group_name=group.group,
             )
-        for one in running:
-            theirs = one.handle.identity
-            if (theirs.name, theirs.digest) == (
+        for other in running:
+            owner = other.handle.identity
+            if (owner.name, owner.digest) == (
                 identity.name,
                 identity.digest,
-            ) and one.handle.is_open:
-                return one
+            ) and other.handle.is_open:
+                return other
         key = request.store_id, group.name
-        closing = [one.task for one in self._running.get(key, ()) if one.has_ended]
-        made = Dispatcher(self._handles, request, group, closing)
-        self._running.setdefault(key, []).append(made)
-        made.task.add_done_callback(lambda _: self._forget(key, made))
-        return made
+        closing = [other.task for other in self._running.get(key, ()) if other.has_ended]
+        dispatcher = Dispatcher(self._handles, request, group, closing)
+        self._running.setdefault(key, []).append(dispatcher)
+        dispatcher.task.add_done_callback(lambda _: self._forget(key, dispatcher))
+        return dispatcher
 
     def _forget(self, key: tuple[str, str], dispatcher: Dispatcher) -> None:
         self._running[key].remove(dispatcher)
@@ -202,8 +210,8 @@ class Groups:
         options = (await request.receive(m.GroupInfoRequest)).options
 
         async def describe() -> m.GroupInfo:
-            found = await load(request.store, _source_of(options), options.group)
-            return await self._describe(request, *found)
+            group_and_info = await load(request.store, _source_of(options), options.group)
+            return await self._describe(request, *group_and_info)
 
         await request.send(m.GroupInfos(infos=[await request.run(describe)]))
 
@@ -233,13 +241,14 @@ class Groups:
 
         last, checkpoint = await _progress(request, group)
         running = self._dispatchers(request, group)
-        members = [member for one in running for member in one.members]
+        members = [member for dispatcher in running for member in dispatcher.members]
         return m.GroupInfo(
             source=group.source,
             group=group.group,
             status="Live",
             connections=[_connection_of(member) for member in members],
-            sent=sum(one.sent_before for one in running) + sum(one.sent_total for one in members),
+            sent=sum(dispatcher.sent_before for dispatcher in running)
+            + sum(member.sent_total for member in members),
             checkpoint=text_of(checkpoint if info.position > group.after else None),
             last_known=text_of(last),
             start=text_of(-1 if group.start == END else group.start),
@@ -250,7 +259,7 @@ class Groups:
         )
 
 
-async def _changing(
+async def _run_change(
     request: Request, source: str, group: str, change: Callable[[], Awaitable[None]]
 ) -> None:
     """Change a group, which another client may delete meanwhile, and send the empty response."""
@@ -262,12 +271,14 @@ async def _changing(
 
 
 async def _create(request: Request) -> None:
-    wanted = requested_group((await request.receive(m.SaveGroupRequest)).options)
+    requested = requested_group((await request.receive(m.SaveGroupRequest)).options)
 
     async def create() -> None:
         await request.is_past_head(END)  # brings this node up to date
         head = await request.head()
-        group = replace(wanted, after=await _position_before(request, wanted), live_after=head)
+        group = replace(
+            requested, after=await _position_before(request, requested), live_after=head
+        )
         try:
             await request.store.save_subscription(
                 group.name,
@@ -282,7 +293,7 @@ async def _create(request: Request) -> None:
                 Code.ALREADY_EXISTS, "exists", group.source, group.group, "exists."
             ) from None
 
-    await _changing(request, wanted.source, wanted.group, create)
+    await _run_change(request, requested.source, requested.group, create)
 
 
 async def _position_before(request: Request, group: Group) -> int:
@@ -310,27 +321,27 @@ async def _replay(request: Request) -> None:
         group, _ = await load(store, source, options.group)
         if options.HasField("count"):
             parked = store.parked(group.name, limit=max(0, min(options.count, END)))
-            positions = [one.event.position async for one in parked]
+            positions = [entry.event.position async for entry in parked]
         await store.replay_parked(group.name, positions)
 
-    await _changing(request, source, options.group, replay)
+    await _run_change(request, source, options.group, replay)
 
 
 def _settle(dispatcher: Dispatcher, member: Member, data: bytes) -> int:
     """Apply a message of acks or nacks, and return its number of ids. Unknown ids are ignored."""
     message = m.JoinRequest.FromString(data)
     is_nack = message.HasField("nack")
-    given = message.nack if is_nack else message.ack
-    if len(given.ids) > limits.SUBSCRIPTION_WINDOW_MAX:
+    settlement = message.nack if is_nack else message.ack
+    if len(settlement.ids) > limits.SUBSCRIPTION_WINDOW_MAX:
         text = f"One message may settle {limits.SUBSCRIPTION_WINDOW_MAX:,} events. Send several."
         raise Failure(Code.INVALID_ARGUMENT, text)
-    action = _NACKS.get(given.action, "retry") if is_nack else "ack"
-    reason = given.reason[: limits.REASON_CHARACTERS_MAX]
-    for id_ in given.ids:
+    action = _NACKS.get(settlement.action, "retry") if is_nack else "ack"
+    reason = settlement.reason[: limits.REASON_CHARACTERS_MAX]
+    for id_ in settlement.ids:
         sent_id = uuid_of(id_).bytes
         if action is not None:
             dispatcher.settle(member, sent_id, action, reason)
-    return len(given.ids)
+    return len(settlement.ids)
 
 
 async def _progress(request: Request, group: Group) -> tuple[int | None, int | None]:

@@ -39,8 +39,8 @@ async def read_metadata(request: Request, name: str) -> RecordedEvent | None:
 
 
 def _document_of(info: StreamInfo) -> dict[str, Any]:
-    exact = info._custom  # pyright: ignore[reportPrivateUsage]
-    document = encoding.decode_exactly(exact, "custom") if exact else dict(info.custom)
+    raw_custom = info._custom  # pyright: ignore[reportPrivateUsage]
+    document = encoding.decode_exactly(raw_custom, "custom") if raw_custom else dict(info.custom)
     if info.max_count is not None:
         document["$maxCount"] = info.max_count
     if info.max_age is not None:
@@ -49,8 +49,8 @@ def _document_of(info: StreamInfo) -> dict[str, Any]:
     if info.state == "deleted" and info.version >= 0:
         document["$tb"] = DELETED
     elif info.first_version and info.max_count is None and info.max_age is None:
-        given = document.get("$tb")
-        document["$tb"] = max(info.first_version, given if isinstance(given, int) else 0)
+        stored = document.get("$tb")
+        document["$tb"] = max(info.first_version, stored if isinstance(stored, int) else 0)
     return document
 
 
@@ -70,7 +70,7 @@ async def write_metadata(
     max_count, max_age = _pop_number(custom, "$maxCount", 1), _pop_max_age(custom)
     before = _pop_number(custom, "$tb", 0)
     if before not in (None, DELETED):
-        custom["$tb"] = before  # retention also hides events, so the stream cannot tell it later
+        custom["$tb"] = before  # retention also hides events, so $tb cannot be derived later
     if expected is StreamState.EXISTS and await read_metadata(request, name) is None:
         raise e.WrongExpectedVersion(stream=name, expected=expected, actual=StreamState.NO_STREAM)
     revision = code_of(expected) + 1
@@ -115,9 +115,11 @@ def _pop_max_age(document: dict[str, Any]) -> int | None:
     return _RETENTION_MAX_S
 
 
-def _pop_number(document: dict[str, Any], key: str, least: int, most: int = DELETED) -> int | None:
+def _pop_number(
+    document: dict[str, Any], key: str, minimum: int, maximum: int = DELETED
+) -> int | None:
     value = document.pop(key, None)
-    if value is not None and (type(value) is not int or not least <= value <= most):
-        text = f"{key} must be a whole number of at least {least} and at most {most:,}."
+    if value is not None and (type(value) is not int or not minimum <= value <= maximum):
+        text = f"{key} must be a whole number of at least {minimum} and at most {maximum:,}."
         raise Failure(Code.INVALID_ARGUMENT, text)
     return value

@@ -45,19 +45,19 @@ _FORMATS = {1: "Json", 2: "Protobuf", 3: "Avro"}
 _VIOLATIONS_BYTES_MAX = 3 << 10
 """Clients refuse trailers above 8 KiB, so further violations are left out."""
 _PART_BYTES = 1 << 10
-"""The memory that the name and the state of one stream count in the token's share."""
+"""The memory that is charged to the token's share for the name and state of one stream."""
 _CONFLICTS = e.WrongExpectedVersion, e.StreamDeleted, e.StreamTombstoned
 
 Checks = dict[str, ExpectedVersion]
 Events = list[tuple[str, "NewEvent"]]
 
 
-def _typed_failure(code: Code, name: str, text: str, found: Message) -> Failure:
+def _typed_failure(code: Code, name: str, text: str, body: Message) -> Failure:
     """Return a status with details. The typed detail is last, because Node reads only that one."""
     reason = "".join(f"_{letter}" if letter.isupper() else letter for letter in name)[1:].upper()
     details = [
         detail("google.rpc.ErrorInfo", m.ErrorReason(reason=reason, domain="streams")),
-        detail(f"kurrentdb.protocol.v2.streams.errors.{name}ErrorDetails", found),
+        detail(f"kurrentdb.protocol.v2.streams.errors.{name}ErrorDetails", body),
     ]
     status = m.Status(code=code, message=text, details=details)
     return Failure(code, text, grpc_status_details_bin=status.SerializeToString())
@@ -72,9 +72,9 @@ def _with_size_errors(
         except e.LimitExceeded as error:
             if error.setting not in SIZE_SETTINGS:
                 raise
-            found = m.AppendTooLarge(size=error.value, limit=error.limit)
+            body = m.AppendTooLarge(size=error.value, limit=error.limit)
             name, text = "AppendTransactionSizeExceeded", failure_of(error).text
-            raise _typed_failure(Code.ABORTED, name, text, found) from None
+            raise _typed_failure(Code.ABORTED, name, text, body) from None
 
     return handle
 
@@ -98,7 +98,7 @@ def _json_of(value: m.JsonValue) -> Any:
         case "boolean":
             return value.boolean
         case "object":
-            return {key: _json_of(one) for key, one in sorted(value.object.members.items())}
+            return {key: _json_of(member) for key, member in sorted(value.object.members.items())}
         case "array":
             return [_json_of(item) for item in value.array.items]
         case _:
@@ -125,14 +125,14 @@ def _event_of(encoded: bytes, stream: str | None = None) -> tuple[str, NewEvent]
             id_, schema.name, record.data, encoded_metadata, is_json=schema.format == 1
         )
     except e.LimitExceeded as error:
-        found = m.RecordTooLarge(
+        body = m.RecordTooLarge(
             stream=(stream or record.stream)[: limits.STREAM_NAME_BYTES_MAX],
             id=record.id or str(UUID(int=0)),
             size=error.value,
             limit=error.limit,
         )
         name, text = "AppendRecordSizeExceeded", failure_of(error).text
-        raise _typed_failure(Code.INVALID_ARGUMENT, name, text, found) from None
+        raise _typed_failure(Code.INVALID_ARGUMENT, name, text, body) from None
     return stream or check_stream(record.stream), event
 
 
@@ -177,9 +177,9 @@ async def append_session(request: Request) -> None:
             f"Append failed due to a revision conflict on stream {error.stream!a:.600}. Expected "
             f"revision: {expected}. Actual revision: {actual}."
         )
-        found = m.StreamCheck(stream=error.stream, expected=expected, actual=actual)
+        body = m.StreamCheck(stream=error.stream, expected=expected, actual=actual)
         raise _typed_failure(
-            Code.FAILED_PRECONDITION, "StreamRevisionConflict", text, found
+            Code.FAILED_PRECONDITION, "StreamRevisionConflict", text, body
         ) from None
     except (e.StreamDeleted, e.StreamTombstoned) as error:
         is_final = isinstance(error, e.StreamTombstoned)
@@ -202,7 +202,7 @@ async def append_records(request: Request) -> None:
         try:
             await _append(request, events, checks)
         except e.StreamTombstoned:
-            # For a check alone, a tombstone means "no stream". It is final, so it can be read.
+            # For a check alone, a tombstone means "no stream". It is final, so reading it is safe.
             remaining = checks.copy()
             for stream in checks.keys() - written.keys():
                 if checks[stream] is not StreamState.EXISTS and code_of(checks[stream]) < 0:
@@ -211,14 +211,15 @@ async def append_records(request: Request) -> None:
                         del remaining[stream]
             await _append(request, events, remaining)
     except _CONFLICTS as error:
-        found = await _violations(request, {**checks, **written, **checks}, set(written))
-        if not found and isinstance(error, e.WrongExpectedVersion):  # changed, or partly stored
+        violations = await _violations(request, {**checks, **written, **checks}, set(written))
+        if not violations and isinstance(error, e.WrongExpectedVersion):
+            # The stream has changed since the conflict, or some events were already stored.
             state = {"expected": code_of(error.expected), "actual": code_of(error.actual)}
             index = list(checks | written).index(error.stream)
-            found = [m.Violation(check_index=index, stream={"stream": error.stream, **state})]
+            violations = [m.Violation(check_index=index, stream={"stream": error.stream, **state})]
         text = "Append failed due to a consistency violation. Nothing was stored."
-        name, violations = "AppendConsistencyViolation", m.Violations(violations=found)
-        raise _typed_failure(Code.FAILED_PRECONDITION, name, text, violations) from None
+        name, body = "AppendConsistencyViolation", m.Violations(violations=violations)
+        raise _typed_failure(Code.FAILED_PRECONDITION, name, text, body) from None
 
 
 async def _receive_records(request: Request) -> tuple[Checks, Proposed]:
@@ -229,8 +230,8 @@ async def _receive_records(request: Request) -> tuple[Checks, Proposed]:
     request.call.hold(_PART_BYTES * len(message.checks))
 
     def decode() -> Checks:
-        given = (m.Check.FromString(check).stream for check in in_steps(message.checks))
-        return {check_stream(check.stream): _state_of(check.expected) for check in given}
+        decoded = (m.Check.FromString(check).stream for check in in_steps(message.checks))
+        return {check_stream(check.stream): _state_of(check.expected) for check in decoded}
 
     checks = await request.handle.work(decode, 0, len(message.checks))
     if not message.records or len(checks) < len(message.checks):
@@ -242,7 +243,7 @@ async def _receive_records(request: Request) -> tuple[Checks, Proposed]:
 async def _append(request: Request, events: Events, checks: Checks) -> None:
     """Store the events in their order, and send the response."""
 
-    def parts_of() -> list[Append]:
+    def build_parts() -> list[Append]:
         unused, parts = checks.copy(), list[Append]()
         for stream, run in in_steps(groupby(events, itemgetter(0))):
             check_writable(stream)
@@ -252,7 +253,7 @@ async def _append(request: Request, events: Events, checks: Checks) -> None:
             Append(name, [], expected=state) for name, state in in_steps(unused.items())
         ]
 
-    parts = await request.handle.work(parts_of, 0, len(events) + len(checks))
+    parts = await request.handle.work(build_parts, 0, len(events) + len(checks))
     results = await request.run(lambda: store_parts(request, parts))
     last: dict[str | None, Stored] = {}
     for part, result in zip(parts, results, strict=True):
@@ -265,7 +266,7 @@ async def _append(request: Request, events: Events, checks: Checks) -> None:
 
 async def _violations(request: Request, checks: Checks, written: set[str]) -> list[m.Violation]:
     """Read the streams after a conflict, because a store reports only the first violation."""
-    found: list[m.Violation] = []
+    violations: list[m.Violation] = []
     size = 0
     for index, (stream, expected) in enumerate(checks.items() if request.may_read else ()):
         info = await request.stream_info(stream)
@@ -283,8 +284,8 @@ async def _violations(request: Request, checks: Checks, written: set[str]) -> li
             holds = expected is StreamState.ANY or actual < 0
         if not holds:
             state = {"stream": stream, "expected": code_of(expected), "actual": actual}
-            found.append(m.Violation(check_index=index, stream=state))
-            size += found[-1].ByteSize()
+            violations.append(m.Violation(check_index=index, stream=state))
+            size += violations[-1].ByteSize()
             if size > _VIOLATIONS_BYTES_MAX:
                 break
-    return found
+    return violations

@@ -56,16 +56,16 @@ async def read(request: Request) -> None:
 
 def _reader_of(request: Request, options: m.ReadOptions) -> _Reader:
     if options.HasField("all"):
-        given = options.all
-        start = min(given.position.commit, END) if given.HasField("position") else None
-        start = END if given.HasField("end") else start
+        source = options.all
+        start = min(source.position.commit, END) if source.HasField("position") else None
+        start = END if source.HasField("end") else start
         return _AllReader(request, options, start, selection_of_filter(options.filter))
-    given = options.stream
-    start = min(given.revision, END) if given.HasField("revision") else None
-    start = END if given.HasField("end") else start
-    if (selection := selection_of_stream(given.stream.name)) is not None:
-        return _AllReader(request, options, start, selection, given.stream.name)
-    _check_supported(given.stream.name, is_subscription=options.HasField("subscribe"))
+    source = options.stream
+    start = min(source.revision, END) if source.HasField("revision") else None
+    start = END if source.HasField("end") else start
+    if (selection := selection_of_stream(source.stream.name)) is not None:
+        return _AllReader(request, options, start, selection, source.stream.name)
+    _check_supported(source.stream.name, is_subscription=options.HasField("subscribe"))
     return _StreamReader(request, options, start)
 
 
@@ -88,8 +88,9 @@ class _StalledError(Exception):
 
 
 class _Reader(ABC):
-    """Collects the responses of one call, so that many share a write. `start` None is the start.
+    """Buffers the responses of one call, so that many share a write.
 
+    If `start` is None, it reads from the beginning.
     `read` and `subscribe` run again after each pause, so they keep their progress in attributes.
     """
 
@@ -185,7 +186,7 @@ class _Reader(ABC):
             await self.request.call.send(*self._responses)
 
     async def fetch(self, follower: AsyncFollower, wait_s: float | None) -> list[RecordedEvent]:
-        """Send the responses, wait for an event, and return it with those fetched with it."""
+        """Flush the responses, then wait for the next batch of events and return it."""
         await self.flush()
         if follower.caught_up:
             self.request.call.release_answer()
@@ -247,6 +248,7 @@ class _StreamReader(_Reader):
         """Send the events of a read. After a pause, send the rest of the interrupted read instead.
 
         A new read of the stream would end later, and skip the events that were hidden meanwhile.
+        A backward read does stop at those events, or reports a deleted stream as not found.
         """
         if self._position:
             selector = select.stream(self.stream)
@@ -347,9 +349,9 @@ class _AllReader(_Reader):
     async def _emit_selected(self, event: RecordedEvent) -> None:
         """Send the event if it passes the test."""
         if self._needs_test:
-            began = time.perf_counter()
+            started_at = time.perf_counter()
             is_selected = self._selection.matches(event)
-            self._testing_s += time.perf_counter() - began
+            self._testing_s += time.perf_counter() - started_at
             if self._testing_s > STEP_S:
                 await self.request.handle.give_way(self._testing_s)
                 self._testing_s = 0.0
@@ -396,9 +398,9 @@ class _AllReader(_Reader):
     async def subscribe(self) -> None:
         await self._check_start()
         selector, after = self._selection.selector(), "end" if self.start == END else self.start
-        given, interval, live_wait_s = self.options.filter, END, None
+        filter_, interval, live_wait_s = self.options.filter, END, None
         if self.options.HasField("filter"):
-            interval = (given.window or _DEFAULT_WINDOW) * max(1, given.multiplier)
+            interval = (filter_.window or _DEFAULT_WINDOW) * max(1, filter_.multiplier)
             live_wait_s = None if selector is None else CHECKPOINT_CHECK_S
         follower = self.store.follow(selector, after=after or 0, hidden=not self._is_virtual)
         async with follower:
@@ -411,23 +413,23 @@ class _AllReader(_Reader):
                 self.start = follower.position
                 if not self.is_live and follower.caught_up:
                     self.is_live = True
-                    self._say_checkpoint(follower.position, END if interval == END else 1)
-                    self._say_caught_up(follower.position)
+                    self._queue_checkpoint(follower.position, END if interval == END else 1)
+                    self._queue_caught_up(follower.position)
                 wait_s = live_wait_s if self.is_live else CATCHING_UP_S
                 for event in await self.fetch(follower, wait_s):
                     await self._emit_selected(event)
-                    self._say_checkpoint(event.position, interval)
-                self._say_checkpoint(follower.position, interval)
+                    self._queue_checkpoint(event.position, interval)
+                self._queue_checkpoint(follower.position, interval)
 
-    def _say_checkpoint(self, position: int, interval: int) -> None:
+    def _queue_checkpoint(self, position: int, interval: int) -> None:
         """Send a checkpoint if the last one is at least `interval` positions old."""
         if position - self._checkpoint >= interval:
             self.say(checkpoint={"commit": position, "prepare": position, "time": now()})
             self._checkpoint = position
 
-    def _say_caught_up(self, position: int) -> None:
+    def _queue_caught_up(self, position: int) -> None:
         if self._is_virtual:
             self.say(caught_up={"time": now(), "revision": position})
         else:
-            place = {"commit": position, "prepare": position}
-            self.say(caught_up={"time": now(), "position": place})
+            log_position = {"commit": position, "prepare": position}
+            self.say(caught_up={"time": now(), "position": log_position})

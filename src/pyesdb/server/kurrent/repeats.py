@@ -62,15 +62,15 @@ async def store_without_keys(request: Request, parts: Sequence[Append]) -> list[
     try:
         return _results(await _append(request.store, parts, None))
     except e.WrongExpectedVersion:
-        if written and (found := await _find_stored(request, parts)):
-            return found
+        if written and (results := await _find_stored(request, parts)):
+            return results
         raise
 
 
 async def _store_with_command_id(
     store: AsyncStore, parts: Sequence[Append], written: Sequence[Append]
 ) -> list[Stored]:
-    """Store an append whose repetition a read cannot find. `written` begins `parts`.
+    """Deduplicate by command id, where a read cannot do it. `written` is a prefix of `parts`.
 
     A store also records a refusal, for the command id and the content, and it may be out of date.
     So a refused append is sent again with the same id, and with a random check that always holds.
@@ -124,12 +124,12 @@ def _results(result: AppendResult | AppendManyResult) -> list[Stored]:
 async def _find_stored(request: Request, parts: Sequence[Append]) -> list[Stored] | None:
     """Return the results if each stream has these event ids after its expected revision."""
     results: list[Stored] = []
-    following: dict[str | None, int] = {}
+    next_revisions: dict[str | None, int] = {}
     for part in parts:
         if not part.events:
             results.append((None, None))
             continue
-        first = following.get(part.stream, code_of(part.expected) + 1)
+        first = next_revisions.get(part.stream, code_of(part.expected) + 1)
         if not 0 <= first < limits.POSITION_MAX:
             return None
         stored = await request.store.read(
@@ -139,6 +139,6 @@ async def _find_stored(request: Request, parts: Sequence[Append]) -> list[Stored
             return None
         if stored[0].version != first and part.expected is not StreamState.NO_STREAM:
             return None
-        following[part.stream] = stored[-1].version + 1
+        next_revisions[part.stream] = stored[-1].version + 1
         results.append((stored[-1].version, stored[-1].position))
     return results

@@ -48,7 +48,7 @@ _PROXIES: Any = None if _TRUSTED is None else ProxyHeadersMiddleware(_do_nothing
 
 
 class Request:
-    """A call whose client is known."""
+    """An authenticated call."""
 
     def __init__(self, call: Call, handle: Handle, store_id: str, user: str) -> None:
         self.call, self.handle, self.store_id, self.user = call, handle, store_id, user
@@ -63,15 +63,15 @@ class Request:
 
         A response that has begun is never continued with the events of another store.
         """
-        ended: list[StoreRemoved] = []
+        removals: list[StoreRemoved] = []
 
         async def attempt() -> T:
-            if ended and self.call.has_sent:
-                raise ended[0]
+            if removals and self.call.has_sent:
+                raise removals[0]
             try:
                 return await work()
             except StoreRemoved as error:
-                ended.append(error)
+                removals.append(error)
                 raise
 
         return await self.handle.run(attempt)

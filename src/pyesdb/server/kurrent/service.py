@@ -96,7 +96,7 @@ class KurrentService:
 
     async def close(self) -> None:
         """Close all connections, once their calls have sent their status."""
-        await self._wait_while(lambda: any(one.calls for one in self._connections))
+        await self._wait_while(lambda: any(connection.calls for connection in self._connections))
         for connection in list(self._connections):
             connection.close()
         await self._wait_while(lambda: bool(self._connections))

@@ -92,7 +92,7 @@ def _failure_of_store(error: e.PyesdbError, text: str) -> Failure:
             return Failure(Code.UNAUTHENTICATED, text, exception="not-authenticated")
         case e.AccessDenied():
             return denied(text)
-        case e.StoreNotFound() | e.StoreRemoved():  # clients take NOT_FOUND for a missing stream
+        case e.StoreNotFound() | e.StoreRemoved():  # to clients, NOT_FOUND is a missing stream
             return denied(
                 "the store does not exist. Check the user name of the connection string, or "
                 "create the store with `pyesdb store create`."
@@ -110,7 +110,9 @@ def _failure_of_store(error: e.PyesdbError, text: str) -> Failure:
             )
             return Failure(Code.ABORTED, text)
         case _:
-            return Failure(next(_CODES[of] for of in type(error).__mro__ if of in _CODES), text)
+            return Failure(
+                next(_CODES[base] for base in type(error).__mro__ if base in _CODES), text
+            )
 
 
 _CODES: dict[type[Exception], Code] = {

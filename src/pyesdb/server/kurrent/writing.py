@@ -20,16 +20,16 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 MESSAGE_BYTES_MAX = 17 << 20
-"""What the clients send at most. A larger append than a store takes gets a typed error."""
+"""The largest message that clients send. An append above the store's limit gets a typed error."""
 STATE_CODES: dict[ExpectedVersion, int] = {
     StreamState.NO_STREAM: -1,
     StreamState.ANY: -2,
     StreamState.EXISTS: -4,
 }
-"""The numbers for states where the protocol has a revision."""
+"""The codes that represent these states in a revision field."""
 STATES = {code: state for state, code in STATE_CODES.items()}
 _EVENT_OVERHEAD_BYTES = 100
-"""How much larger than in the store an event may be in its message."""
+"""How much larger an event may be in its message than in the store."""
 
 
 def code_of(state: ExpectedVersion) -> int:
