@@ -87,17 +87,20 @@ class Console:
             (
                 path,
                 ["GET", "POST"] if path in PAGES_WITH_POST else ["GET"],
-                partial(self._page, page),
+                partial(self._serve_page, page),
             )
             for path, page in PAGES.items()
         ]
         table += [
-            (path, ["GET", "POST"], partial(self._action, *action))
+            (path, ["GET", "POST"], partial(self._serve_action, *action))
             for path, action in ACTIONS.items()
         ]
-        routes = [Route(path, _Endpoint(self._answer, run), methods=of) for path, of, run in table]
-        others = Route("/{rest:path}", _Endpoint(self._answer, self._no_route))
-        self._router = Router([*routes, others], redirect_slashes=False)
+        routes = [
+            Route(path, _Endpoint(self._answer, handler), methods=methods)
+            for path, methods, handler in table
+        ]
+        fallback = Route("/{rest:path}", _Endpoint(self._answer, self._no_route))
+        self._router = Router([*routes, fallback], redirect_slashes=False)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
@@ -129,33 +132,33 @@ class Console:
             await login.authenticate(self._handles, self._logouts, visit)
         raise e.NotFound("The console has no such page. Check the address.")
 
-    async def _page(self, page: Page, visit: Visit) -> Response:
+    async def _serve_page(self, page: Page, visit: Visit) -> Response:
         await login.authenticate(self._handles, self._logouts, visit)
 
         async def build() -> Response:
             if visit.is_poll:
                 await live.wait_for_news(visit)
             await _catch_up(visit)
-            began = time.monotonic()
+            started_at = time.monotonic()
             result = await page(visit)
-            response = await _show(visit, result) if isinstance(result, View) else result
-            response.headers["console-took-ms"] = f"{(time.monotonic() - began) * 1000:.0f}"
+            response = await _render_view(visit, result) if isinstance(result, View) else result
+            response.headers["console-took-ms"] = f"{(time.monotonic() - started_at) * 1000:.0f}"
             return response
 
         return await visit.handle.run(build)
 
-    async def _action(self, action: Action, needs: Right, visit: Visit) -> Response:
+    async def _serve_action(self, action: Action, needs: Right, visit: Visit) -> Response:
         await login.authenticate(self._handles, self._logouts, visit)
         if visit.options.read_only:
             raise e.AccessDenied("This console is read-only. Start it again with --write.")
         if visit.request.method != "POST":
             if not visit.may(needs):
                 raise e.AccessDenied(f"This action needs a token with the right {needs!r}.")
-            return await _ask(visit, action)
+            return await _render_question(visit, action)
         form = await forms.read_form(visit)
-        local = visit.handle
+        local_handle = visit.handle
         if visit.options.nodes:  # a lagging replica could still have the replaced object
-            visit.handle = self._handles.use(visit.request.scope, local.identity)
+            visit.handle = self._handles.use(visit.request.scope, local_handle.identity)
         submit = partial(visit.handle.run, partial(_submit, visit, action, form, self._allowance))
         try:
             # An upload ends with its request, so a repetition cannot wait for its result.
@@ -163,12 +166,12 @@ class Console:
         except e.Unauthenticated:
             raise
         except (e.PyesdbError, Unconfirmed) as error:
-            visit.handle = local
+            visit.handle = local_handle
             if visit.may(needs):
                 await forms.skip_file(form)
-            return await _ask(visit, action, form, error)
+            return await _render_question(visit, action, form, error)
         if isinstance(result, View):
-            return await _show(visit, result)
+            return await _render_view(visit, result)
         frame.leave_message(visit, result)
         return RedirectResponse(result.url, 303)
 
@@ -185,17 +188,17 @@ def _with_prefix(scope: Scope) -> Scope:
     return {**scope, **{name: prefix + scope.get(name, "") for name in ("root_path", "path")}}
 
 
-async def _show(visit: Visit, view: View, status: int = 200) -> Response:
+async def _render_view(visit: Visit, view: View, status: int = 200) -> Response:
     return await render(visit, view, status, frame=await frame.frame_of(visit, view))
 
 
-async def _ask(
+async def _render_question(
     visit: Visit,
     action: Action,
     form: Form | None = None,
     error: e.PyesdbError | Unconfirmed | None = None,
 ) -> Response:
-    """Show the question of an action. After an error, it has the values that the user entered."""
+    """Show the form of an action. After an error, the form keeps the user's values."""
     question = await visit.handle.run(partial(action, visit))
     subject = await visit.handle.run(partial(forms.subject_of, visit, question))
     if form and form.text("subject") not in ("", subject):
@@ -204,7 +207,7 @@ async def _ask(
     view = View(
         "question.html", question=question, subject=subject, form=form, error=error, warning=warning
     )
-    return await _show(visit, view, 200 if error is None else usual_status(type(error)))
+    return await _render_view(visit, view, 200 if error is None else usual_status(type(error)))
 
 
 async def _submit(
@@ -221,14 +224,16 @@ async def _submit(
         if is_limited and result.audit:
             allowance.count(user)
         result = await audited.record_action(visit, result)
-    in_this_store = visit.store_id and visit.url("/stores/{store}")
-    if isinstance(result, Done) and in_this_store and visit.options.nodes is not None:
+    store_url = visit.store_id and visit.url("/stores/{store}")
+    if isinstance(result, Done) and store_url and visit.options.nodes is not None:
         # A load balancer may send the next request to a node that does not have the change yet.
-        path, mark, _ = result.url.partition("?")
-        if f"{path}/".startswith(f"{in_this_store}/"):
+        path, separator, _ = result.url.partition("?")
+        if f"{path}/".startswith(f"{store_url}/"):
             with suppress(e.PyesdbError):
                 token = (await visit.handle.backend(visit.store_id)).token()
-                return result._replace(url=f"{result.url}{'&' if mark else '?'}at_least={token}")
+                return result._replace(
+                    url=f"{result.url}{'&' if separator else '?'}at_least={token}"
+                )
     return result
 
 
@@ -248,19 +253,19 @@ async def _error_page(visit: Visit, error: e.PyesdbError) -> Response:
         status = 403
     if hasattr(visit, "handle"):
         with suppress(e.PyesdbError):
-            return await _show(visit, view, status)
+            return await _render_view(visit, view, status)
     return await render(visit, view, status, frame=None)
 
 
 async def _static_file(visit: Visit) -> Response:
     digest, contents = static_files()
-    wanted = visit.request.path_params
-    media_type = _MEDIA_TYPES.get(wanted["name"].rpartition(".")[2])
-    if wanted["name"] not in contents or media_type is None:
+    params = visit.request.path_params
+    media_type = _MEDIA_TYPES.get(params["name"].rpartition(".")[2])
+    if params["name"] not in contents or media_type is None:
         raise e.NotFound("The console has no such file. Reload the page.")
     # During an upgrade, another node's page may ask for its version, which must not be cached.
-    lifetime = f"max-age={YEAR_S}, immutable" if wanted["digest"] == digest else "no-store"
-    return Response(contents[wanted["name"]], 200, {"cache-control": lifetime}, media_type)
+    lifetime = f"max-age={YEAR_S}, immutable" if params["digest"] == digest else "no-store"
+    return Response(contents[params["name"]], 200, {"cache-control": lifetime}, media_type)
 
 
 async def _save_preferences(visit: Visit) -> Response:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pyesdb.server.console.routes import Done
 
 FIELDS = ("events", "last_event", "before_version", "version", "position", "new_position")
-"""The numbers of an entry that the audit's page shows."""
+"""The numeric fields of an entry that the audit page shows."""
 ENTRIES_PER_DAY_MAX = 1000
 _DAY_S = 86_400
 
@@ -79,7 +79,7 @@ async def record_action(visit: Visit, done: Done) -> Done:
 
 
 async def names(visit: Visit, entries: list[RecordedEvent]) -> dict[int, tuple[str, str]]:
-    """By position of an entry: the kind and name of its object, if the current store has it."""
+    """Map each entry's position to the kind and name of its object, if the store still has it."""
     actions = [entry for entry in entries if entry.stream == ACTION_PREFIX + visit.store_id]
     if not actions:
         return {}

@@ -13,7 +13,7 @@ from pyesdb.server.console.formats import shown
 
 LANE_PX = 22
 STEPS_MIN = 8
-"""A curve keeps this many steps, however young the server is."""
+"""The minimum number of steps in a curve, even if the server has just started."""
 YOUNG_MINUTES = 15
 """Until a server is this old, its curves use the finest steps by default."""
 _OUTLIERS_MAX, _OUTLIER_FACTOR = 2, 8
@@ -57,9 +57,9 @@ def sparkline(
 
     Curves with the same `top` share a scale. The scale begins at 0, unless `from_lowest` is set.
     """
-    known = [value for value in values if value is not None]
-    high = max(known, default=0) if top is None else top
-    low = min(known, default=0) if from_lowest else 0
+    samples = [value for value in values if value is not None]
+    high = max(samples, default=0) if top is None else top
+    low = min(samples, default=0) if from_lowest else 0
     step = 100 / max(1, len(values) - 1)
     shapes = ['<line class="unknown" x2="100" y1="29" y2="29"/>'] if None in values else []
     for is_gap, run in groupby(enumerate(values), lambda point: point[1] is None):
@@ -90,23 +90,23 @@ def columns(bars: Sequence[Column], description: str) -> Markup:
     An import would flatten all other columns, so an outlier is cut off and labelled with its value.
     """
     values = sorted([bar.value for bar in bars if bar.value], reverse=True) or [0]
-    usual = values[min(_OUTLIERS_MAX, len(values) - 1)]
-    top = _round_up(max(value for value in values if value <= _OUTLIER_FACTOR * max(usual, 10)))
+    typical = values[min(_OUTLIERS_MAX, len(values) - 1)]
+    top = _round_up(max(value for value in values if value <= _OUTLIER_FACTOR * max(typical, 10)))
     width = 95 / max(1, len(bars))
     shapes = [
         f'<line class="rule" x1="5%" x2="100%" y1="{y}" y2="{y}"/>'
-        f'<text x="4%" y="{y + 4}" text-anchor="end">{_short(value)}</text>'
+        f'<text x="4%" y="{y + 4}" text-anchor="end">{_abbreviate(value)}</text>'
         for y, value in ((6, top), (37, top / 2))
     ]
-    labels = 0
+    label_count = 0
     for index, bar in enumerate(bars):
         x = 5 + index * width
         if bar.value:
             height = max(2.0, 62 * min(1, bar.value / top))
-            now = " now" if index == len(bars) - 1 else ""
+            now_class = " now" if index == len(bars) - 1 else ""
             shape = (
                 f'<rect class="target" x="{x - width / 8:.2f}%" width="{width:.2f}%" height="68"/>'
-                f'<rect class="column{now}" x="{x:.2f}%" y="{68 - height:.1f}" '
+                f'<rect class="column{now_class}" x="{x:.2f}%" y="{68 - height:.1f}" '
                 f'width="{width * 0.75:.2f}%" height="{height:.1f}" rx="1.5"/>'
             )
             if bar.value > top:
@@ -118,21 +118,21 @@ def columns(bars: Sequence[Column], description: str) -> Markup:
                 shape += f'<text x="{side:.2f}%" y="19" text-anchor="{anchor}">{bar.value:,}</text>'
             shapes.append(_link(shape, bar.title, bar.url))
         if bar.label and x < 97:
-            labels += 1
-            shapes.append(_label(x + width * 0.375, 84, bar.label, is_minor=labels % 2 == 1))
+            label_count += 1
+            shapes.append(_label(x + width * 0.375, 84, bar.label, is_minor=label_count % 2 == 1))
     shapes.append('<line class="axis" x1="5%" x2="100%" y1="68.5" y2="68.5"/>')
     return _chart(shapes, 88, description)
 
 
 def lanes(dots: Sequence[Dot], ticks: Sequence[tuple[float, str]], description: str) -> Markup:
-    """Draw events over time, in one lane for each type. `ticks` are places with their labels."""
+    """Draw events over time, in one lane for each type. `ticks` are (x, label) pairs."""
     count = max([dot.lane for dot in dots], default=0) + 1
     bottom = count * LANE_PX
     shapes = [
         f'<line class="rule" x2="100%" y1="{y}" y2="{y}"/>' for y in range(10, bottom, LANE_PX)
     ]
-    for index, (place, label) in enumerate(ticks):
-        x = 1 + 98 * place
+    for index, (fraction, label) in enumerate(ticks):
+        x = 1 + 98 * fraction
         shapes.append(f'<line class="rule" x1="{x:.1f}%" x2="{x:.1f}%" y2="{bottom}"/>')
         shapes.append(_label(x, bottom + 14, label, is_minor=index % 2 == 1))
     for dot in sorted(dots, key=lambda dot: (dot.is_opened, dot.x)):
@@ -180,7 +180,7 @@ def _round_up(value: float) -> float:
     return next(top for f in (1, 2, 4, 6, 8, 10) if (top := f * magnitude) >= max(value, 2))
 
 
-def _short(value: float) -> str:
+def _abbreviate(value: float) -> str:
     for limit, suffix in ((1e9, "G"), (1e6, "M"), (1e3, "k")):
         if value >= limit:
             return f"{value / limit:g}{suffix}"

@@ -43,10 +43,10 @@ class Cookies:
 
     def get(self, kind: str) -> list[str]:
         """Return the value of a cookie, or [] if it is missing, forged or expired."""
-        sent = self._request.cookies.get(f"{self._prefix}-{kind}", "")
+        cookie = self._request.cookies.get(f"{self._prefix}-{kind}", "")
         if kind in self._changes:
-            sent = self._changes[kind][0]
-        payload, _, signature = sent.partition(".")
+            cookie = self._changes[kind][0]
+        payload, _, signature = cookie.partition(".")
         if not hmac.compare_digest(signature.encode(), self._signature(kind, payload).encode()):
             return []
         try:
@@ -57,7 +57,7 @@ class Cookies:
         return value if clock.now_us() < expires else []
 
     def id_of(self, kind: str) -> str:
-        """Return an id of a valid cookie that was sent. The id does not reveal the cookie."""
+        """Return an id for a valid cookie of the request. The id does not reveal the cookie."""
         return self._signature("id", self._request.cookies.get(f"{self._prefix}-{kind}", ""))[:32]
 
     def set(self, kind: str, value: list[str], lifetime_s: int) -> None:

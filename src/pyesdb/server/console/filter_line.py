@@ -39,34 +39,34 @@ class Term(NamedTuple):
             return select.payload({self.path: self.value})
         if self.is_pattern:
             return select.pattern(**{self.kind: self.value})
-        exact = {"type": select.event_type, "stream": select.stream, "tag": select.tags}
-        return exact[self.kind](self.value)
+        factories = {"type": select.event_type, "stream": select.stream, "tag": select.tags}
+        return factories[self.kind](self.value)
 
 
 def parse(line: str) -> list[Term]:
     """Split a line into terms. Text without a known key is a word. Raises InvalidSelector."""
     line = line.strip()
     terms: list[Term] = []
-    at = 0
-    while at < len(line):
+    offset = 0
+    while offset < len(line):
         if len(line) > CHARACTERS_MAX or len(terms) == TERMS_MAX:
             raise InvalidSelector(
                 f"A filter may have {TERMS_MAX} terms and {CHARACTERS_MAX:,} characters at most."
             )
-        found = _TERM.match(line, at)
-        if found is None:
+        match = _TERM.match(line, offset)
+        if match is None:
             raise InvalidSelector(
-                f"The filter has a misplaced quote in {line[at:]!r:.60}. Put quotes around a whole "
-                'name, as in stream:"order 1".'
+                f"The filter has a misplaced quote in {line[offset:]!r:.60}. Put quotes around "
+                'a whole name, as in stream:"order 1".'
             )
-        terms.append(_term(found[1], found[2]))
-        at = found.end()
+        terms.append(_parse_term(match[1], match[2]))
+        offset = match.end()
     return terms
 
 
-def _term(key: str | None, text: str) -> Term:
+def _parse_term(key: str | None, text: str) -> Term:
     is_quoted = text.startswith('"')
-    value = _unquoted(text)
+    value = _unquote(text)
     if key is None:
         return Term("word", value, not is_quoted)
     if key not in ("type", "stream", "tag") and not key.startswith("data."):
@@ -74,20 +74,20 @@ def _term(key: str | None, text: str) -> Term:
     if not text:
         raise InvalidSelector(f"The filter has no value after {key + ':'!r:.60}. {_HELP}")
     if key.startswith("data."):
-        path = _unquoted(key.removeprefix("data."))
-        return Term("data", value if is_quoted else _scalar(text), path=path)
+        path = _unquote(key.removeprefix("data."))
+        return Term("data", value if is_quoted else _parse_scalar(text), path=path)
     is_pattern = "*" in text and not is_quoted
     if is_pattern and key == "tag":
         raise InvalidSelector("A tag cannot be a pattern. If the * belongs to it, use quotes.")
     return Term(key, value, is_pattern)
 
 
-def _unquoted(text: str) -> str:
+def _unquote(text: str) -> str:
     return re.sub(r"\\(.)", r"\1", text[1:-1]) if text.startswith('"') else text
 
 
-def _scalar(text: str) -> Any:
-    """Return the number, boolean or null that a word spells, or else the word."""
+def _parse_scalar(text: str) -> Any:
+    """Parse a word as a JSON number, boolean or null. Return any other word unchanged."""
     if text[0] in "[{":
         return text
     try:
@@ -131,7 +131,7 @@ def search(line: str, within: Previews) -> Previews | TextSearch:
 def as_words(terms: list[Term]) -> str:
     """Return a line that searches all text for the values of these terms."""
     return " ".join(
-        word if _PLAIN.fullmatch(word) and ":" not in word else _quoted(word)
+        word if _PLAIN.fullmatch(word) and ":" not in word else _quote(word)
         for word in _words(terms)
     )
 
@@ -146,8 +146,8 @@ def _words(terms: list[Term]) -> tuple[str, ...]:
 
 def spelled(kind: str, name: str) -> str:
     """Return the term that selects exactly one type, stream or tag."""
-    return f"{kind}:{name if _PLAIN.fullmatch(name) else _quoted(name)}"
+    return f"{kind}:{name if _PLAIN.fullmatch(name) else _quote(name)}"
 
 
-def _quoted(name: str) -> str:
+def _quote(name: str) -> str:
     return '"{}"'.format(re.sub(r'["\\]', r"\\\g<0>", name))

@@ -33,10 +33,12 @@ def bdi(text: object) -> Markup:
 
 def short_type(name: str) -> str:
     """Shorten a long qualified type from the left, because its last part distinguishes it."""
-    starts = [found.end() for found in re.finditer(r"[.:/](?=.)", name)]
+    starts = [match.end() for match in re.finditer(r"[.:/](?=.)", name)]
     if len(name) <= _TYPE_CHARACTERS_MAX or not starts:
         return name
-    start = next((at for at in starts if len(name) - at < _TYPE_CHARACTERS_MAX), starts[-1])
+    start = next(
+        (index for index in starts if len(name) - index < _TYPE_CHARACTERS_MAX), starts[-1]
+    )
     return f"…{name[start:]}"
 
 
@@ -54,7 +56,7 @@ def sentence(error: object) -> str:
 
 
 def number(value: float) -> str:
-    """Format a number with separators. Only a small fraction gets a decimal."""
+    """Format a number with separators. Only a number below 10 gets a decimal place."""
     return f"{value:.1f}".removesuffix(".0") if 0 < value < 10 else f"{value:,.0f}"
 
 
@@ -69,12 +71,14 @@ def size(count: float) -> str:
 
 def duration(length: float | timedelta, units: int = 1) -> str:
     """Format seconds or a timedelta with its largest units: "14 min", or "2 h 54 min" with two."""
-    left = length.total_seconds() if isinstance(length, timedelta) else length
-    if 0 < left < 1:
-        return f"{number(left * 1000)} ms" if left >= 0.001 else f"{left * 1e6:.0f} µs"
+    remaining = length.total_seconds() if isinstance(length, timedelta) else length
+    if 0 < remaining < 1:
+        return (
+            f"{number(remaining * 1000)} ms" if remaining >= 0.001 else f"{remaining * 1e6:.0f} µs"
+        )
     parts: list[str] = []
-    for seconds, unit in [each for each in _UNITS if each[0] <= left][:units]:
-        count, left = divmod(left, seconds)
+    for seconds, unit in [pair for pair in _UNITS if pair[0] <= remaining][:units]:
+        count, remaining = divmod(remaining, seconds)
         if count:
             parts.append(f"{count:,.0f} {unit}")
     return " ".join(parts) or "0 s"

@@ -81,9 +81,9 @@ async def subject_of(visit: Visit, question: Question) -> str:
 
 
 async def check_answer(visit: Visit, question: Question, form: Form) -> None:
-    """Raise an error unless a form confirms the question as it would be asked now."""
-    asked = form.text("subject")  # the form of `ui.post` skips the question, and has none
-    if asked and asked != await subject_of(visit, question):
+    """Raise an error if the question's subject has changed, or the typed name is wrong."""
+    subject = form.text("subject")  # the form of `ui.post` skips the question, and has none
+    if subject and subject != await subject_of(visit, question):
         raise ConflictError(
             "This was changed or replaced after you opened the form, so your action was not run. "
             "Read the form again before you confirm it."
@@ -136,23 +136,23 @@ class Submissions:
     """Gives a repeated submission the result of the first one, as after a double click."""
 
     def __init__(self) -> None:
-        self._known: dict[UUID, asyncio.Future[Done | View]] = {}
+        self._tasks: dict[UUID, asyncio.Future[Done | View]] = {}
 
     async def once(self, key: UUID, submit: Callable[[], Awaitable[Done | View]]) -> Done | View:
         """Run a submission, unless it is running or has just succeeded.
 
         It continues if its request is cancelled, because a second click cancels the first request.
         """
-        running = self._known.get(key)
-        if running is None:
-            running = self._known[key] = asyncio.ensure_future(submit())
-            running.add_done_callback(lambda done: self._finished(key, done))
-            if len(self._known) > REMEMBERED_MAX:
-                del self._known[next(iter(self._known))]
-        return await asyncio.shield(running)
+        task = self._tasks.get(key)
+        if task is None:
+            task = self._tasks[key] = asyncio.ensure_future(submit())
+            task.add_done_callback(lambda future: self._on_done(key, future))
+            if len(self._tasks) > REMEMBERED_MAX:
+                del self._tasks[next(iter(self._tasks))]
+        return await asyncio.shield(task)
 
-    def _finished(self, key: UUID, done: asyncio.Future[Done | View]) -> None:
-        if done.cancelled() or done.exception() is not None:
-            self._known.pop(key, None)
+    def _on_done(self, key: UUID, future: asyncio.Future[Done | View]) -> None:
+        if future.cancelled() or future.exception() is not None:
+            self._tasks.pop(key, None)
         else:
-            asyncio.get_running_loop().call_later(REMEMBERED_S, self._known.pop, key, None)
+            asyncio.get_running_loop().call_later(REMEMBERED_S, self._tasks.pop, key, None)

@@ -54,20 +54,20 @@ async def frame_of(visit: Visit, view: View) -> Frame:
 
 def remember_store(visit: Visit, *, exists: bool = True) -> None:
     """Add the current store to the recent stores, or remove it. Known stores keep their order."""
-    before = visit.cookies.get("recent")
-    if exists != (visit.store_id in before):
-        others = [store_id for store_id in before if store_id != visit.store_id]
+    previous = visit.cookies.get("recent")
+    if exists != (visit.store_id in previous):
+        others = [store_id for store_id in previous if store_id != visit.store_id]
         recent = [visit.store_id, *others] if exists else others
         visit.cookies.set("recent", recent[:RECENT_MAX], 60 * SESSION_S)
 
 
 async def store_view(visit: Visit, template: str, /, **values: object) -> View:
     """Return the view of a template that extends `store.html`, with the store's heading."""
-    info, stats, listed = await asyncio.gather(
+    info, stats, listing = await asyncio.gather(
         visit.handle.administer(a.DescribeStore(visit.store_id)),
         attempt(visit.store.stats()),
         attempt(visit.handle.administer(m.ListStoreRows(store_id=visit.store_id))),
     )
-    rows = [] if isinstance(listed, PyesdbError) else listed.stores
+    rows = [] if isinstance(listing, PyesdbError) else listing.stores
     remember_store(visit)
     return View(template, info=info, stats=stats, on_disk=rows and rows[0].file_bytes, **values)

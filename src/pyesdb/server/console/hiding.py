@@ -1,4 +1,4 @@
-"""Makes the user confirm a change of retention that hides events, after saying so in words."""
+"""Explains which events a retention change would hide, and asks the user to confirm it."""
 
 from __future__ import annotations
 

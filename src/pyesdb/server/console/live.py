@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from pyesdb.server.console.visit import Visit
 
 REFRESH_S = 5.0
-"""The longest wait. Figures such as lag and age change without a new event."""
+"""The longest wait. Values such as lag and age change without a new event."""
 
 
 async def wait_for_news(visit: Visit) -> None:

@@ -31,7 +31,7 @@ async def authenticate(handles: Handles, logouts: Logouts, visit: Visit) -> None
     options, session = visit.options, visit.cookies.get("session")
     needs_no_cookie = options.authenticate or options.access.get("open_to_all")
     if not (session or needs_no_cookie or "authorization" in visit.request.headers):
-        raise Unauthenticated  # a first visit is not a refusal for the audit
+        raise Unauthenticated  # the audit must not record a first visit as a refusal
     digest = bytes.fromhex(session[0]) if session else None
     identity = await handles.identify(visit.request.scope, digest)
     if session and _has_ended(handles, logouts, identity.name, visit.cookies.id_of("session")):
@@ -50,16 +50,16 @@ def ask_to_log_in(visit: Visit) -> Response:
     """Redirect to the login form, which leads back to this page."""
     if visit.cookies.get("session"):
         visit.cookies.delete("session")
-    wanted = visit.here() if visit.request.method != "POST" else None
+    next_url = visit.here() if visit.request.method != "POST" else None
     return RedirectResponse(
-        visit.url("/login", next=None if wanted == visit.url("/") else wanted), 303
+        visit.url("/login", next=None if next_url == visit.url("/") else next_url), 303
     )
 
 
 async def log_in(handles: Handles, logouts: Logouts, visit: Visit) -> Response:
     """Show the login form, or begin a session for its token or for a link's code."""
     try:
-        digest = await _digest_sent(visit)
+        digest = await _read_token_digest(visit)
         if digest is None:
             return await render(visit, View("login.html", error=None))
         identity = await handles.identify(visit.request.scope, digest)
@@ -77,7 +77,7 @@ async def log_in(handles: Handles, logouts: Logouts, visit: Visit) -> Response:
     return RedirectResponse(visit.local(visit.text("next")), 303)
 
 
-async def _digest_sent(visit: Visit) -> bytes | None:
+async def _read_token_digest(visit: Visit) -> bytes | None:
     if visit.request.method == "POST":
         fields = forms.decode(await read_body(visit.request.scope, forms.SMALL_FORM_BYTES))
         return digest_of(fields.get("token", "").strip())
@@ -117,7 +117,7 @@ async def _end_session(handles: Handles, logouts: Logouts, visit: Visit) -> None
     now = clock.now_us()
     until = now + SESSION_S * 1_000_000
     logouts.add(token, session, until, now)
-    if visit.options.access.get("cluster"):  # other keys of cookies end with their process
+    if visit.options.access.get("cluster"):  # a single server's cookies end at its restart
         async with asyncio.timeout(_RECORD_S):
             await visit.handle.record(
                 SESSION_PREFIX + token, LOGGED_OUT, {"id": session, "until": until}

@@ -36,29 +36,29 @@ class Panel(NamedTuple):
 
 async def event_at(visit: Visit, position: int) -> RecordedEvent:
     """Return an event of the current store. Raises NotFound."""
-    found = await visit.ask(q.EventsAt([position]))
-    if not found:
+    events = await visit.ask(q.EventsAt([position]))
+    if not events:
         raise NotFound(
             f"There is no event at position {position:,}. It has not been appended yet, or a "
             "scavenge has removed it."
         )
-    return found[0]
+    return events[0]
 
 
 async def panel_at(visit: Visit, position: int, listed: Sequence[int] = ()) -> Panel:
     """Load an event. `listed` are the positions of the list around it. Raises NotFound."""
     event = await event_at(visit, position)
-    itself = b.Previews(after=position - 1, before=position + 1, limit=1, system=True)
+    query = b.Previews(after=position - 1, before=position + 1, limit=1, system=True)
     previews, deliveries = await asyncio.gather(
-        visit.ask(itself), attempt(visit.ask(b.DeliveriesOf((position,))))
+        visit.ask(query), attempt(visit.ask(b.DeliveriesOf((position,))))
     )
     if not isinstance(deliveries, PyesdbError):
         deliveries = [delivery for delivery in deliveries if delivery.state == "parked"]
     rows = [None, *listed, None]
     index = rows.index(position) if position in listed else None
-    around = (None, None) if index is None else (rows[index - 1], rows[index + 1])
+    neighbours = (None, None) if index is None else (rows[index - 1], rows[index + 1])
     type_number = previews.events[0].type_number if previews.events else 1
-    return Panel(event, type_number, raw_metadata(event), deliveries, *around)
+    return Panel(event, type_number, raw_metadata(event), deliveries, *neighbours)
 
 
 async def opened(visit: Visit, listed: Sequence[int]) -> Panel | PyesdbError | None:
@@ -69,7 +69,7 @@ async def opened(visit: Visit, listed: Sequence[int]) -> Panel | PyesdbError | N
 
 async def parked_among(visit: Visit, positions: Sequence[int]) -> set[int]:
     """Return the positions of the events that a subscription has parked."""
-    found = await attempt(visit.ask(b.DeliveriesOf(tuple(positions)))) if positions else []
-    if isinstance(found, PyesdbError):  # the list is useful without the marks
+    deliveries = await attempt(visit.ask(b.DeliveriesOf(tuple(positions)))) if positions else []
+    if isinstance(deliveries, PyesdbError):  # the list is useful without the marks
         return set()
-    return {delivery.position for delivery in found if delivery.state == "parked"}
+    return {delivery.position for delivery in deliveries if delivery.state == "parked"}

@@ -50,33 +50,40 @@ def formatted(data: bytes, content_type: str, *, raw: bool = False) -> Formatted
     text = as_text(start, is_whole=len(start) == len(data))
     if text is None:
         start = data[:_HEX_BYTES_MAX]
-        lines = [f"{at:04x}  {start[at : at + 12].hex(' ')}" for at in range(0, len(start), 12)]
+        lines = [
+            f"{offset:04x}  {start[offset : offset + 12].hex(' ')}"
+            for offset in range(0, len(start), 12)
+        ]
         return Formatted("Binary", escape("\n".join(lines)), len(start))
     has_json = is_json(content_type)
     if has_json and not raw:
-        return Formatted("JSON", Markup("".join(_indented(_TOKEN.findall(text)))), len(start))
+        return Formatted(
+            "JSON", Markup("".join(_indent_and_highlight(_TOKEN.findall(text)))), len(start)
+        )
     lines = [visible(line.expandtabs(4)) for line in text.replace("\r\n", "\n").split("\n")]
     return Formatted("JSON" if has_json else "Text", escape("\n".join(lines)), len(start))
 
 
-def _indented(tokens: list[str]) -> Iterator[str]:
-    depth, before = 0, ""
-    for token, after in zip(tokens, [*tokens[1:], ""], strict=False):
-        opens, closes = before in ("{", "["), token in ("}", "]")
+def _indent_and_highlight(tokens: list[str]) -> Iterator[str]:
+    depth, previous = 0, ""
+    for token, following in zip(tokens, [*tokens[1:], ""], strict=False):
+        opens, closes = previous in ("{", "["), token in ("}", "]")
         depth = max(0, depth + opens - closes)
-        if opens != closes or before == ",":
+        if opens != closes or previous == ",":
             yield "\n" + "  " * min(depth, _INDENT_MAX)
         if token in "{}[],:":
             yield ": " if token == ":" else token
         elif token[0] == '"':
-            text = json.dumps(_string(token), ensure_ascii=False) if "\\u" in token else token
-            yield f'<span class="{"k" if after == ":" else "s"}">{escape(visible(text))}</span>'
+            text = (
+                json.dumps(_decode_string(token), ensure_ascii=False) if "\\u" in token else token
+            )
+            yield f'<span class="{"k" if following == ":" else "s"}">{escape(visible(text))}</span>'
         else:
             yield f'<span class="v">{escape(visible(token))}</span>'
-        before = token
+        previous = token
 
 
-def _string(token: str) -> str:
+def _decode_string(token: str) -> str:
     """Decode a JSON string. A string that is invalid or cut off is returned as it is."""
     try:
         return json.loads(token) if "\\" in token else token[1:].removesuffix('"')
@@ -92,12 +99,12 @@ def fields(start: bytes, content_type: str, size: int) -> list[tuple[str, str]]:
     is_whole = len(start) >= size
     text = as_text(start, is_whole=is_whole)
     if text is not None and is_json(content_type) and text.lstrip().startswith("{"):
-        found = [
+        short_fields = [
             (name, value)
             for name, value in members(text)
             if len(name) + len(value) <= _VALUE_CHARACTERS_MAX
         ]
-        return found[:_FIELDS_MAX]
+        return short_fields[:_FIELDS_MAX]
     if text is not None and is_whole and len(text) <= _VALUE_CHARACTERS_MAX:
         return [("", visible(text))]
     return []
@@ -111,9 +118,9 @@ def members(text: str) -> Iterator[tuple[str, str]]:
         depth -= token in ("}", "]")
         if depth == 0 or (depth == 1 and token == ","):
             if len(member) == 3 and member[2][0] == '"':
-                yield visible(_string(member[0])), visible(_string(member[2])) or '""'
+                yield visible(_decode_string(member[0])), visible(_decode_string(member[2])) or '""'
             elif len(member) >= 3:
-                yield visible(_string(member[0])), visible("".join(member[2:]))
+                yield visible(_decode_string(member[0])), visible("".join(member[2:]))
             member = []
         else:
             member.append(token)

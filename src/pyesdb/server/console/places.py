@@ -11,11 +11,11 @@ from pyesdb.model.errors import PyesdbError
 from pyesdb.server.console.visit import Visit, attempt, whole_number
 
 SHOWN_MAX = 6
-"""The most results of one kind."""
+"""The maximum number of results of each kind."""
 
 
 class Place(NamedTuple):
-    """One result."""
+    """A search result."""
 
     icon: str
     name: str

@@ -38,7 +38,7 @@ def static_files() -> tuple[str, dict[str, bytes]]:
 @cache
 def environment() -> jinja2.Environment:
     """Return the environment of all templates."""
-    found = jinja2.Environment(
+    env = jinja2.Environment(
         loader=jinja2.PackageLoader(_PACKAGE),
         autoescape=True,
         finalize=formats.shown,
@@ -53,17 +53,17 @@ def environment() -> jinja2.Environment:
         formats.short_type,
         wording.counted,
     )  # fmt: skip
-    tables: Any = found
-    tables.filters |= {function.__name__: function for function in filters}
-    tables.tests["failed"] = _is_failed
-    tables.globals |= {
+    untyped_env: Any = env
+    untyped_env.filters |= {function.__name__: function for function in filters}
+    untyped_env.tests["failed"] = _is_failed
+    untyped_env.globals |= {
         "charts": charts,
         "formats": formats,
         "payloads": payloads,
         "term": filter_line.spelled,
         "new_key": uuid4,
     }
-    return found
+    return env
 
 
 def _is_failed(value: object) -> bool:
@@ -75,7 +75,7 @@ async def render(visit: Visit, view: View, status: int = 200, **more: object) ->
     return HTMLResponse(await asyncio.to_thread(_render, visit, view, more), status)
 
 
-def _render(visit: Visit, view: View, more: dict[str, object]) -> str:
+def _render(visit: Visit, view: View, extra: dict[str, object]) -> str:
     shared: dict[str, object] = {
         "BLOCKED_MAX": BLOCKED_MAX,
         "visit": visit,
@@ -89,4 +89,4 @@ def _render(visit: Visit, view: View, more: dict[str, object]) -> str:
         "local": partial(formats.in_zone, zone=visit.zone),
     }
     parts = environment().get_template("parts.html").make_module(shared)
-    return environment().get_template(view.template).render(shared | more | view.values, ui=parts)
+    return environment().get_template(view.template).render(shared | extra | view.values, ui=parts)

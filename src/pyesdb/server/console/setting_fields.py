@@ -72,12 +72,12 @@ def field(name: str, value: Any, *, is_half: bool = False) -> Field:
 
 def parse(form: Form, name: str) -> Any:
     """Return the value of a setting's input, or None if it is empty. Raises InvalidConfig."""
-    given = form.text(name).strip()
-    if not given:
+    value = form.text(name).strip()
+    if not value:
         return None
     if text.KINDS[name] == "duration":
-        check_unit(given, name)
-    return text.parse(name, given)
+        check_unit(value, name)
+    return text.parse(name, value)
 
 
 def check_unit(duration: str, name: str) -> None:

@@ -45,13 +45,13 @@ def _addresses(visit: Visit) -> tuple[str, str]:
     return native, f"{api_address(visit)}/stores/{visit.store_id}"
 
 
-def _python(visit: Visit, imports: str, body: str) -> str:
+def _python_snippet(visit: Visit, imports: str, body: str) -> str:
     opening = f"with pyesdb.open({_literal(_addresses(visit)[0])}) as db:"
     store = f"    store = db.store({_literal(visit.store_id)})"
     return f"{imports}\n\n{opening}\n{store}\n{body}"
 
 
-def _command(visit: Visit, words: str) -> str:
+def _command_snippet(visit: Visit, words: str) -> str:
     target = shlex.join(["--url", _addresses(visit)[0], "--store", visit.store_id])
     return f"pyesdb {words}{NEXT_LINE}{target}"
 
@@ -69,8 +69,8 @@ def first_event(visit: Visit) -> dict[str, str]:
     body = '{"events": [{"type": "OrderPlaced", "data": {"total": 42}}]}'
     address = shlex.quote(f"{_addresses(visit)[1]}/stream/events?stream=order-1")
     return {
-        "Python": _python(visit, "import pyesdb", f'    store.append("order-1", {event})'),
-        "Command line": _command(visit, """append order-1 OrderPlaced '{"total": 42}'"""),
+        "Python": _python_snippet(visit, "import pyesdb", f'    store.append("order-1", {event})'),
+        "Command line": _command_snippet(visit, """append order-1 OrderPlaced '{"total": 42}'"""),
         "curl": NEXT_LINE.join([f"curl {address}", BEARER, f"--json {shlex.quote(body)}"]),
     }
 
@@ -79,7 +79,7 @@ def read(visit: Visit) -> dict[str, str]:
     """Return the read that the parameters of a list of events describe. `name` is a stream."""
     terms = filter_line.without_words(filter_line.parse(visit.trimmed("q")))
     stream = visit.text("name")
-    given = {
+    parameters = {
         "before": visit.number("before"),
         "to": visit.number("to"),
         "as_of": visit.position_or_time("as_of"),
@@ -87,23 +87,23 @@ def read(visit: Visit) -> dict[str, str]:
     }
     if stream and terms:  # only `read_all` takes a selector
         terms, stream = [filter_line.Term("stream", stream), *terms], ""
-    given.pop("before" if stream else "to")
-    bounds = {name: value for name, value in given.items() if value is not None}
-    spelled = [
+    parameters.pop("before" if stream else "to")
+    bounds = {name: value for name, value in parameters.items() if value is not None}
+    bound_options = [
         (name, value.isoformat() if isinstance(value, datetime) else str(value))
         for name, value in bounds.items()
     ]
     options = _options(terms)
-    found = {"Python": _read_in_python(visit, stream, terms, bounds)}
+    snippets = {"Python": _read_in_python(visit, stream, terms, bounds)}
     if options is not None:
-        words = [f"--{n.replace('_', '-')}={shlex.quote(v)}" for n, v in [*options, *spelled]]
+        words = [f"--{n.replace('_', '-')}={shlex.quote(v)}" for n, v in [*options, *bound_options]]
         source = "--all" if not stream else shlex.quote(stream)
-        command = _command(visit, NEXT_LINE.join([f"read {source} --backwards", *words]))
+        command = _command_snippet(visit, NEXT_LINE.join([f"read {source} --backwards", *words]))
         if stream.startswith("-"):
             command = command.replace(f"read {source}", "read", 1) + f" -- {source}"
-        found["Command line"] = command
-    found["curl"] = _read_by_curl(visit, stream, terms, options, spelled)
-    return found
+        snippets["Command line"] = command
+    snippets["curl"] = _read_by_curl(visit, stream, terms, options, bound_options)
+    return snippets
 
 
 def _read_in_python(
@@ -123,7 +123,7 @@ def _read_in_python(
         f"    for event in store.{'read' if stream else 'read_all'}({', '.join(arguments)}):"
     )
     lines.append("        print(event.position, event.type, event.data)")
-    return _python(visit, imports, "\n".join(lines))
+    return _python_snippet(visit, imports, "\n".join(lines))
 
 
 def _selector(term: Term) -> str:

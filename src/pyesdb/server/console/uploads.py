@@ -1,6 +1,7 @@
 """Reads a form with one file (RFC 7578), and passes the file on as it arrives.
 
 Browsers send fields in the order of the document, so the file's input must be the last one.
+Starlette's parser needs another dependency, and its temporary file ignores the disk limits.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ async def read(
     """Return the fields of a form, and the content of its file. Both raise RequestError."""
     boundary = _BOUNDARY.fullmatch(content_type)
     if boundary is None:
-        raise _unreadable()
+        raise _malformed_error()
     delimiter, received = b"\r\n--" + boundary[1].encode(), b"\r\n"
     async for data in body:
         received += data
@@ -34,7 +35,7 @@ async def read(
             return fields, _content(received[end + 4 :], body, delimiter + b"--\r\n")
         if len(received) > FIELDS_BYTES_MAX:
             break
-    raise _unreadable()
+    raise _malformed_error()
 
 
 async def _content(
@@ -45,11 +46,11 @@ async def _content(
         yield pending[: -len(ending)]
         pending = pending[-len(ending) :]
     if not pending.endswith(ending):
-        raise _unreadable()
+        raise _malformed_error()
     yield pending.removesuffix(ending)
 
 
-def _unreadable() -> RequestError:
+def _malformed_error() -> RequestError:
     return RequestError(
         "The upload is incomplete or malformed, so nothing was changed. Send the form again."
     )

@@ -46,7 +46,7 @@ class Values:
     def trimmed(self, name: str, offered: str = "") -> str:
         """Return a value without the blanks that pasting adds at its ends.
 
-        The value that the form has `offered` stays as it is, because a stored name may have blanks.
+        A value equal to the prefilled `offered` is kept, because a stored name may have blanks.
         """
         text = self.text(name)
         return text if text == offered else text.strip(_BLANKS)
@@ -60,10 +60,10 @@ class Values:
     def number(self, name: str) -> int | None:
         """Return a whole number, or None if the value is empty."""
         text = self.text(name).strip()
-        found = whole_number(text)
-        if text and found is None:
+        number = whole_number(text)
+        if text and number is None:
             raise RequestError(f"The value of {name!r} must be a whole number, not {text!r:.60}.")
-        return found
+        return number
 
     def choice(self, name: str, *allowed: str) -> str:
         """Return one of the allowed words. The first word is the default."""
@@ -90,8 +90,8 @@ class Values:
 
 def whole_number(text: str) -> int | None:
     """Parse a position or a count, also with the separators that pages show. None if invalid."""
-    found = int(text.replace(",", "")) if _NUMBER.fullmatch(text) else None
-    return found if found is not None and found < limits.POSITION_MAX - 1 else None
+    number = int(text.replace(",", "")) if _NUMBER.fullmatch(text) else None
+    return number if number is not None and number < limits.POSITION_MAX - 1 else None
 
 
 def zone_named(name: str) -> tzinfo | None:
@@ -103,7 +103,7 @@ def zone_named(name: str) -> tzinfo | None:
 
 
 async def attempt(call: Awaitable[T]) -> T | PyesdbError:
-    """Return a call's result or its error, so that a page can show the error in place of a part."""
+    """Return a call's result or its error, so that a page can show the error inline."""
     try:
         return await call
     except (StoreRemoved, Unauthenticated):
@@ -133,8 +133,8 @@ class Visit(Values):
     @cached_property
     def theme(self) -> str:
         """The colour scheme that the user chose."""
-        chosen = "".join(self.cookies.get("theme"))
-        return chosen if chosen in THEMES else THEMES[0]
+        theme = "".join(self.cookies.get("theme"))
+        return theme if theme in THEMES else THEMES[0]
 
     @property
     def period(self) -> Period:
@@ -154,8 +154,8 @@ class Visit(Values):
         if "{store}" in path:
             store_id = str(parameters.pop("store", self.store_id))
             path = path.replace("{store}", quote(store_id, safe=""))
-        given = {name: value for name, value in parameters.items() if value not in (None, "")}
-        return f"{self.root}{path}?{urlencode(given, safe=':*')}" if given else self.root + path
+        query = {name: value for name, value in parameters.items() if value not in (None, "")}
+        return f"{self.root}{path}?{urlencode(query, safe=':*')}" if query else self.root + path
 
     def here(self, **changes: object) -> str:
         """Return the address of this page, with some parameters changed."""

@@ -44,7 +44,7 @@ async def access(visit: Visit) -> View:
     return View(
         "access.html",
         show=show,
-        counts={name: len(found) for name, found in lists.items()},
+        counts={name: len(items) for name, items in lists.items()},
         rows=[row for _, row in rows[:PAGE_ROWS]],
         following=rows[PAGE_ROWS - 1][0] if rows[PAGE_ROWS:] else None,
         connected=Counter(client.name for client in clients),
@@ -95,15 +95,15 @@ async def _other_token(visit: Visit) -> tuple[model.AccessToken, str]:
             "token, or use the command `pyesdb access`."
         )
     count = sum(client.name == name for client in await visit.handle.administer(a.ListClients()))
-    place = "node" if visit.options.nodes else "server"
+    host_kind = "node" if visit.options.nodes else "server"
     connections = counted(count, "connection")
-    return tokens[name], f"Its clients are disconnected: this {place} has {connections}."
+    return tokens[name], f"Its clients are disconnected: this {host_kind} has {connections}."
 
 
 @action("/access/rotate", needs="admin")
 async def rotate_token(visit: Visit) -> Question:
     """Replace a token by a new one with the same rights."""
-    token, clients = await _other_token(visit)
+    token, warning = await _other_token(visit)
     name, back = token.name, visit.url("/access")
 
     async def submit(_: Form) -> View:
@@ -111,7 +111,7 @@ async def rotate_token(visit: Visit) -> Question:
         await visit.handle.administer(a.RotateToken(name, model.digest_of(secret)))
         return View("secret.html", name=name, secret=secret)
 
-    about = f"The present token stops working at once. {clients} The new token is shown once."
+    about = f"The present token stops working at once. {warning} The new token is shown once."
     title = f"Rotate {name}?"
     return Question(title, about, "Rotate token", submit, back, is_dangerous=True, subject=token)
 
@@ -119,14 +119,14 @@ async def rotate_token(visit: Visit) -> Question:
 @action("/access/remove", needs="admin")
 async def remove_token(visit: Visit) -> Question:
     """Remove a token."""
-    token, clients = await _other_token(visit)
+    token, warning = await _other_token(visit)
     name, back = token.name, visit.url("/access")
 
     async def submit(_: Form) -> Done:
         await visit.handle.administer(a.RemoveToken(name))
         return Done(f"Removed the token {name}.", back)
 
-    about = f"The token stops working at once. {clients}"
+    about = f"The token stops working at once. {warning}"
     title = f"Remove {name}?"
     return Question(title, about, "Remove token", submit, back, is_dangerous=True, subject=token)
 
@@ -153,23 +153,31 @@ async def save_template(visit: Visit) -> Question:
     names = offered(is_cluster=bool(visit.options.nodes))
     settings: dict[str, Any] = {}
     fields = [Field("name", "Name", required=True, placeholder="free-plan")]
-    known, title, about = "", "New template", "A template holds settings that several stores share."
+    existing, title, about = (
+        "",
+        "New template",
+        "A template holds settings that several stores share.",
+    )
     if visit.text("name"):
-        known, settings, stores = await _template(visit)
-        title, about, fields = f"Edit the template {known}", f"This changes {stores} at once.", []
+        existing, settings, stores = await _template(visit)
+        title, about, fields = (
+            f"Edit the template {existing}",
+            f"This changes {stores} at once.",
+            [],
+        )
     fields += [setting_fields.field(name, settings.get(name), is_half=True) for name in names]
 
     async def submit(form: Form) -> Done:
-        name = known or form.required("name").strip()
-        if not known and name in await visit.db.templates():
+        name = existing or form.required("name").strip()
+        if not existing and name in await visit.db.templates():
             raise ConflictError(f"The template {name!r} exists. Edit it, or choose another name.")
-        given = settings | {each: setting_fields.parse(form, each) for each in names}
-        wanted: Any = {each: value for each, value in given.items() if value is not None}
+        values = settings | {key: setting_fields.parse(form, key) for key in names}
+        new_settings: Any = {key: value for key, value in values.items() if value is not None}
         if await _count_stores(visit, name):  # stores keep the name of a removed template
             hiding.confirm(
-                form, f"each stream of the stores with the template {name}", settings, wanted
+                form, f"each stream of the stores with the template {name}", settings, new_settings
             )
-        await visit.db.save_template(name, **wanted)
+        await visit.db.save_template(name, **new_settings)
         return Done(f"Saved the template {name}.", back)
 
     about += " An empty field leaves the setting to the server."

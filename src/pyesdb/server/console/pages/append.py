@@ -23,39 +23,39 @@ _STATES = {"": StreamState.ANY, "none": StreamState.NO_STREAM, "exists": StreamS
 
 @action("/stores/{store}/append", needs="write")
 async def append(visit: Visit) -> Question:
-    """Append one event. `stream` and `like`, the position of another event, fill in the form."""
+    """Append one event. The parameters `stream` and `like` (a position) prefill the form."""
     position = visit.number("like")
-    like = None if position is None else await event_at(visit, position)
-    stream = like.stream if like else visit.text("stream")
+    original = None if position is None else await event_at(visit, position)
+    stream = original.stream if original else visit.text("stream")
 
     def page_of(name: str) -> str:
         is_on_stream = stream and name
-        return visit.url("/stores/{store}/stream", name=name) if is_on_stream else events
+        return visit.url("/stores/{store}/stream", name=name) if is_on_stream else events_url
 
     async def submit(form: Form) -> Done:
-        name, expected = form.trimmed("stream", stream), _expected(form)
+        name, expected = form.trimmed("stream", stream), _parse_expected_version(form)
         form.required("type")
-        event = _event(form, form.trimmed("type", like.type if like else ""))
+        event = _parse_event(form, form.trimmed("type", original.type if original else ""))
         result = await visit.store.append(
             name or None, event, expected=expected, command_id=form.key
         )
         message = f"Appended {event.type} at position {result.position:,}."
         return Done(message, page_of(name) if visit.may("read") else visit.url("/"))
 
-    events = visit.url("/stores/{store}")
-    data = (payloads.as_text(like.data) or "") if like else "{\n  \n}"
+    events_url = visit.url("/stores/{store}")
+    data = (payloads.as_text(original.data) or "") if original else "{\n  \n}"
     fields = [
         Field(
             "stream", "Stream", "" if stream == EVENTS else stream, placeholder="order-1",
             is_half=True,
         ),
         Field(
-            "type", "Type", like.type if like else "", required=True, placeholder="OrderPlaced",
-            is_half=True,
+            "type", "Type", original.type if original else "", required=True,
+            placeholder="OrderPlaced", is_half=True,
         ),
         Field("data", "Data", data, kind="area"),
         Field(
-            "tags", "Tags", "\n".join(like.tags) if like else "", kind="area", rows=2,
+            "tags", "Tags", "\n".join(original.tags) if original else "", kind="area", rows=2,
             placeholder="One on each line", is_half=True,
         ),
         Field("metadata", "Metadata", kind="area", rows=2, placeholder="{}", is_half=True),
@@ -63,26 +63,29 @@ async def append(visit: Visit) -> Question:
             "expected", "Expected version", placeholder="any", is_half=True,
             hint="The stream's last version, none for a new stream, or exists.",
         ),
-        Field("content_type", "Content type", like.content_type if like else JSON, is_half=True),
+        Field(
+            "content_type", "Content type", original.content_type if original else JSON,
+            is_half=True,
+        ),
     ]  # fmt: skip
     title, about = f"Append to {visit.store_id}", "An event cannot be changed once it is stored."
     return Question(title, about, "Append", submit, page_of(stream), fields, is_wide=True)
 
 
-def _event(form: Form, type_: str) -> NewEvent:
+def _parse_event(form: Form, type_: str) -> NewEvent:
     content_type, data = form.text("content_type").strip() or JSON, form.text("data").encode()
     if is_json(content_type):
         data = data.removeprefix(BOM_UTF8)
         data = data if data.strip() else b"{}"
-        if why := not_json(data):
-            raise InvalidEvent(f"The data is not JSON, so nothing was stored: {why}.")
+        if reason := not_json(data):
+            raise InvalidEvent(f"The data is not JSON, so nothing was stored: {reason}.")
     text = form.text("metadata").removeprefix("\ufeff").strip() or "null"
     try:
         metadata = msgspec.json.decode(text, type=dict[str, msgspec.Raw] | None)
     except (msgspec.MsgspecError, RecursionError) as error:
-        why = explain_malformed(text.encode(), error)
+        reason = explain_malformed(text.encode(), error)
         raise InvalidEvent(
-            f"The metadata is not a JSON object, so nothing was stored: {why}."
+            f"The metadata is not a JSON object, so nothing was stored: {reason}."
         ) from None
     return NewEvent(
         type_,
@@ -94,11 +97,11 @@ def _event(form: Form, type_: str) -> NewEvent:
     )
 
 
-def _expected(form: Form) -> ExpectedVersion:
+def _parse_expected_version(form: Form) -> ExpectedVersion:
     text = form.text("expected").strip().lower()
-    found = _STATES.get("" if text == "any" else text, whole_number(text))
-    if found is None:
+    expected = _STATES.get("" if text == "any" else text, whole_number(text))
+    if expected is None:
         raise RequestError(
             f"The expected version must be a number, any, none or exists, not {text!r:.60}."
         )
-    return found
+    return expected

@@ -35,7 +35,7 @@ class Entry(NamedTuple):
     details: list[tuple[str, str]]
 
 
-async def _newest(visit: Visit) -> tuple[list[RecordedEvent], int | None]:
+async def _read_newest(visit: Visit) -> tuple[list[RecordedEvent], int | None]:
     """Return a page of events, and the value of `before` for the next page."""
     store_id, before = visit.store_id or None, visit.number("before")
     first = await visit.handle.administer(a.Audit(0, store_id, before))
@@ -44,27 +44,27 @@ async def _newest(visit: Visit) -> tuple[list[RecordedEvent], int | None]:
         events, low = [], first.head if before is None else min(first.head, before - 1)
         for _ in range(_WINDOWS_MAX):
             high, low = low, max(0, low - _WINDOW)
-            events = await _between(visit, low, high + 1) + events
+            events = await _read_between(visit, low, high + 1) + events
             if len(events) > PAGE_ROWS or not low:
                 break
-    shown = events[::-1][:PAGE_ROWS]
-    return shown, shown[-1].position if events[PAGE_ROWS:] else low + 1 if low else None
+    rows = events[::-1][:PAGE_ROWS]
+    return rows, rows[-1].position if events[PAGE_ROWS:] else low + 1 if low else None
 
 
-async def _between(visit: Visit, after: int, before: int) -> list[RecordedEvent]:
+async def _read_between(visit: Visit, after: int, before: int) -> list[RecordedEvent]:
     events: list[RecordedEvent] = []
     while True:
-        found = await visit.handle.administer(a.Audit(after, visit.store_id or None, before))
-        events += found.events
-        if found.following is None:
+        result = await visit.handle.administer(a.Audit(after, visit.store_id or None, before))
+        events += result.events
+        if result.following is None:
             return events
-        after = found.following.low
+        after = result.following.low
 
 
-def _entry(visit: Visit, event: RecordedEvent, named: tuple[str, str] | None) -> Entry:
+def _to_entry(visit: Visit, event: RecordedEvent, target: tuple[str, str] | None) -> Entry:
     data: dict[str, Any] = event.json()
     settings: dict[str, Any] = data.get("settings") or {}
-    details = [named] if named else []
+    details = [target] if target else []
     details += [
         (name, "reset" if value is None else setting_fields.shown(name, value))
         for name, value in settings.items()
@@ -73,7 +73,7 @@ def _entry(visit: Visit, event: RecordedEvent, named: tuple[str, str] | None) ->
     details += [(name, _text(data[name])) for name in _SHOWN if data.get(name)]
     if "trash_until" in data and not data.get("purge"):
         details.append(("kept until", formats.moment(to_datetime(data["trash_until"]), visit.zone)))
-    details += [(f"{count:,} times", why) for why, count in data.get("reasons", {}).items()]
+    details += [(f"{count:,} times", reason) for reason, count in data.get("reasons", {}).items()]
     if "reason" in event.metadata:
         details.append(("reason", _text(event.metadata["reason"])))
     kind, _, subject = event.stream.removeprefix("$").partition("-")
@@ -82,9 +82,9 @@ def _entry(visit: Visit, event: RecordedEvent, named: tuple[str, str] | None) ->
         details += [
             (name.replace("_", " "), f"{data[name]:,}") for name in audited.FIELDS if name in data
         ]
-    what = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", event.type).capitalize()
+    title = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", event.type).capitalize()
     actor = event.metadata.get("actor", {})
-    return Entry(event.position, event.created, what, kind, subject, actor, details)
+    return Entry(event.position, event.created, title, kind, subject, actor, details)
 
 
 def _text(value: Any) -> str:
@@ -95,11 +95,11 @@ def _text(value: Any) -> str:
 @page("/stores/{store}/audit")
 async def audit(visit: Visit) -> View:
     """Show who did what, when, and from where."""
-    events, following = await _newest(visit)
+    events, next_before = await _read_newest(visit)
     names = await attempt(audited.names(visit, events))
     names = names if isinstance(names, dict) else {}
-    entries = [_entry(visit, event, names.get(event.position)) for event in events]
-    values = {"entries": entries, "following": following}
+    entries = [_to_entry(visit, event, names.get(event.position)) for event in events]
+    values = {"entries": entries, "following": next_before}
     if visit.store_id:
         return await store_view(visit, "audit.html", **values)
     return View("audit.html", **values)

@@ -26,9 +26,9 @@ async def event(visit: Visit) -> View:
     """Show an event with its causes. The panels of other pages load the chain from here."""
     position = _position(visit)
     panel = await panel_at(visit, position)
-    known = [whole_number(word) for word in visit.text("known").split("-")]
+    known_positions = [whole_number(word) for word in visit.text("known").split("-")]
     related = b.Related(
-        position, visit.number("low"), visit.number("high"), tuple(filter(None, known))
+        position, visit.number("low"), visit.number("high"), tuple(filter(None, known_positions))
     )
     return View("event.html", shown=panel, chain=await attempt(visit.ask(related)))
 
@@ -36,13 +36,13 @@ async def event(visit: Visit) -> View:
 @page("/stores/{store}/event/data")
 async def data(visit: Visit) -> Response:
     """Send the data byte for byte, and never with its own content type, which could be HTML."""
-    found = await event_at(visit, _position(visit))
-    is_text = payloads.as_text(found.data) is not None
+    recorded = await event_at(visit, _position(visit))
+    is_text = payloads.as_text(recorded.data) is not None
     headers = {"content-security-policy": "sandbox; default-src 'none'"}
     if is_text and visit.text("as") == "text":
-        return Response(found.data, 200, headers, "text/plain")
+        return Response(recorded.data, 200, headers, "text/plain")
     check_started_here(visit)
-    suffix = "json" if is_json(found.content_type) else "txt" if is_text else "bin"
-    name = f"{found.store}-{found.position}.{suffix}"
+    suffix = "json" if is_json(recorded.content_type) else "txt" if is_text else "bin"
+    name = f"{recorded.store}-{recorded.position}.{suffix}"
     headers["content-disposition"] = f'attachment; filename="{name}"'
-    return Response(found.data, 200, headers, "application/octet-stream")
+    return Response(recorded.data, 200, headers, "application/octet-stream")

@@ -55,27 +55,27 @@ class Histogram(NamedTuple):
 @page("/stores/{store}")
 async def events(visit: Visit) -> View:
     """Show the newest events that match the filter."""
-    found, histogram, types, subscriptions, curves = await asyncio.gather(
+    previews, histogram, types, subscriptions, curves = await asyncio.gather(
         attempt(_search(visit)),
         attempt(_histogram(visit)),
         attempt(visit.ask(b.EventTypes(limit=b.ROWS_MAX))),
         attempt(visit.ask(b.SubscriptionStates(limit=100))),
-        attempt(_sampled(visit)),
+        attempt(_subscription_curves(visit)),
     )
-    positions = [] if isinstance(found, PyesdbError) else [e.position for e in found.events]
-    sampled, steps = ([], 0) if isinstance(curves, PyesdbError) else curves
+    positions = [] if isinstance(previews, PyesdbError) else [e.position for e in previews.events]
+    sample_rows, steps = ([], 0) if isinstance(curves, PyesdbError) else curves
     return await store_view(
         visit,
         "events.html",
-        found=found,
-        offers=await _offers(visit, [] if isinstance(types, PyesdbError) else types.types),
-        looser="" if isinstance(found, PyesdbError) else _looser_line(visit),
+        found=previews,
+        offers=await _suggestions(visit, [] if isinstance(types, PyesdbError) else types.types),
+        looser="" if isinstance(previews, PyesdbError) else _looser_line(visit),
         histogram=histogram,
         types=types,
         types_shown=b.ROWS_MAX if visit.text("types") == "all" else TYPES_SHOWN,
         subscriptions=subscriptions,
         subscriptions_shown=SUBSCRIPTIONS_SHOWN,
-        sampled={row.name: row for row in sampled},
+        sampled={row.name: row for row in sample_rows},
         steps=steps,
         parked=await panel.parked_among(visit, positions),
         panel=await panel.opened(visit, positions),
@@ -83,13 +83,13 @@ async def events(visit: Visit) -> View:
     )
 
 
-async def _sampled(visit: Visit) -> tuple[list[m.SubscriptionListRow], int]:
+async def _subscription_curves(visit: Visit) -> tuple[list[m.SubscriptionListRow], int]:
     """Return the subscriptions with their curves, and how many steps of a curve to show."""
     rows: list[m.SubscriptionListRow] = []
     steps = 0
     for period in ("1h", "15m"):
-        wanted = m.ListSubscriptionRows(store_id=visit.store_id, period=period)
-        rows = (await visit.handle.administer(wanted)).subscriptions
+        query = m.ListSubscriptionRows(store_id=visit.store_id, period=period)
+        rows = (await visit.handle.administer(query)).subscriptions
         curves = [row.lag_curve.values for row in rows if row.lag_curve]
         steps = max(map(charts.known_steps, curves), default=0)
         if not 0 < steps <= charts.YOUNG_MINUTES:
@@ -98,7 +98,7 @@ async def _sampled(visit: Visit) -> tuple[list[m.SubscriptionListRow], int]:
 
 
 async def _search(visit: Visit) -> b.PreviewPage:
-    """`top` keeps the list in place while an event is open, and `before` is the key of a page."""
+    """Read a page of events. `before` is its cursor; `top` pins it while an event is open."""
     as_of, top = visit.position_or_time("as_of"), visit.number("top")
     ends = [visit.number("before"), *[last + 1 for last in (as_of, top) if isinstance(last, int)]]
     query = b.Previews(
@@ -109,8 +109,8 @@ async def _search(visit: Visit) -> b.PreviewPage:
     return await visit.ask(filter_line.search(visit.trimmed("q"), query))
 
 
-async def _offers(visit: Visit, types: list[b.TypeCount]) -> list[places.Place]:
-    """Return what the filter's text names. Indexes also find what is too old for a text search."""
+async def _suggestions(visit: Visit, types: list[b.TypeCount]) -> list[places.Place]:
+    """Suggest index matches for the filter's text. A text search may not reach old events."""
     text = visit.trimmed("q")
     if not text or visit.is_poll or text.startswith(("type:", "stream:", "tag:", "data.")):
         return []
@@ -138,7 +138,9 @@ async def _histogram(visit: Visit) -> Histogram:
     now = formats.now()
     end = as_of if isinstance(as_of, datetime) and to_datetime(0) < as_of < now else None
     name = (
-        visit.choice("period", *PERIODS) if visit.text("period") else await _fit(visit, end or now)
+        visit.choice("period", *PERIODS)
+        if visit.text("period")
+        else await _choose_period(visit, end or now)
     )
     period, last = PERIODS[name], to_us(end or now)
     step = period.step_s * _US
@@ -161,7 +163,7 @@ async def _histogram(visit: Visit) -> Histogram:
     return Histogram(name, period.columns * period.step_s, columns, total, rate, end)
 
 
-async def _fit(visit: Visit, end: datetime) -> str:
+async def _choose_period(visit: Visit, end: datetime) -> str:
     """Choose a period: less than an hour if that has all events, else the shortest that has any."""
     lengths = [0, *[period.columns * period.step_s * _US for period in PERIODS.values()]]
     times = tuple(to_us(end) - length for length in lengths)

@@ -12,7 +12,7 @@ from pyesdb.server.console.visit import Visit
 async def go(visit: Visit) -> View:
     """Search the stores, and the store that the user comes from. STORE/TEXT searches another."""
     text = visit.trimmed("q")
-    wanted = m.ListStoreRows(search=text, limit=SHOWN_MAX)
+    query = m.ListStoreRows(search=text, limit=SHOWN_MAX)
     stores = [
         Place(
             "stores",
@@ -20,12 +20,12 @@ async def go(visit: Visit) -> View:
             row.description,
             visit.url("/stores/{store}", store=row.store_id),
         )
-        for row in (await visit.handle.administer(wanted)).stores
+        for row in (await visit.handle.administer(query)).stores
     ]
-    other, slash, rest = text.partition("/")
+    store_id, slash, rest = text.partition("/")
     places = await in_store(visit, visit.text("store"), text) if text else []
     if slash:
-        places += await in_store(visit, other, rest)
+        places += await in_store(visit, store_id, rest)
     places += stores
     places.sort(key=lambda place: place.name != text)
     return View("go.html", places=places)

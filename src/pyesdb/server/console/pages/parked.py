@@ -26,12 +26,12 @@ class _Chosen(NamedTuple):
     reason: str = ""
 
 
-async def _chosen(visit: Visit, info: SubscriptionInfo) -> _Chosen:
+async def _select_parked(visit: Visit, info: SubscriptionInfo) -> _Chosen:
     name, position, key = info.name, visit.number("position"), visit.text("group")
     if position is not None:
-        for each in await visit.ask(b.DeliveriesOf((position,))):
-            if (each.subscription, each.state) == (name, "parked"):
-                return _Chosen(1, position, each.reason)
+        for delivery in await visit.ask(b.DeliveriesOf((position,))):
+            if (delivery.subscription, delivery.state) == (name, "parked"):
+                return _Chosen(1, position, delivery.reason)
     else:
         summary = await visit.ask(b.ParkedGroups(name, b.ROWS_MAX))
         for group in summary.groups:
@@ -39,8 +39,8 @@ async def _chosen(visit: Visit, info: SubscriptionInfo) -> _Chosen:
                 return _Chosen(group.count, group.last, group.reason)
         if info.parked and not key:
             is_whole = summary.exact and not summary.others
-            lasts = [group.last for group in summary.groups] if is_whole else []
-            return _Chosen(info.parked, max(lasts, default=info.position))
+            last_positions = [group.last for group in summary.groups] if is_whole else []
+            return _Chosen(info.parked, max(last_positions, default=info.position))
     raise NotFound(
         "These events are not parked, so nothing was changed. They may have been replayed or "
         "discarded already."
@@ -55,21 +55,21 @@ async def _positions(visit: Visit, last: int) -> AsyncIterator[list[int]]:
         return
     after = 0
     while after is not None and after < last:
-        found = await visit.ask(b.ParkedPositions(name, visit.text("group") or None, after))
-        yield [each for each in found.positions if each <= last]
-        after = found.next
+        page = await visit.ask(b.ParkedPositions(name, visit.text("group") or None, after))
+        yield [parked for parked in page.positions if parked <= last]
+        after = page.next
 
 
 async def _question(visit: Visit, *, is_replay: bool) -> Question:
     state, name, position = await state_of(visit), visit.text("name"), visit.number("position")
-    chosen = await _chosen(visit, state.info)
-    words = counted(chosen.events, "event") if position is None else f"event {position:,}"
+    selection = await _select_parked(visit, state.info)
+    description = counted(selection.events, "event") if position is None else f"event {position:,}"
     back = visit.local(visit.text("back")) if visit.text("back") else page_of(visit)
 
     async def submit(form: Form) -> Done:
         unpark = visit.store.replay_parked if is_replay else visit.store.discard_parked
-        pages = [page async for page in _positions(visit, form.number("last") or chosen.last)]
-        if not is_replay and sum(map(len, pages)) > (form.number("events") or chosen.events):
+        pages = [page async for page in _positions(visit, form.number("last") or selection.last)]
+        if not is_replay and sum(map(len, pages)) > (form.number("events") or selection.events):
             raise ConflictError(  # events are not parked in the order of their positions
                 "More events were parked after you opened the form, so nothing was discarded. "
                 "Check the new count before you confirm it."
@@ -80,19 +80,19 @@ async def _question(visit: Visit, *, is_replay: bool) -> Question:
         return Done(f"{verb} {counted(count, 'event')}.", back, audit=entry)
 
     if is_replay:
-        title, button = f"Replay {words} to {name}?", "Replay"
+        title, button = f"Replay {description} to {name}?", "Replay"
         about = "The subscription delivers each event again, in order, from the first attempt."
     else:
-        title, button = f"Discard {words} of {name}?", "Discard"
+        title, button = f"Discard {description} of {name}?", "Discard"
         about = (
             "The subscription never delivers a discarded event again, and continues with the "
             "events that wait for it. The event stays in the store."
         )
-    if chosen.reason:
-        about += f" The reason for parking: {chosen.reason[:_REASON_CHARACTERS_MAX]}"
+    if selection.reason:
+        about += f" The reason for parking: {selection.reason[:_REASON_CHARACTERS_MAX]}"
     fields = [
-        Field("last", "", chosen.last, kind="hidden"),
-        Field("events", "", chosen.events, kind="hidden"),
+        Field("last", "", selection.last, kind="hidden"),
+        Field("events", "", selection.events, kind="hidden"),
     ]
     return Question(
         title, about, button, submit, back, fields, is_dangerous=not is_replay, subject=state.number
@@ -107,5 +107,5 @@ async def replay(visit: Visit) -> Question:
 
 @action("/stores/{store}/subscription/discard", needs="write")
 async def discard(visit: Visit) -> Question:
-    """Give parked events up."""
+    """Discard parked events."""
     return await _question(visit, is_replay=False)

@@ -1,4 +1,4 @@
-"""The progress of long work, which a script polls while it waits for the answer to that work.
+"""The progress of a long request. A script polls it while it waits for the response.
 
 The script names its request in the header `console-job`.
 """
@@ -14,21 +14,21 @@ from pyesdb.server.console.routes import page
 from pyesdb.server.console.visit import Visit
 
 _running: dict[tuple[str, str], dict[str, int]] = {}
-"""The figures of each running job, by the name of its token and its own name."""
+"""The progress of each running job, by token name and job name."""
 
 
 @contextmanager
 def reporting(visit: Visit) -> Generator[Callable[[int, int], None]]:
     """Yield the `on_progress` function for the work of a request."""
     key = visit.handle.identity.name, visit.request.headers.get("console-job", "")
-    figures = _running[key] = {}
+    counters = _running[key] = {}
     try:
-        yield lambda done, total: figures.update(done=done, total=total)
+        yield lambda done, total: counters.update(done=done, total=total)
     finally:
         _running.pop(key, None)
 
 
 @page("/progress")
 async def progress(visit: Visit) -> Response:
-    """Send `done` and `total`. They are missing if this node has no figures for the job."""
+    """Send `done` and `total`. They are missing if this node has no progress for the job."""
     return JSONResponse(dict(_running.get((visit.handle.identity.name, visit.required("job")), {})))

@@ -45,16 +45,16 @@ class Operation(NamedTuple):
     curl: str
 
 
-def _resolved(schema: Json) -> Json:
+def _resolve(schema: Json) -> Json:
     """Follow a reference, and choose the first of several alternatives."""
     if "$ref" in schema:
-        return _resolved(document()["components"]["schemas"][schema["$ref"].rpartition("/")[2]])
-    return _resolved(schema["anyOf"][0]) if "anyOf" in schema else schema
+        return _resolve(document()["components"]["schemas"][schema["$ref"].rpartition("/")[2]])
+    return _resolve(schema["anyOf"][0]) if "anyOf" in schema else schema
 
 
 def _example(name: str, schema: Json) -> Any:
     """Return a small valid value."""
-    schema = _resolved(schema)
+    schema = _resolve(schema)
     if "enum" in schema:
         return schema["enum"][0]
     if name in _EXAMPLES:
@@ -69,28 +69,35 @@ def _example(name: str, schema: Json) -> Any:
         case "string":
             return f"my-{name or 'value'}"
         case _:
-            wanted = {*schema.get("required", ()), *_ALWAYS_SHOWN}
+            included = {*schema.get("required", ()), *_ALWAYS_SHOWN}
             fields: Json = schema.get("properties", {})
-            return {each: _example(each, field) for each, field in fields.items() if each in wanted}
+            return {key: _example(key, field) for key, field in fields.items() if key in included}
 
 
 def _operation(base: str, method: str, path: str, spec: Json) -> Operation:
     parameters: list[Json] = spec["parameters"]
     inputs = [
-        Input(each["name"], each["in"], each["required"], each.get("description", ""))
-        for each in parameters
+        Input(
+            parameter["name"],
+            parameter["in"],
+            parameter["required"],
+            parameter.get("description", ""),
+        )
+        for parameter in parameters
     ]
-    given = {p["name"]: _example(p["name"], p["schema"]) for p in parameters if p["required"]}
-    address = base + re.sub(r"\{(\w+)\}", lambda found: str(given.pop(found[1])), path)
-    is_endless = any(EVENT_STREAM in each.get("content", ()) for each in spec["responses"].values())
-    options = ["-N"] * is_endless + ([] if method == "GET" else ["-X", method])
-    address += f"?{urlencode(given, doseq=True)}" if given else ""
+    examples = {p["name"]: _example(p["name"], p["schema"]) for p in parameters if p["required"]}
+    address = base + re.sub(r"\{(\w+)\}", lambda match: str(examples.pop(match[1])), path)
+    is_streaming = any(
+        EVENT_STREAM in response.get("content", ()) for response in spec["responses"].values()
+    )
+    options = ["-N"] * is_streaming + ([] if method == "GET" else ["-X", method])
+    address += f"?{urlencode(examples, doseq=True)}" if examples else ""
     lines = [shlex.join(["curl", *options, address])]
     if spec["x-right"] != "none":
         lines.append(snippets.BEARER)
     bodies: Json = spec.get("requestBody", {}).get("content", {})
     if JSON in bodies:
-        schema = _resolved(bodies[JSON].get("schema", {}))
+        schema = _resolve(bodies[JSON].get("schema", {}))
         lines.append(f"--json {shlex.quote(json.dumps(_example('', schema)))}")
         inputs += [
             Input(name, "body", name in schema.get("required", ()), field.get("description", ""))

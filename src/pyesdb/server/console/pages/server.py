@@ -15,8 +15,8 @@ from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
 @page("/server")
 async def server(visit: Visit) -> View:
-    """Show the figures of the server that answers, and the state of its cluster."""
-    figures, state = await asyncio.gather(
+    """Show the statistics of this server, and the state of its cluster."""
+    statistics, state = await asyncio.gather(
         visit.handle.administer(m.MeasureServer(visit.period)),
         visit.handle.administer(a.DescribeServer()),
     )
@@ -27,7 +27,7 @@ async def server(visit: Visit) -> View:
     troubled = [s for s in stores if s.problem or any(copy.problem for copy in s.copies)]
     return View(
         "server.html",
-        figures=figures,
+        figures=statistics,
         state=state,
         cluster=cluster,
         troubled=troubled,
@@ -46,8 +46,8 @@ async def drain(visit: Visit) -> Question:
 
     async def submit(_: Form) -> Done:
         await visit.handle.administer(a.DrainNode(name, drained=not is_undo))
-        what = "gets stores again" if is_undo else "is moving its stores to the other nodes"
-        return Done(f"Node {name} {what}.", back)
+        outcome = "gets stores again" if is_undo else "is moving its stores to the other nodes"
+        return Done(f"Node {name} {outcome}.", back)
 
     if is_undo:
         about = "The node gets replicas of stores again."
@@ -70,10 +70,10 @@ async def upgrade(visit: Visit) -> Question:
     cluster, back = await visit.handle.administer(a.DescribeCluster("")), visit.url("/server")
 
     async def submit(_: Form) -> Done:
-        found = await visit.handle.administer(a.UpgradeCluster())
-        if found.machine == found.before:
-            return Done(f"The cluster already follows machine version {found.machine}.", back)
-        return Done(f"Raised the machine version from {found.before} to {found.machine}.", back)
+        result = await visit.handle.administer(a.UpgradeCluster())
+        if result.machine == result.before:
+            return Done(f"The cluster already follows machine version {result.machine}.", back)
+        return Done(f"Raised the machine version from {result.before} to {result.machine}.", back)
 
     return Question(
         f"Upgrade the {counted(len(cluster.nodes), 'node')} of {cluster.name}?",

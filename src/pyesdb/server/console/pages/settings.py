@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pyesdb.model.results import StoreInfo
 
 
-def _page_of(visit: Visit) -> str:
+def _settings_url(visit: Visit) -> str:
     return visit.url("/stores/{store}/settings")
 
 
@@ -31,8 +31,8 @@ async def _info(visit: Visit) -> StoreInfo:
     return await visit.handle.administer(a.DescribeStore(visit.store_id))
 
 
-async def _with_events(visit: Visit) -> str:
-    """Name the store and its number of events. A failed store cannot count them."""
+async def _describe_store(visit: Visit) -> str:
+    """Return the store's id with its event count, which is omitted for a failed store."""
     stats = await attempt(visit.store.stats())
     is_known = not isinstance(stats, PyesdbError)
     return visit.store_id + (f" with its {counted(stats.events, 'event')}" if is_known else "")
@@ -41,14 +41,14 @@ async def _with_events(visit: Visit) -> str:
 @page("/stores/{store}/settings")
 async def settings(visit: Visit) -> View:
     """Show the use of each limit, the settings with their origin, and the replicas."""
-    listed = await attempt(visit.handle.administer(m.ListStoreRows(store_id=visit.store_id)))
+    listing = await attempt(visit.handle.administer(m.ListStoreRows(store_id=visit.store_id)))
     cluster = None
     if visit.options.nodes and visit.may("admin"):
         cluster = await attempt(visit.handle.administer(a.DescribeCluster(visit.store_id)))
     return await store_view(
         visit,
         "settings.html",
-        row=None if isinstance(listed, PyesdbError) else next(iter(listed.stores), None),
+        row=None if isinstance(listing, PyesdbError) else next(iter(listing.stores), None),
         cluster=cluster,
         table=offered(is_cluster=bool(visit.options.nodes)),
         spell=setting_fields.shown,
@@ -57,11 +57,11 @@ async def settings(visit: Visit) -> View:
 
 @action("/stores/{store}/settings/edit", needs="manage")
 async def edit(visit: Visit) -> Question:
-    """Change one setting, so that the form cannot undo another user's change of a second one."""
+    """Change a single setting, so that the form cannot undo concurrent changes to others."""
     name, info = visit.choice("name", *BY_NAME, "template"), await _info(visit)
     if name == "template":
         names = dict.fromkeys(filter(None, [info.template, *await visit.db.templates()]))
-        choices = {"": "None"} | {each: each for each in names}
+        choices = {"": "None"} | {template: template for template in names}
         field = Field(name, name, info.template or "", choices=choices)
         about = "A template supplies the settings that the store does not set itself."
     else:
@@ -78,10 +78,10 @@ async def edit(visit: Visit) -> Question:
         if name in (*hiding.SETTINGS, "template"):
             await _confirm_limits(visit, form, info, change)
         await visit.db.update_store(visit.store_id, **change)
-        return Done(f"Saved the setting {name}.", _page_of(visit))
+        return Done(f"Saved the setting {name}.", _settings_url(visit))
 
     return Question(
-        f"Edit {name} of {visit.store_id}", about, "Save", submit, _page_of(visit), [field]
+        f"Edit {name} of {visit.store_id}", about, "Save", submit, _settings_url(visit), [field]
     )
 
 
@@ -111,11 +111,11 @@ async def freeze(visit: Visit) -> Question:
 
     async def submit(_: Form) -> Done:
         await visit.db.freeze_store(visit.store_id)
-        return Done("Froze the store.", _page_of(visit))
+        return Done("Froze the store.", _settings_url(visit))
 
-    title = f"Freeze {await _with_events(visit)}?"
+    title = f"Freeze {await _describe_store(visit)}?"
     about = "It refuses appends and acknowledgements until you thaw it. Reads continue to work."
-    return Question(title, about, "Freeze", submit, _page_of(visit))
+    return Question(title, about, "Freeze", submit, _settings_url(visit))
 
 
 @action("/stores/{store}/thaw", needs="manage")
@@ -124,10 +124,10 @@ async def thaw(visit: Visit) -> Question:
 
     async def submit(_: Form) -> Done:
         await visit.db.thaw_store(visit.store_id)
-        return Done("Thawed the store.", _page_of(visit))
+        return Done("Thawed the store.", _settings_url(visit))
 
     about = "It accepts changes again."
-    return Question(f"Thaw {visit.store_id}?", about, "Thaw", submit, _page_of(visit))
+    return Question(f"Thaw {visit.store_id}?", about, "Thaw", submit, _settings_url(visit))
 
 
 @action("/stores/{store}/copy", needs="manage")
@@ -151,8 +151,8 @@ async def copy(visit: Visit) -> Question:
         Field("as_of", "As of", hint=f"A position, or a time ({visit.zone}). Empty: now."),
     ]
     about = "This store stays in use and unchanged. A large store can take minutes."
-    title = f"Copy {await _with_events(visit)}"
-    return Question(title, about, "Copy store", submit, _page_of(visit), fields)
+    title = f"Copy {await _describe_store(visit)}"
+    return Question(title, about, "Copy store", submit, _settings_url(visit), fields)
 
 
 @page("/stores/{store}/backup")
@@ -186,7 +186,9 @@ async def scavenge(visit: Visit) -> Question:
             message += " A node may still have the removed data. Scavenge again when all nodes run."
         elif not result.erased:
             message += " The file still has traces of hidden events. Scavenge again with a rewrite."
-        return Done(message, _page_of(visit), audit=("StoreScavenged", {"events": result.events}))
+        return Done(
+            message, _settings_url(visit), audit=("StoreScavenged", {"events": result.events})
+        )
 
     hint = "It leaves no trace of the removed events. A small file is always rewritten."
     return Question(
@@ -195,7 +197,7 @@ async def scavenge(visit: Visit) -> Question:
         "has hidden. The store stays in use. A large store can take minutes.",
         "Scavenge",
         submit,
-        _page_of(visit),
+        _settings_url(visit),
         [Field("rewrite", "Rewrite the file", hint=hint, kind="checkbox")],
         is_dangerous=True,
     )
@@ -218,11 +220,11 @@ async def remove(visit: Visit) -> Question:
         else "Its setting trash_keep is 0, so it cannot be recovered."
     )
     return Question(
-        f"Remove {await _with_events(visit)}?",
+        f"Remove {await _describe_store(visit)}?",
         f"All calls to this store fail from now on. {consequence}",
         "Remove store",
         submit,
-        _page_of(visit),
+        _settings_url(visit),
         is_dangerous=True,
         name_to_type="" if keep_s else visit.store_id,
         subject=keep_s,

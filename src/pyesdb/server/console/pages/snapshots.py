@@ -23,7 +23,7 @@ async def snapshots(visit: Visit) -> View:
     return await store_view(visit, "snapshots.html", found=await attempt(visit.ask(query)))
 
 
-async def _snapshot(visit: Visit) -> Snapshot:
+async def _read_snapshot(visit: Visit) -> Snapshot:
     key = visit.required("source"), visit.required("stream"), visit.number("version")
     return await visit.store.read_snapshot(*key)
 
@@ -31,37 +31,40 @@ async def _snapshot(visit: Visit) -> Snapshot:
 @page("/stores/{store}/snapshot")
 async def snapshot(visit: Visit) -> View:
     """Show the state that a snapshot holds."""
-    found = await _snapshot(visit)
-    return View("snapshot.html", snapshot=found, metadata=stored_metadata(found))
+    record = await _read_snapshot(visit)
+    return View("snapshot.html", snapshot=record, metadata=stored_metadata(record))
 
 
 @page("/stores/{store}/snapshot/data")
 async def data(visit: Visit) -> Response:
     """Send the data of a snapshot, byte for byte."""
     check_started_here(visit)
-    found = await _snapshot(visit)
-    name = f"{visit.store_id}-snapshot-{found.version}"
+    record = await _read_snapshot(visit)
+    name = f"{visit.store_id}-snapshot-{record.version}"
     headers = {"content-disposition": f'attachment; filename="{name}"'}
-    return Response(found.data, 200, headers, "application/octet-stream")
+    return Response(record.data, 200, headers, "application/octet-stream")
 
 
 @action("/stores/{store}/snapshot/delete", needs="write")
 async def delete(visit: Visit) -> Question:
     """Delete one snapshot."""
-    found, back = await _snapshot(visit), visit.url("/stores/{store}/snapshots")
+    record, back = await _read_snapshot(visit), visit.url("/stores/{store}/snapshots")
 
     async def submit(_: Form) -> Done:
-        entry = "SnapshotDeleted", await audited.stream(visit, found.stream, version=found.version)
-        await visit.store.delete_snapshot(found.source, found.stream, found.version)
+        entry = (
+            "SnapshotDeleted",
+            await audited.stream(visit, record.stream, version=record.version),
+        )
+        await visit.store.delete_snapshot(record.source, record.stream, record.version)
         return Done("Deleted the snapshot.", back, audit=entry)
 
     return Question(
-        f"Delete the snapshot of {found.stream} at version {found.version:,}?",
+        f"Delete the snapshot of {record.stream} at version {record.version:,}?",
         "Its state must then be computed from the events again. If some of these events are "
         "hidden, the state is lost.",
         "Delete snapshot",
         submit,
         back,
         is_dangerous=True,
-        subject=(found.version, found.created),
+        subject=(record.version, record.created),
     )

@@ -30,7 +30,7 @@ async def stores(visit: Visit) -> View:
     sort: Any = visit.choice("sort", *dict.fromkeys(("events", *get_args(m.StoreOrder))))
     is_reversed = visit.choice("order", "usual", "reversed") == "reversed"
     descending = (sort in _ASCENDING) == is_reversed
-    wanted = m.ListStoreRows(
+    query = m.ListStoreRows(
         search=visit.text("q"),
         show=show,
         sort=sort,
@@ -39,15 +39,15 @@ async def stores(visit: Visit) -> View:
         limit=PAGE_ROWS,
         period=period,
     )
-    listed = await attempt(visit.handle.administer(wanted))
-    rows = [] if isinstance(listed, PyesdbError) else listed.stores
+    listing = await attempt(visit.handle.administer(query))
+    rows = [] if isinstance(listing, PyesdbError) else listing.stores
     rates = [value or 0 for row in rows if row.rates for value in row.rates.values]
 
     return View(
         "stores.html",
         totals=totals,
-        listed=listed,
-        wanted=wanted,
+        listed=listing,
+        wanted=query,
         top_rate=max(rates, default=0),
         steps=steps,
     )
@@ -64,9 +64,9 @@ async def create_store(visit: Visit) -> Question:
     async def submit(form: Form) -> Done:
         store_id = form.required("id").strip()
         settings: Any = {
-            name: text.parse(name, given)
+            name: text.parse(name, value)
             for name in ("description", "tags")
-            if (given := form.text(name).strip())
+            if (value := form.text(name).strip())
         }
         await visit.db.create_store(store_id, template=form.text("template") or None, **settings)
         return Done(f"Created the store {store_id}.", visit.url("/stores/{store}", store=store_id))

@@ -48,7 +48,7 @@ async def stream(visit: Visit) -> View:
         version = None  # a number in the data
     last = visit.number("to") if version is None else version
     line = visit.trimmed("q") if version is None else ""
-    store, found, oldest, newest = await asyncio.gather(
+    store, previews, oldest, newest = await asyncio.gather(
         visit.handle.administer(a.DescribeStore(visit.store_id)),
         attempt(_search(visit, name, line, last)),
         attempt(visit.ask(b.Previews(stream=name, limit=1, backwards=False))),
@@ -56,26 +56,28 @@ async def stream(visit: Visit) -> View:
     )
     remember_store(visit)
 
-    def when(event: b.Preview) -> datetime:
+    def time_of(event: b.Preview) -> datetime:
         return formats.in_zone(event.time if clock == "happened" else event.created, visit.zone)
 
-    events = [] if isinstance(found, PyesdbError) else found.events
+    events = [] if isinstance(previews, PyesdbError) else previews.events
     is_newest = not visit.text("before") and (last is None or last >= info.version)
     top = events[0].position if events and is_newest else None
     entries: list[Entry] = []
     for event, older in zip(events[:PAGE_ROWS], [*events[1:], None], strict=False):
         first = "first" if event.version == info.first_version else ""
-        gap = first if older is None else _gap(when(event) - when(older))
+        gap = first if older is None else _format_gap(time_of(event) - time_of(older))
         is_open = event.position == visit.number("event")
         url = (
             visit.here(event=None, top=None)
             if is_open
             else visit.here(event=event.position, top=top)
         )
-        entries.append(Entry(event, when(event), gap, url))
+        entries.append(Entry(event, time_of(event), gap, url))
     positions = [entry.event.position for entry in entries]
-    following = None if isinstance(found, PyesdbError) else found.next
-    ends = [when(e) for p in (oldest, newest) if not isinstance(p, PyesdbError) for e in p.events]
+    next_before = None if isinstance(previews, PyesdbError) else previews.next
+    ends = [
+        time_of(e) for p in (oldest, newest) if not isinstance(p, PyesdbError) for e in p.events
+    ]
     bound: dict[str, object] = {"to": last}
     if positions and not is_newest:  # a read with a filter can end only at a position
         bound = {"before": positions[0] + 1} if line else {"to": events[0].version}
@@ -83,12 +85,12 @@ async def stream(visit: Visit) -> View:
         "stream.html",
         store=store,
         info=info,
-        found=found,
-        following=positions[-1] if len(events) > PAGE_ROWS else following,
+        found=previews,
+        following=positions[-1] if len(events) > PAGE_ROWS else next_before,
         is_newest=is_newest,
         days=[list(day) for _, day in groupby(entries, lambda entry: entry.when.date())],
         lanes=_lanes(entries, visit.number("event"), visit.zone) if len(entries) > 1 else None,
-        span=_span(sorted(ends), visit.zone),
+        span=_format_span(sorted(ends), visit.zone),
         clock=clock,
         code=visit.url("/stores/{store}/code", name=name, q=line, **bound),
         parked=await panel.parked_among(visit, positions),
@@ -108,12 +110,12 @@ async def _search(visit: Visit, name: str, line: str, last: int | None) -> b.Pre
     return await visit.ask(filter_line.search(line, query))
 
 
-def _gap(length: timedelta) -> str:
+def _format_gap(length: timedelta) -> str:
     sign = "+" if length > timedelta() else "\N{MINUS SIGN}"
     return sign + formats.duration(abs(length), 2) if length else "same time"
 
 
-def _span(ends: list[datetime], zone: tzinfo) -> str:
+def _format_span(ends: list[datetime], zone: tzinfo) -> str:
     """Format the dates of the first and the last event: "3 to 27 Jan 2013"."""
     if not ends:
         return ""
@@ -123,7 +125,7 @@ def _span(ends: list[datetime], zone: tzinfo) -> str:
     return " ".join([*first, "to", *last] if first else last)
 
 
-def _lanes(entries: list[Entry], opened: int | None, zone: tzinfo) -> Lanes:
+def _lanes(entries: list[Entry], open_position: int | None, zone: tzinfo) -> Lanes:
     times = [to_us(entry.when) for entry in entries]
     start, length = min(times), max(times) - min(times)
     types = dict(sorted({(entry.event.type_number, entry.event.type) for entry in entries}))
@@ -138,7 +140,7 @@ def _lanes(entries: list[Entry], opened: int | None, zone: tzinfo) -> Lanes:
             formats.colour(event.type_number),
             f"{event.type}, version {event.version:,}, {formats.moment(when, zone)}",
             url,
-            event.position == opened,
+            event.position == open_position,
         )
         for (event, when, _, url), time in zip(entries, times, strict=True)
     ]
@@ -147,19 +149,19 @@ def _lanes(entries: list[Entry], opened: int | None, zone: tzinfo) -> Lanes:
 
 def _ticks(start: int, length: int, zone: tzinfo) -> list[tuple[float, str]]:
     """Return round times within a period that is given in microseconds, and their labels."""
-    least_s = length / 1e6 / TICKS_MAX
-    days = int(least_s // _DAY_S) + 1
-    step_s = next((step for step in _TICK_STEPS_S if step >= least_s), days * _DAY_S)
+    min_step_s = length / 1e6 / TICKS_MAX
+    days = int(min_step_s // _DAY_S) + 1
+    step_s = next((step for step in _TICK_STEPS_S if step >= min_step_s), days * _DAY_S)
     step, begin = step_s * 1_000_000, formats.in_zone(to_datetime(start), zone)
     offset = (begin.utcoffset() or timedelta()) // timedelta(microseconds=1)
     ticks: list[tuple[float, str]] = []
     for time in range(start + -(start + offset) % step, start + length, step):
-        at = formats.in_zone(to_datetime(time), zone)
+        local = formats.in_zone(to_datetime(time), zone)
         if step_s >= 60 * _DAY_S:
-            label = f"{at:%b} {at.year}"
-        elif step_s >= _DAY_S or (step_s >= 3600 and at.hour == 0):
-            label = f"{at.day} {at:%b}"
+            label = f"{local:%b} {local.year}"
+        elif step_s >= _DAY_S or (step_s >= 3600 and local.hour == 0):
+            label = f"{local.day} {local:%b}"
         else:
-            label = f"{at:%H:%M}" if step_s >= 60 else f"{at:%H:%M:%S}"
+            label = f"{local:%H:%M}" if step_s >= 60 else f"{local:%H:%M:%S}"
         ticks.append(((time - start) / length, label))
     return ticks or [(0.5, formats.time(begin, zone))]

@@ -24,16 +24,18 @@ async def streams(visit: Visit) -> View:
     """Show one page of streams, by name. If no name begins with the text, look inside names."""
     show = visit.choice("show", "active", "all")
     text, match = visit.trimmed("q"), visit.choice("match", "start", "anywhere")
-    rows = partial(b.StreamRows, after=visit.text("after"), limit=PAGE_ROWS, deleted=show == "all")
+    rows_query = partial(
+        b.StreamRows, after=visit.text("after"), limit=PAGE_ROWS, deleted=show == "all"
+    )
     if text and not visit.text("match"):
-        first = await attempt(visit.ask(rows(text, after="", limit=1)))
+        first = await attempt(visit.ask(rows_query(text, after="", limit=1)))
         match = "anywhere" if first == b.StreamPage([], None) else "start"
-    query = rows(text) if match == "start" else b.StreamSearch(rows(), text)
-    listed = await attempt(visit.ask(query))
-    return await store_view(visit, "streams.html", found=listed, show=show, match=match)
+    query = rows_query(text) if match == "start" else b.StreamSearch(rows_query(), text)
+    listing = await attempt(visit.ask(query))
+    return await store_view(visit, "streams.html", found=listing, show=show, match=match)
 
 
-def _page_of(visit: Visit) -> str:
+def _stream_url(visit: Visit) -> str:
     return visit.url("/stores/{store}/stream", name=visit.text("name"))
 
 
@@ -60,7 +62,7 @@ async def retention(visit: Visit) -> Question:
         hiding.confirm(form, info.stream, before, after)
         entry = "StreamRetentionChanged", await audited.stream(visit, info.stream, settings=new)
         await visit.store.set_stream_metadata(info.stream, **new)
-        return Done("Saved the retention of this stream.", _page_of(visit), audit=entry)
+        return Done("Saved the retention of this stream.", _stream_url(visit), audit=entry)
 
     age = duration_text(info.max_age.total_seconds()) if info.max_age else ""
     fields = [
@@ -72,7 +74,7 @@ async def retention(visit: Visit) -> Question:
         "field leaves the limit to the store's settings."
     )
     title, limits = f"Retention of {info.stream}", (info.max_age, info.max_count)
-    return Question(title, about, "Save", submit, _page_of(visit), fields, subject=limits)
+    return Question(title, about, "Save", submit, _stream_url(visit), fields, subject=limits)
 
 
 @action("/stores/{store}/stream/truncate", needs="manage")
@@ -84,10 +86,10 @@ async def truncate(visit: Visit) -> Question:
         form.required("version")
         version = form.number("version") or 0
         entry = "StreamTruncated", await audited.stream(visit, info.stream, before_version=version)
-        after = await visit.store.truncate_stream(info.stream, before_version=version)
+        result = await visit.store.truncate_stream(info.stream, before_version=version)
         return Done(
-            f"Truncated. The stream has {counted(after.count, 'event')}.",
-            _page_of(visit),
+            f"Truncated. The stream has {counted(result.count, 'event')}.",
+            _stream_url(visit),
             audit=entry,
         )
 
@@ -97,7 +99,7 @@ async def truncate(visit: Visit) -> Question:
         f"The events before this version are hidden permanently. {_UNTIL_SCAVENGE}",
         "Truncate",
         submit,
-        _page_of(visit),
+        _stream_url(visit),
         [Field("version", "First version to keep", hint=hint, required=True)],
         is_dangerous=True,
     )
@@ -111,14 +113,14 @@ async def delete(visit: Visit) -> Question:
     async def submit(form: Form) -> Done:
         entry = "StreamDeleted", await audited.stream(visit, info.stream, events=info.count)
         await visit.store.delete_stream(info.stream, expected=info.version)
-        return Done("Deleted the stream.", _page_of(visit), audit=entry)
+        return Done("Deleted the stream.", _stream_url(visit), audit=entry)
 
     return Question(
         f"Delete {info.stream} with its {counted(info.count, 'event')}?",
         f"The events are hidden permanently. {_UNTIL_SCAVENGE} An append revives the stream.",
         "Delete stream",
         submit,
-        _page_of(visit),
+        _stream_url(visit),
         is_dangerous=True,
         subject=info.version,
     )
@@ -134,14 +136,14 @@ async def tombstone(visit: Visit) -> Question:
         expected = StreamState.NO_STREAM if is_unused else info.version
         entry = "StreamTombstoned", await audited.stream(visit, info.stream, events=info.count)
         await visit.store.tombstone_stream(info.stream, expected=expected, missing_ok=is_unused)
-        return Done("Tombstoned the stream.", _page_of(visit), audit=entry)
+        return Done("Tombstoned the stream.", _stream_url(visit), audit=entry)
 
     return Question(
         f"Tombstone {info.stream} with its {counted(info.count, 'event')}?",
         f"The events are hidden permanently. {_UNTIL_SCAVENGE} The name can never be used again.",
         "Tombstone stream",
         submit,
-        _page_of(visit),
+        _stream_url(visit),
         is_dangerous=True,
         name_to_type=info.stream,
         subject=info.version,

@@ -26,7 +26,7 @@ _ASCENDING = ("attention", "store", "name")
 """The columns whose first click sorts in ascending order."""
 _CLAUSES_SHOWN, _NAMES_SHOWN = 10, 20
 _SAMPLED_MAX = 100
-"""A sample has this many subscriptions of each store."""
+"""The maximum number of subscriptions that are sampled in each store."""
 
 
 def page_of(visit: Visit) -> str:
@@ -46,7 +46,7 @@ async def all_subscriptions(visit: Visit) -> View:
     show: Any = visit.choice("show", "all", "attention")
     sort: Any = visit.choice("sort", *get_args(m.SubscriptionOrder))
     is_reversed = visit.choice("order", "usual", "reversed") == "reversed"
-    wanted = m.ListSubscriptionRows(
+    query = m.ListSubscriptionRows(
         search=visit.text("q"),
         show=show,
         sort=sort,
@@ -55,19 +55,19 @@ async def all_subscriptions(visit: Visit) -> View:
         limit=PAGE_ROWS,
         period=visit.period,
     )
-    listed = await attempt(visit.handle.administer(wanted))
-    return View("subscriptions.html", listed=listed, wanted=wanted, sampled_max=_SAMPLED_MAX)
+    listing = await attempt(visit.handle.administer(query))
+    return View("subscriptions.html", listed=listing, wanted=query, sampled_max=_SAMPLED_MAX)
 
 
 async def _rows(visit: Visit, states: list[b.SubscriptionState]) -> list[m.SubscriptionListRow]:
-    """Combine the present figures of subscriptions with their sampled curves."""
-    wanted = m.ListSubscriptionRows(store_id=visit.store_id, limit=_SAMPLED_MAX)
-    only = states[0].info.name if len(states) == 1 else None
-    listed = await attempt(visit.handle.administer(replace(wanted, name=only, period=visit.period)))
-    sampled = {} if isinstance(listed, PyesdbError) else {r.name: r for r in listed.subscriptions}
+    """Combine the current state of subscriptions with their sampled curves."""
+    query = m.ListSubscriptionRows(store_id=visit.store_id, limit=_SAMPLED_MAX)
+    name = states[0].info.name if len(states) == 1 else None
+    listing = await attempt(visit.handle.administer(replace(query, name=name, period=visit.period)))
+    samples = {} if isinstance(listing, PyesdbError) else {r.name: r for r in listing.subscriptions}
 
-    def row(state: b.SubscriptionState) -> m.SubscriptionListRow:
-        info, known = state.info, sampled.get(state.info.name)
+    def to_row(state: b.SubscriptionState) -> m.SubscriptionListRow:
+        info, sample = state.info, samples.get(state.info.name)
         return m.SubscriptionListRow(
             store_id=visit.store_id,
             name=info.name,
@@ -80,31 +80,31 @@ async def _rows(visit: Visit, states: list[b.SubscriptionState]) -> list[m.Subsc
             deferred=info.deferred,
             consumers=info.consumers,
             last_reason=state.last_reason,
-            attention=known.attention if known else [],
-            lag_curve=known and known.lag_curve,
-            lag_s_curve=known and known.lag_s_curve,
-            in_flight_curve=known and known.in_flight_curve,
-            parked_curve=known and known.parked_curve,
+            attention=sample.attention if sample else [],
+            lag_curve=sample and sample.lag_curve,
+            lag_s_curve=sample and sample.lag_s_curve,
+            in_flight_curve=sample and sample.in_flight_curve,
+            parked_curve=sample and sample.parked_curve,
         )
 
-    return [row(state) for state in states]
+    return [to_row(state) for state in states]
 
 
 @page("/stores/{store}/subscriptions")
 async def subscriptions(visit: Visit) -> View:
     """Show one page of a store's subscriptions, by name."""
-    found = await attempt(visit.ask(b.SubscriptionStates(None, visit.text("after"), PAGE_ROWS)))
-    rows = [] if isinstance(found, PyesdbError) else await _rows(visit, found.subscriptions)
-    return await store_view(visit, "store-subscriptions.html", found=found, rows=rows)
+    states = await attempt(visit.ask(b.SubscriptionStates(None, visit.text("after"), PAGE_ROWS)))
+    rows = [] if isinstance(states, PyesdbError) else await _rows(visit, states.subscriptions)
+    return await store_view(visit, "store-subscriptions.html", found=states, rows=rows)
 
 
 @page("/stores/{store}/subscription")
 async def subscription(visit: Visit) -> View:
     """Show a subscription with its parked events: their reasons, and one page of the events."""
     name, state = visit.text("name"), await state_of(visit)
-    listed = b.ParkedPreviews(name, visit.text("group") or None, visit.number("after") or 0)
+    query = b.ParkedPreviews(name, visit.text("group") or None, visit.number("after") or 0)
     rows, summary, parked = await asyncio.gather(
-        _rows(visit, [state]), attempt(visit.ask(b.ParkedGroups(name))), attempt(visit.ask(listed))
+        _rows(visit, [state]), attempt(visit.ask(b.ParkedGroups(name))), attempt(visit.ask(query))
     )
     positions = [] if isinstance(parked, PyesdbError) else [p.event.position for p in parked.events]
     clauses = state.info.select.clauses
@@ -132,7 +132,7 @@ def _conditions(clause: Clause) -> list[list[str]]:
     def value(key: str) -> str:
         return json.dumps(scalar_of_key(key), ensure_ascii=False)
 
-    found = [
+    conditions = [
         any_of("type", clause.types or ()),
         any_of("stream", clause.streams or ()),
         *([f"type:{pattern}"] for pattern in clause.type_patterns),
@@ -140,7 +140,7 @@ def _conditions(clause: Clause) -> list[list[str]]:
         *([filter_line.spelled("tag", tag)] for tag in clause.tags),
         *([f"data.{path}:{value(key)}"] for path, key in clause.payload),
     ]
-    return [terms for terms in found if terms]
+    return [terms for terms in conditions if terms]
 
 
 # -- actions
@@ -148,31 +148,34 @@ def _conditions(clause: Clause) -> list[list[str]]:
 
 def _setting_fields(settings: Any) -> list[Field]:
     orders = {"stream": "In order within each stream", "none": "In any order"}
-    poisons = {"park_stream": "Park it, and hold its stream", "park_event": "Park only the event"}
+    poison_policies = {
+        "park_stream": "Park it, and hold its stream",
+        "park_event": "Park only the event",
+    }
     timeout = duration_text(settings["ack_timeout"])
     fields = [
         Field("max_retries", "Retries", settings["max_retries"], "After the first attempt."),
         Field("ack_timeout", "Ack timeout", timeout, "Then the event is delivered again."),
         Field("order", "Deliver", settings["order"], choices=orders),
-        Field("on_poison", "After the last retry", settings["on_poison"], choices=poisons),
+        Field("on_poison", "After the last retry", settings["on_poison"], choices=poison_policies),
         Field("window", "Window", settings["window"], "The most events in flight at once."),
     ]
     return [field._replace(is_half=True) for field in fields]
 
 
-def _settings(form: Form) -> Any:
+def _parse_settings(form: Form) -> Any:
     """Return the settings of a form. Empty inputs are left out."""
     timeout = form.text("ack_timeout").strip()
-    given = {
+    values = {
         "max_retries": form.number("max_retries"),
         "window": form.number("window"),
         "ack_timeout": text.duration(timeout, "The ack timeout") if timeout else None,
         "order": form.text("order") or None,
         "on_poison": form.text("on_poison") or None,
     }
-    if given["order"] == "none":  # events without an order never wait for a parked event
-        given["on_poison"] = "park_event"
-    return {name: value for name, value in given.items() if value is not None}
+    if values["order"] == "none":  # events without an order never wait for a parked event
+        values["on_poison"] = "park_event"
+    return {name: value for name, value in values.items() if value is not None}
 
 
 def _start_field(label: str) -> Field:
@@ -180,7 +183,7 @@ def _start_field(label: str) -> Field:
     return Field("after", label, "0", hint, required=True)
 
 
-def _start(form: Form) -> int | Literal["end"]:
+def _parse_start(form: Form) -> int | Literal["end"]:
     is_end = form.required("after").strip().lower() == "end"
     return "end" if is_end else form.number("after") or 0
 
@@ -194,7 +197,9 @@ async def create(visit: Visit) -> Question:
         store_id, name = visit.store_id or form.required("store").strip(), form.trimmed("name")
         selector = filter_line.selector(filter_line.parse(form.text("q"))) or select.everything
         store = visit.handle.store(store_id)
-        await store.save_subscription(name, selector, after=_start(form), **_settings(form))
+        await store.save_subscription(
+            name, selector, after=_parse_start(form), **_parse_settings(form)
+        )
         address = visit.url("/stores/{store}/subscription", store=store_id, name=name)
         return Done(f"Created the subscription {name}.", address)
 
@@ -226,7 +231,7 @@ async def edit(visit: Visit) -> Question:
     info = state.info
 
     async def submit(form: Form) -> Done:
-        await visit.store.update_subscription(info.name, **_settings(form))
+        await visit.store.update_subscription(info.name, **_parse_settings(form))
         return Done("Saved the settings.", page_of(visit))
 
     about = "The settings apply at once. The selector cannot be changed."
@@ -242,10 +247,10 @@ async def reset(visit: Visit) -> Question:
     info = state.info
 
     async def submit(form: Form) -> Done:
-        after = await visit.store.reset_subscription(info.name, after=_start(form))
-        entry = "SubscriptionReset", audited.subscription(state, new_position=after.position)
+        result = await visit.store.reset_subscription(info.name, after=_parse_start(form))
+        entry = "SubscriptionReset", audited.subscription(state, new_position=result.position)
         return Done(
-            f"Reset {info.name} to position {after.position:,}.", page_of(visit), audit=entry
+            f"Reset {info.name} to position {result.position:,}.", page_of(visit), audit=entry
         )
 
     return Question(

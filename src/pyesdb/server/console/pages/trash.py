@@ -21,40 +21,40 @@ async def _exists(visit: Visit, store_id: str) -> bool:
 @page("/trash")
 async def trash(visit: Visit) -> View:
     """Show one page of removed stores, by id. Several stores may have had the same id."""
-    found = await visit.db.trash()
+    stores = await visit.db.trash()
     by_id: dict[str, list[TrashedStore]] = {}
-    for store in reversed(found):  # the newest removal first
+    for store in reversed(stores):  # the newest removal first
         if visit.text("q").strip().lower() in store.store_id:
             by_id.setdefault(store.store_id, []).append(store)
     ids = sorted(store_id for store_id in by_id if store_id > visit.text("after"))
-    shown = ids[:PAGE_ROWS]
+    page_ids = ids[:PAGE_ROWS]
     return View(
         "trash.html",
-        found=found,
-        rows=[by_id[store_id] for store_id in shown],
-        following=shown[-1] if ids[PAGE_ROWS:] else None,
+        found=stores,
+        rows=[by_id[store_id] for store_id in page_ids],
+        following=page_ids[-1] if ids[PAGE_ROWS:] else None,
     )
 
 
-async def _trashed(visit: Visit, incarnation: int | None = None) -> TrashedStore:
+async def _find_in_trash(visit: Visit, incarnation: int | None = None) -> TrashedStore:
     """Return a removed store with the id in the parameter `id`, by default the last one."""
     store_id = visit.required("id")
-    found = [
+    matches = [
         store
         for store in await visit.db.trash()
         if store.store_id == store_id and incarnation in (None, store.incarnation)
     ]
-    if not found:
+    if not matches:
         raise StoreNotFound(
             f"The trash has no store {store_id!r:.80}. It may have been recovered or erased."
         )
-    return found[-1]
+    return matches[-1]
 
 
 @action("/trash/recover", needs="manage")
 async def recover(visit: Visit) -> Question:
     """Recover the store that was removed last under an id."""
-    store = await _trashed(visit)
+    store = await _find_in_trash(visit)
 
     async def submit(form: Form) -> Done:
         target = form.required("as").strip()
@@ -76,12 +76,12 @@ async def recover(visit: Visit) -> Question:
 @action("/trash/erase", needs="manage")
 async def erase(visit: Visit) -> Question:
     """Erase one removed store. Other stores that have or had its id stay."""
-    store, back = await _trashed(visit, visit.number("incarnation")), visit.url("/trash")
+    store, back = await _find_in_trash(visit, visit.number("incarnation")), visit.url("/trash")
 
     async def submit(_: Form) -> Done:
         await visit.db.erase_from_trash(store.store_id, incarnation=store.incarnation)
-        rest = " Each node deletes its files when it is running." if visit.options.nodes else ""
-        return Done(f"Erased the store {store.store_id}.{rest}", back)
+        note = " Each node deletes its files when it is running." if visit.options.nodes else ""
+        return Done(f"Erased the store {store.store_id}.{note}", back)
 
     return Question(
         f"Erase {store.store_id}, which was removed {formats.ago(store.removed)}?",
