@@ -53,7 +53,7 @@ class PooledRead:
         return self._read.head
 
     def begin(self) -> Awaitable[list[RecordedEvent]]:
-        """Fix the end and return the first page."""
+        """Determine where the read ends, and return the first page."""
         return self._store.in_pool(self._read.begin)
 
     def piece(self) -> Awaitable[list[RecordedEvent]]:
@@ -116,7 +116,7 @@ class AsyncEmbeddedStore:
         return outcome
 
     def ask(self, query: Query[T], timeout_s: float | None = None) -> Awaitable[T]:
-        """The answer to a query."""
+        """Run a query."""
         if query.__class__ is Sql:  # it may take seconds, and cancelling must end it
             return self._database.run_long(
                 lambda report: cast(T, self._store.sql(cast(Sql, query), timeout_s, report.check)),
@@ -125,15 +125,15 @@ class AsyncEmbeddedStore:
         return self.in_pool(lambda: self._store.ask(query))
 
     def catch_up(self, timeout_s: float) -> Awaitable[None]:
-        """Let reads after this call see everything that was committed before it."""
+        """Wait until reads see everything that was committed before this call."""
         return self.in_pool(lambda: self._store.catch_up(timeout_s))
 
     def read(self, query: ReadStream | ReadAll) -> PooledRead:
-        """A read, not begun."""
+        """Create a read without starting it."""
         return PooledRead(self, self._store.read(query))
 
     def run(self, job: Job[T], on_progress: "OnProgress | None") -> Awaitable[T]:
-        """Do long work; `on_progress` is called on another thread."""
+        """Run a long job. `on_progress` is called on another thread."""
         return self._database.run_long(
             lambda report: self._store.run(job, report if on_progress else None, report.check),
             on_progress,
@@ -176,11 +176,11 @@ class AsyncEmbeddedDatabase:
         self, store_id: str, types: "Types | None", timeout_s: float | None
     ) -> AsyncEmbeddedStore:
         """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting."""
-        found = await self.in_pool(lambda: self._database.find(store_id, types, timeout_s))
-        return AsyncEmbeddedStore(self, found)
+        store = await self.in_pool(lambda: self._database.find(store_id, types, timeout_s))
+        return AsyncEmbeddedStore(self, store)
 
     async def administer(self, request: Request[T], on_progress: "OnProgress | None" = None) -> T:
-        """The answer to a request about stores; `on_progress` is called on another thread."""
+        """Run an administrative request. `on_progress` is called on another thread."""
         if not request.LONG:
             return await self.in_pool(lambda: self._database.administer(request))
         return await self.run_long(partial(self._database.administer, request), on_progress)

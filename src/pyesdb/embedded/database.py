@@ -1,4 +1,4 @@
-"""A directory in this process, as the public classes use it."""
+"""The database backend for a directory that this process has opened."""
 
 import warnings
 from os import PathLike
@@ -39,7 +39,7 @@ def open_directory(target: str | PathLike[str] | None, **arguments: Any) -> "Emb
 
 
 def node_of(database: "Database") -> Node:
-    """The node of a database in this process; raises RequestError for another one."""
+    """The node of a database in this process; raises RequestError for a remote one."""
     backend = backend_of(database)
     if not isinstance(backend, EmbeddedDatabase):
         raise RequestError(
@@ -64,7 +64,7 @@ class EmbeddedDatabase:
         self.identity = opened.node.database
         self.stores_changed = opened.node.watch.changed
         self.samples = Figures()
-        self.handlers = {each.kind: each for each in (*HANDLERS, *self.samples.handlers())}
+        self.handlers = {handler.kind: handler for handler in (*HANDLERS, *self.samples.handlers())}
 
     def __str__(self) -> str:
         return "closed" if self._node is None else str(self._node.base)
@@ -92,7 +92,7 @@ class EmbeddedDatabase:
         try:
             self.administer(a.CreateStore(self.default, {}, exist_ok=True))
         except OutcomeUnknown:
-            if newer := self.node.system.newer_entry:  # an empty node has met it in the log
+            if newer := self.node.system.newer_entry:  # an empty node found it in the log
                 raise newer from None
             raise
 
@@ -107,16 +107,17 @@ class EmbeddedDatabase:
         on_progress: "OnProgress | None" = None,
         visible: Visible = everything,
     ) -> T:
-        """The answer to a request about stores. Lists show the stores that `visible` accepts."""
+        """Run an administrative request. Lists include only the stores that `visible` accepts."""
         context, handler = self.context(on_progress, visible), self.handlers.get(type(request))
         if handler is None:
             refuse_without_cluster()
         if request.CHANGES:
             context.node.writable()
         request = validate(request)
-        is_plain = handler.skips_barrier and handler.skips_barrier(context, request)
-        if request.needs_newest_catalog() and not is_plain:
-            system = self.node.system  # a late node would refuse the change, or find nothing to do
+        skips_barrier = handler.skips_barrier and handler.skips_barrier(context, request)
+        if request.needs_newest_catalog() and not skips_barrier:
+            # A lagging node would refuse the change, or find nothing to do.
+            system = self.node.system
             system.catch_up(system.config.timeout)
         return cast(T, handler.run(context, request))
 
@@ -126,7 +127,7 @@ class EmbeddedDatabase:
         return RequestContext(self.node, *options, on_progress, visible)
 
     def figures(self, visible: Visible) -> list[StoreFigures]:
-        """The figures of the stores that `visible` accepts; nothing is read of the others."""
+        """The statistics of the stores that `visible` accepts. Other stores are not read."""
         return self.administer(a.ListFigures(), None, visible)
 
     def close_files(self, store_id: str) -> None:
@@ -147,7 +148,7 @@ class EmbeddedDatabase:
             release(node, self._keys)
 
     def warn_if_open(self) -> None:
-        """Warn that the database was not closed, and close it. Nothing is damaged by that."""
+        """Warn that the database was not closed, and close it. No data is damaged."""
         if self._node is not None and self._node.ended is None:
             warnings.warn(
                 f"unclosed database {self._node.base}: use `with`, or call close()",

@@ -30,7 +30,7 @@ def _refuse_without_server(*_: object) -> NoReturn:
 
 
 def _describe_server(context: RequestContext, _: object) -> ServerState:
-    from pyesdb.wire.messages import package_version  # programs without a server do not
+    from pyesdb.wire.messages import package_version  # few programs need this module
 
     periods, now = context.node.periods, to_datetime(now_us())
     raft_group = periods.raft_group if periods else ""

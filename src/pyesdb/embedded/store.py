@@ -1,4 +1,4 @@
-"""One store of a directory in this process, as the public classes use it."""
+"""The backend for one store of a directory that this process has opened."""
 
 from collections.abc import Callable
 from functools import partial
@@ -46,7 +46,7 @@ class TypedSource:
         return self._runtime.names
 
     def ask_briefly(self, question: Callable[[Reader], Any]) -> Any:
-        """Call a question with a read connection."""
+        """Run a function with a read connection."""
         return self._runtime.ask_briefly(question)
 
 
@@ -77,7 +77,7 @@ class EmbeddedStore:
         return self.node.replication is not None
 
     def token(self, applied: int = 0) -> Token:
-        """Names the last entry that a call of this process has seen, and at least `applied`."""
+        """A token for the last entry that this process has seen, or `applied` if that is later."""
         return Token(self.incarnation, max(applied, self.runtime.applier.newest))
 
     def submit(self, command: Command, timeout_s: float | None = None) -> Outcome:
@@ -109,11 +109,11 @@ class EmbeddedStore:
         return self.runtime.queue.lock_holder()
 
     def is_away(self, error: BaseException) -> bool:
-        """A directory is never away."""
+        """Always False, because a local directory is never unreachable."""
         return False
 
     def ask(self, query: Query[T], timeout_s: float | None = None) -> T:
-        """The answer to a query."""
+        """Run a query."""
         if query.__class__ is Sql:
             return cast(T, self.sql(cast(Sql, query), timeout_s))
         runtime = self.runtime
@@ -134,12 +134,12 @@ class EmbeddedStore:
         return run_sql(self.runtime, query, limit, going)
 
     def catch_up(self, timeout_s: float) -> None:
-        """Let reads after this call see everything that was committed before it."""
+        """Wait until reads see everything that was committed before this call."""
         self.runtime.catch_up(timeout_s)
 
     def read(self, query: ReadStream | ReadAll) -> StreamRead | AllRead:
-        """A read, not begun."""
-        if query.__class__ is ReadStream:  # not through `read_of`: a short read would notice
+        """Create a read without starting it."""
+        if query.__class__ is ReadStream:  # skips `read_of`, which would slow down short reads
             return StreamRead(self._source, query)  # pyright: ignore[reportArgumentType]
         return read_of(self._source, query)
 
@@ -149,40 +149,43 @@ class EmbeddedStore:
         on_progress: "OnProgress | None",
         going: Callable[[], None] = lambda: None,
     ) -> T:
-        """Do long work. `going` is called between its steps, and may raise an error to end it."""
-        wanted = cast(Verify | Scavenge, job)
-        if isinstance(wanted, Scavenge):
-            return cast(T, self._scavenge(wanted, on_progress, going))
+        """Run a long job. `going` is called between steps, and may raise an error to cancel it."""
+        typed_job = cast(Verify | Scavenge, job)
+        if isinstance(typed_job, Scavenge):
+            return cast(T, self._scavenge(typed_job, on_progress, going))
         return cast(T, self._verify(on_progress, going))
 
     def _scavenge(
-        self, job: Scavenge, on_progress: "OnProgress | None", going: Callable[[], None]
+        self, job: Scavenge, on_progress: "OnProgress | None", check_cancelled: Callable[[], None]
     ) -> ScavengeResult:
         limit = self.runtime.config.timeout
         return scavenging.scavenge(
-            self.node, self.runtime, limit, on_progress, going, rewrite=job.rewrite
+            self.node, self.runtime, limit, on_progress, check_cancelled, rewrite=job.rewrite
         )
 
-    def _verify(self, on_progress: "OnProgress | None", going: Callable[[], None]) -> VerifyResult:
-        """Verify the file; the end of the database or of the store ends it between pages."""
+    def _verify(
+        self, on_progress: "OnProgress | None", check_cancelled: Callable[[], None]
+    ) -> VerifyResult:
+        """Verify the file. If the database or the store ends, verification stops between pages."""
         runtime = self.runtime
-        # not the id: a store that was recovered under another one keeps its file as it is
+        # The id is not compared, because a recovery under another id leaves the old one in the
+        # file.
         identity = {"database": self.node.database, "incarnation": runtime.incarnation}
 
-        def told(done: int, total: int) -> None:
+        def report_progress(done: int, total: int) -> None:
             if runtime.ended is not None:
                 raise runtime.ended
-            going()
+            check_cancelled()
             if on_progress is not None:
                 on_progress(done, total)
 
         try:
             runtime.check_log()
             result = runtime.ask(
-                lambda reader: checking.verify(reader, runtime.path, identity, told)
+                lambda reader: checking.verify(reader, runtime.path, identity, report_progress)
             )
         except Corrupt as error:
-            return checking.unreadable(runtime.path, error, told)
+            return checking.unreadable(runtime.path, error, report_progress)
         if result.ok:
             runtime.clear_failure()
         elif self.node.replication is not None:

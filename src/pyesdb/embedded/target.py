@@ -71,9 +71,9 @@ def open_target(
 ) -> Opened:
     """The node of a target, and the defaults for stores that are created through this handle.
 
-    `taking_over`: whether the settings are those of a cluster that is about to get the directory.
+    `taking_over`: the settings belong to a cluster that is about to take over the directory.
     """
-    place = parse(target)
+    location = parse(target)
     check_bool(create, "create")
     check_bool(read_only, "read_only")
     check_bool(exclusive, "exclusive")
@@ -88,14 +88,14 @@ def open_target(
         for name in sorted(CLUSTER_SINCE.keys() & loaded.given.keys()):
             check_cluster_setting(replication, name, *loaded.given[name])
     max_stores: int | None = loaded.process("max_stores")
-    if place == ":memory:":
+    if location == ":memory:":
         server["durability"] = "os"
         node = open_memory(keys)
     else:
-        base = directory(place, depth=3)
+        base = directory(location, depth=3)
         exists = is_database(base)
         if not exists:
-            _refuse_variable(place)
+            _refuse_variable(location)
         file_systems.check(base, exists=exists, allowed=_any_file_system(loaded))
         if exists and keys is not None and (fault := keys.fault()):
             warnings.warn(f"{fault}: encrypted stores cannot be opened", UserWarning, stacklevel=4)
@@ -107,7 +107,8 @@ def open_target(
             keys=keys,
             replication=replication,
         )
-    if "max_open_stores" in loaded.given:  # of the directory in this process: the last one counts
+    # The limit applies to the whole node, so the last open wins.
+    if "max_open_stores" in loaded.given:
         node.opened.budget.stores = loaded.process("max_open_stores") or STORES_MAX
     if "memory_budget_bytes" in loaded.given:
         node.opened.budget.memory = loaded.process("memory_budget_bytes") or default_memory()
@@ -121,13 +122,13 @@ def open_target(
 def closed_target(
     target: str | PathLike[str] | None, config: Config | None
 ) -> tuple[Path, KeySource | None]:
-    """A directory that is not opened, and the keys of its stores; raises InvalidTarget."""
-    place = parse(target)
-    if place == ":memory:":
+    """Resolve a directory and its keys without opening it. Raises InvalidTarget."""
+    location = parse(target)
+    if location == ":memory:":
         raise InvalidTarget('":memory:" has no files to work on: specify a directory')
     loaded = load(config, os.environ)
     keys = None if loaded.encryption is None else KeySource.from_config(loaded.encryption)
-    base = directory(place, depth=2)
+    base = directory(location, depth=2)
     file_systems.check(base, exists=True, allowed=_any_file_system(loaded))
     return base, keys
 
@@ -160,12 +161,12 @@ def directory(place: str, depth: int = 1) -> Path:
     return literal
 
 
-def _refuse_variable(place: str) -> None:
+def _refuse_variable(target: str) -> None:
     """Raise InvalidTarget for `$HOME/shop`: systemd and env files do not expand variables."""
-    found = _VARIABLE.match(place)
-    if found and found[1] in os.environ:
+    match = _VARIABLE.match(target)
+    if match and match[1] in os.environ:
         raise InvalidTarget(
-            f"{place} begins with the variable {found[1]}, which only a shell expands: write the "
+            f"{target} begins with the variable {match[1]}, which only a shell expands: write the "
             "expanded path, or ~ for the home directory"
         )
 
@@ -175,9 +176,9 @@ def _any_file_system(loaded: Loaded) -> bool:
 
 
 def _arguments(durability: object, timeout: object) -> dict[str, Any]:
-    """The settings that the arguments of `open` set: those that differ from their default."""
-    given = checked({"durability": durability, "timeout": timeout})
-    return {name: value for name, value in given.items() if value != BY_NAME[name].default}
+    """Return the arguments of `open` that differ from their defaults, as settings."""
+    settings = checked({"durability": durability, "timeout": timeout})
+    return {name: value for name, value in settings.items() if value != BY_NAME[name].default}
 
 
 def default_store() -> str:
