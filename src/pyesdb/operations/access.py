@@ -1,6 +1,6 @@
 """Access tokens of a server: add, rotate, remove, list.
 
-They work on the directory, also while a server offers it, and on a server with the right "admin".
+They work on the directory, even while a server uses it, and on a server with the right "admin".
 """
 
 from collections.abc import Iterable

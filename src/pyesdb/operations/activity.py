@@ -1,4 +1,4 @@
-"""What all stores of a database are doing: their figures at a moment, and rates between two."""
+"""The activity of all stores: samples of their statistics, and rates between two samples."""
 
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -14,7 +14,7 @@ from pyesdb.telemetry.clock import now_us
 
 @dataclass(frozen=True)
 class Sample:
-    """The figures of all stores, and of the server's clients, at a moment."""
+    """The statistics of all stores, and of the server's clients, at a moment."""
 
     stores: tuple[StoreFigures, ...]
     clients: tuple[ClientFigures, ...]
@@ -47,7 +47,7 @@ class Sample:
 
 
 def sample(db: pyesdb.Database) -> Sample:
-    """The figures of now. Taking them keeps no store open."""
+    """Sample the current statistics. This keeps no store open."""
     backend = backend_of(db)
     stores = backend.administer(ListFigures())
     return Sample(tuple(stores), tuple(backend.administer(ListClients())))

@@ -43,12 +43,12 @@ def _is_dated(name: str, store_id: str, suffix: str) -> bool:
 
 def ids_in(directory: str | PathLike[str]) -> list[str]:
     """The store ids that have a folder in a directory of backups. `lost+found` is not one."""
-    found: list[str] = []
+    ids: list[str] = []
     for path in Path(directory).iterdir():
         with suppress(pyesdb.InvalidStoreId):
             if check_store_id(path.name) and path.is_dir():
-                found.append(path.name)
-    return sorted(found)
+                ids.append(path.name)
+    return sorted(ids)
 
 
 def new_name(store_id: str) -> str:

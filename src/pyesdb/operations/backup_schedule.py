@@ -22,16 +22,16 @@ from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
 CHECK_S = 60.0
-"""How often to look for stores that are due."""
+"""How often to check for stores that are due."""
 WATCH_S = 1.0
 """How often to check whether the catalog has changed."""
 RETRY_S = 600.0
-"""When a store is due again whose backup failed or was stale."""
+"""The delay before a failed or stale backup is retried."""
 _STOP_S = 10.0
 
 
 class _Stopped(Exception):
-    """The server stops in the middle of a backup, which leaves no file."""
+    """The server is shutting down during a backup. No file is left."""
 
 
 class BackupSchedule:
@@ -50,7 +50,7 @@ class BackupSchedule:
         self.newest: dict[str, float] = {}
         """When the newest current backup of each store was begun; 0: it has none."""
         self._stop = threading.Event()
-        self._recording = threading.Lock()
+        self._record_lock = threading.Lock()
         """Keeps one thread from writing an older summary over a newer one."""
 
     def back_up_due(self) -> list[str]:
@@ -62,13 +62,15 @@ class BackupSchedule:
         }
         for store_id in set(self.newest).difference(stores):
             self.newest.pop(store_id, None)
-        done: list[str] = []
+        attempted: list[str] = []
         for store_id, info in stores.items():
             if self._stop.is_set() or self._due[info.incarnation] > now_us() / 1e6:
                 continue
             with node_of(self._db).opened.visit(store_id, keep_if_used=False):
-                row, _ = back_up_one(self._db, self._directory, store_id, self._keep, self._going)
-            done.append(store_id)
+                row, _ = back_up_one(
+                    self._db, self._directory, store_id, self._keep, self._check_running
+                )
+            attempted.append(store_id)
             if row.error:
                 logger.error("The backup of store %s failed: %s", store_id, row.error)
             if row.info is None or row.info.stale:
@@ -76,19 +78,19 @@ class BackupSchedule:
             else:
                 self.newest[store_id] = time_of(Path(row.info.path))
                 self._due[info.incarnation] = self.newest[store_id] + self._every_s
-        if done:
-            logger.info("%d stores were due for a backup", len(done))
-        self._record(always=bool(done))
+        if attempted:
+            logger.info("%d stores were due for a backup", len(attempted))
+        self._record(always=bool(attempted))
         try:
             rotate_erased(self._directory, self._keep, set(stores), self._every_s)
         except OSError as error:
             logger.error("Backups of erased stores were not deleted: %s", error)
-        return done
+        return attempted
 
     def _record(self, *, always: bool) -> None:
         """Record the catalog. After a failure, the next `back_up_due` tries again."""
         try:
-            with self._recording:
+            with self._record_lock:
                 record_catalog(self._db, self._directory, always=always)
         except (pyesdb.DatabaseClosed, pyesdb.Forked):
             raise
@@ -113,7 +115,7 @@ class BackupSchedule:
             is_last = self._stop.wait(WATCH_S)
 
     def _first_due(self, info: pyesdb.StoreInfo) -> float:
-        """When a store is due by the backups that exist. Those of another history do not count."""
+        """Derive a store's due time from its existing backups, ignoring other histories."""
         now = now_us() / 1e6
         self.newest[info.store_id] = 0.0
         for path in reversed(backups_in(self._directory, info.store_id)):
@@ -130,7 +132,7 @@ class BackupSchedule:
             break
         return self.newest[info.store_id] + self._every_s
 
-    def _going(self, _: int, __: int) -> None:
+    def _check_running(self, _: int, __: int) -> None:
         if self._stop.is_set():
             raise _Stopped
 

@@ -64,8 +64,8 @@ class BackedUp:
 
 def newest_backups(directory: str | PathLike[str]) -> dict[str, Path]:
     """The newest backup of each store below a directory, by id. Erased stores are omitted."""
-    found = {store_id: backups_in(directory, store_id) for store_id in ids_in(directory)}
-    newest = {store_id: paths[-1] for store_id, paths in found.items() if paths}
+    backups = {store_id: backups_in(directory, store_id) for store_id in ids_in(directory)}
+    newest = {store_id: paths[-1] for store_id, paths in backups.items() if paths}
     return {id_: path for id_, path in newest.items() if not erased_backups.is_erased(path)}
 
 
@@ -108,33 +108,33 @@ def back_up(
 
 
 def _back_up_database(
-    db: pyesdb.Database, place: Path, keep: int, on_progress: Callable[[int, int], None] | None
+    db: pyesdb.Database, directory: Path, keep: int, on_progress: Callable[[int, int], None] | None
 ) -> list[BackedUp]:
     """Back up all stores, and record the catalog unless the node may have an outdated one."""
-    doubt = _catalog_doubt(db)
+    problem = _confirm_catalog(db)
     ids = list(db.list_stores())
     with suppress(pyesdb.PyesdbError, OSError):  # in case this round is killed; repeated below
-        is_unconfirmed = doubt or is_stopped_node(db)
-        if not (is_unconfirmed and catalog_record.read(place, catalog_record.identity_of(db))):
-            record_catalog(db, place)
-    rows = _back_up_stores(db, place, keep, ids, on_progress, everything=True)
+        is_unconfirmed = problem or is_stopped_node(db)
+        if not (is_unconfirmed and catalog_record.read(directory, catalog_record.identity_of(db))):
+            record_catalog(db, directory)
+    rows = _back_up_stores(db, directory, keep, ids, on_progress, everything=True)
     if is_stopped_node(db) and any(row.error == _NOT_ADDED for row in rows):
-        doubt = _NOT_RECORDED  # its older record would let a restore revive removed tokens
-    if doubt:
-        return [*rows, BackedUp(SYSTEM, None, error=doubt)]
+        problem = _NOT_RECORDED  # its older record would let a restore revive removed tokens
+    if problem:
+        return [*rows, BackedUp(SYSTEM, None, error=problem)]
     try:
-        if not record_catalog(db, place):
+        if not record_catalog(db, directory):
             logger.warning(
                 "The server is too old to list templates, access tokens and erased stores for a "
                 "backup. The stores are backed up. Upgrade the server."
             )
-        rotate_erased(place, keep, {row.store_id for row in rows})
+        rotate_erased(directory, keep, {row.store_id for row in rows})
     except (pyesdb.PyesdbError, OSError) as error:
         rows.append(BackedUp(SYSTEM, None, error=str(error)))
     return rows
 
 
-def _catalog_doubt(db: pyesdb.Database) -> str:
+def _confirm_catalog(db: pyesdb.Database) -> str:
     """Let the node's catalog catch up. Returns why it may still be outdated, or ""."""
     try:
         catch_up_catalog(db, _CATCH_UP_S)
@@ -177,20 +177,20 @@ def _back_up_stores(
     everything: bool,
 ) -> list[BackedUp]:
     rows: dict[str, BackedUp] = {}
-    passing: set[str] = set()
-    end = inf
+    retry_ids: set[str] = set()
+    deadline = inf
     while ids:
         for store_id in ids:
-            rows[store_id], may_pass = back_up_one(db, directory, store_id, keep)
-            (passing.add if may_pass else passing.discard)(store_id)
+            rows[store_id], is_retryable = back_up_one(db, directory, store_id, keep)
+            (retry_ids.add if is_retryable else retry_ids.discard)(store_id)
             if on_progress is not None:
                 on_progress(len(rows), max(len(rows), len(ids)))
-        there = list(db.list_stores()) if everything else list(rows)
-        rows = {id_: row for id_, row in rows.items() if row.info or id_ in there}
-        ids = [id_ for id_ in there if id_ not in rows or id_ in passing]
-        if passing.issuperset(ids):  # no new stores: wait a little for busy ones
-            end = min(end, time.monotonic() + PATIENCE_S)
-            if time.monotonic() > end:
+        existing_ids = list(db.list_stores()) if everything else list(rows)
+        rows = {id_: row for id_, row in rows.items() if row.info or id_ in existing_ids}
+        ids = [id_ for id_ in existing_ids if id_ not in rows or id_ in retry_ids]
+        if retry_ids.issuperset(ids):  # no new stores: wait a little for busy ones
+            deadline = min(deadline, time.monotonic() + PATIENCE_S)
+            if time.monotonic() > deadline:
                 break
             time.sleep(0.05 if ids else 0)
     return list(rows.values())
@@ -201,15 +201,19 @@ def check_backup(path: str | PathLike[str], as_: str | None = None) -> None:
     check_store_id(read_manifest(Path(path)).store_id if as_ is None else as_)
 
 
-def _older(directory: Path, new: Path, store_id: str) -> list[Path]:
+def _older_backups(directory: Path, new: Path, store_id: str) -> list[Path]:
     """Earlier backups of the same history, the oldest first.
 
     Backups with a later date, from a wrong clock, do not count: they would displace the new one.
     """
-    database, lives = _history(new)
-    before = [path for path in backups_in(directory, store_id) if path.name < new.name]
-    found = [(path, *_history(path)) for path in before]
-    return [path for path, other, own in found if other == database and lives & own]
+    database, incarnations = _history(new)
+    earlier = [path for path in backups_in(directory, store_id) if path.name < new.name]
+    histories = [(path, *_history(path)) for path in earlier]
+    return [
+        path
+        for path, its_database, its_incarnations in histories
+        if its_database == database and incarnations & its_incarnations
+    ]
 
 
 def _history(path: Path) -> tuple[str, set[int]]:
@@ -232,7 +236,7 @@ def back_up_one(
 ) -> tuple[BackedUp, bool]:
     """Back up one store. Also returns whether another attempt may succeed soon.
 
-    `on_progress` is that of `backup_store`.
+    `on_progress` is passed to `backup_store`.
     """
     folder = directory / store_id
     name = new_name(store_id)
@@ -241,15 +245,17 @@ def back_up_one(
         linked = _link_if_unchanged(db, store_id, folder / name, on_progress)
         info = linked or _write(db, store_id, folder / name, on_progress)
     except (pyesdb.PyesdbError, OSError) as error:
-        full = isinstance(error, pyesdb.DiskFull)
-        may_pass = isinstance(error, pyesdb.PyesdbError) and error.retryable and not full
-        return BackedUp(store_id, None, error=str(error)), may_pass
+        is_disk_full = isinstance(error, pyesdb.DiskFull)
+        is_retryable = (
+            isinstance(error, pyesdb.PyesdbError) and error.retryable and not is_disk_full
+        )
+        return BackedUp(store_id, None, error=str(error)), is_retryable
     if info is None:
         return BackedUp(store_id, None, error=_NOT_ADDED), False
     deleted: list[str] = []
     error_text = ""
     try:
-        older = _older(directory, folder / name, store_id)
+        older = _older_backups(directory, folder / name, store_id)
         if stale_backups.is_marked(folder / name):
             surplus = [path for path in older[-1:] if stale_backups.is_marked(path)]
             error_text = f"{_STALE} The backup {info.path} may lack them. {_CHECK}"
@@ -312,5 +318,5 @@ def _link_if_unchanged(
         logger.info("The last backup of store %s cannot be reused: %s", store_id, error)
         return None
     files.sync(target.parent)
-    place = os.path.abspath(target), store_id, manifest.incarnation, manifest.position
-    return pyesdb.BackupInfo(*place, size, sha256, is_stopped_node(db))
+    identity = os.path.abspath(target), store_id, manifest.incarnation, manifest.position
+    return pyesdb.BackupInfo(*identity, size, sha256, is_stopped_node(db))

@@ -37,7 +37,7 @@ SYNCING = 0.3
 """Below this share of an append, a sync does not explain the waiting time."""
 
 ROUGH = 0.1
-"""Above this share of the cores, other programs influence the figures."""
+"""Above this share of the cores, other programs influence the results."""
 
 PREFIX = ".pyesdb-bench-"
 """A database tolerates names with the prefix .pyesdb in its directory."""
@@ -94,18 +94,18 @@ def measure(
         raise pyesdb.RequestError(
             f"seconds must be more than 0 and at most {SECONDS_MOST}, not {seconds}"
         )
-    place = Path(os.path.realpath(os.fspath(directory)))
-    if not place.is_dir():
+    base = Path(os.path.realpath(os.fspath(directory)))
+    if not base.is_dir():
         raise pyesdb.InvalidTarget(
             f"{os.fspath(directory)} is not a directory: specify a directory on the disk to measure"
         )
     others = Others()
-    with scratch(place) as folder, ExitStack() as stack:
-        _check_space(place, SPACE_PER_S * seconds)
-        cases = _take_turns(_steps(stack, folder), place, seconds, on_progress)
+    with scratch(base) as folder, ExitStack() as stack:
+        _check_space(base, SPACE_PER_S * seconds)
+        cases = _take_turns(_steps(stack, folder), base, seconds, on_progress)
     busy = others.cores()
     return Bench(
-        str(place), kind_of_file_system(place), cpu(), cores(), system(),
+        str(base), kind_of_file_system(base), cpu(), cores(), system(),
         platform.python_version(), pyesdb.__version__, busy, ROUNDS, seconds, cases,
         verdict(cases, busy, cores()),
     )  # fmt: skip
@@ -136,7 +136,7 @@ def verdict(cases: Sequence[Case], others: float | None, cores: int) -> str:
 
 
 class Step(NamedTuple):
-    """A case, and what its callers repeat: it gets the caller's number and returns a count."""
+    """A benchmark case. Each caller repeats `run(caller number)`, which returns a count."""
 
     case: str
     unit: str
@@ -155,7 +155,7 @@ def _steps(stack: ExitStack, folder: Path) -> list[Step]:
         _datasync(file.fileno())
         return 1
 
-    def appending(events: int) -> Callable[[int], int]:
+    def make_appender(events: int) -> Callable[[int], int]:
         store, data = db.create_store(next(names)), {"note": "x" * 245}  # 256 bytes of JSON
         return lambda caller: (
             store.append(
@@ -169,36 +169,36 @@ def _steps(stack: ExitStack, folder: Path) -> list[Step]:
 
     return [
         Step(SYNC, "syncs/s", sync),
-        Step(ALONE, "appends/s", appending(1)),
-        Step("append, 16 threads", "appends/s", appending(1), 16),
-        Step(MANY, "appends/s", appending(1), 64),
-        Step("append of 100", "events/s", appending(100)),
-        Step("append of 1000", "events/s", appending(1000)),
+        Step(ALONE, "appends/s", make_appender(1)),
+        Step("append, 16 threads", "appends/s", make_appender(1), 16),
+        Step(MANY, "appends/s", make_appender(1), 64),
+        Step("append of 100", "events/s", make_appender(100)),
+        Step("append of 1000", "events/s", make_appender(1000)),
         Step("create_store", "stores/s", create),
     ]
 
 
 def _take_turns(
     steps: Sequence[Step],
-    place: Path,
+    directory: Path,
     seconds: float,
     on_progress: Callable[[int, int], None] | None,
 ) -> list[Case]:
     """Measure in rounds, so that a busy moment affects all cases. The first one warms up."""
-    found: dict[str, list[tuple[float, float]]] = {step.case: [] for step in steps}
+    samples: dict[str, list[tuple[float, float]]] = {step.case: [] for step in steps}
     for done in range(total := len(steps) * (ROUNDS + 1)):
         number, turn = divmod(done, len(steps))
         step = steps[(turn + number) % len(steps)]  # each round starts with another case
-        _check_space(place, SPACE_PER_S * seconds / ROUNDS)
+        _check_space(directory, SPACE_PER_S * seconds / ROUNDS)
         sample = rate(step, seconds / ROUNDS)
         if number:
-            found[step.case].append(sample)
+            samples[step.case].append(sample)
         if on_progress is not None:
             on_progress(done + 1, total)
-    syncs = [speed for speed, _ in found[SYNC]]
+    syncs = [speed for speed, _ in samples[SYNC]]
     cases: list[Case] = []
     for step in steps:
-        speeds, busy = zip(*found[step.case], strict=True)
+        speeds, busy = zip(*samples[step.case], strict=True)
         ratio = median(ours / limit for ours, limit in zip(speeds, syncs, strict=True))
         cases.append(
             Case(
@@ -215,7 +215,7 @@ def _take_turns(
 
 
 def rate(step: Step, seconds: float) -> tuple[float, float]:
-    """What all callers did in a second, and the share of one CPU; raises the error of a caller."""
+    """Return the total rate per second and the share of one CPU. Raises the error of a caller."""
     stop = threading.Event()
 
     def call(caller: int) -> int:
@@ -224,23 +224,23 @@ def rate(step: Step, seconds: float) -> tuple[float, float]:
             done += step.run(caller)
         return done
 
-    start, worked = time.perf_counter(), time.process_time()
+    start, cpu_s = time.perf_counter(), time.process_time()
     with ThreadPoolExecutor(step.callers) as pool:
         try:
             calls = [pool.submit(call, caller) for caller in range(step.callers)]
             wait(calls, seconds, FIRST_EXCEPTION)
         finally:
             stop.set()
-    elapsed, worked = time.perf_counter() - start, time.process_time() - worked
-    return sum(each.result() for each in calls) / elapsed, min(1.0, worked / elapsed)
+    elapsed, cpu_s = time.perf_counter() - start, time.process_time() - cpu_s
+    return sum(future.result() for future in calls) / elapsed, min(1.0, cpu_s / elapsed)
 
 
-def _check_space(place: Path, wanted: float) -> None:
-    free = shutil.disk_usage(place).free
-    if free < SPACE_LEFT + wanted:
+def _check_space(directory: Path, needed: float) -> None:
+    free = shutil.disk_usage(directory).free
+    if free < SPACE_LEFT + needed:
         raise pyesdb.DiskFull(
-            f"{free >> 20:,} MiB are free at {place}, but the benchmark may need "
-            f"{int(SPACE_LEFT + wanted) >> 20:,} MiB: no files were left in the directory. Free "
+            f"{free >> 20:,} MiB are free at {directory}, but the benchmark may need "
+            f"{int(SPACE_LEFT + needed) >> 20:,} MiB: no files were left in the directory. Free "
             "some space, or measure for fewer seconds"
         )
 
@@ -253,15 +253,18 @@ def scratch(place: Path) -> Generator[Path]:
     killed measurements left are not locked; they are deleted first.
     """
     with typed_errors(place):
-        for left in place.glob(f"{PREFIX}*"):
-            with suppress(OSError), _locked(left):  # of a running process, of another user, or gone
-                shutil.rmtree(left)
-        made = Path(tempfile.mkdtemp(prefix=PREFIX, dir=place))
+        for leftover in place.glob(f"{PREFIX}*"):
+            with (
+                suppress(OSError),
+                _locked(leftover),
+            ):  # of a running process, of another user, or gone
+                shutil.rmtree(leftover)
+        folder = Path(tempfile.mkdtemp(prefix=PREFIX, dir=place))
         try:
-            with _locked(made):
-                yield made
+            with _locked(folder):
+                yield folder
         finally:
-            shutil.rmtree(made)
+            shutil.rmtree(folder)
 
 
 @contextmanager

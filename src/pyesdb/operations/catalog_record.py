@@ -45,7 +45,7 @@ class _File(msgspec.Struct, frozen=True):
 
 
 def identity_of(db: pyesdb.Database) -> str:
-    """The id of a database, as the manifests of its backups have it."""
+    """The id of a database, as recorded in the manifests of its backups."""
     return backend_of(db).identity
 
 
@@ -65,14 +65,14 @@ def path_of(directory: Path, database: str) -> Path:
 def write(directory: Path, database: str, summary: CatalogSummary, *, always: bool = True) -> None:
     """Replace the record of a database, durably. Without `always`: only if it differs."""
     try:
-        former = read(directory, database)
+        previous = read(directory, database)
     except pyesdb.Corrupt:
-        former = None
+        previous = None
     # A catalog that was lost and rebuilt does not know that there were tokens.
-    guarded = summary.guarded or (former is not None and former.catalog.guarded)
+    guarded = summary.guarded or (previous is not None and previous.catalog.guarded)
     catalog = replace(summary, guarded=guarded, erased={})
     encode = msgspec.json.encode  # compared as JSON, which has no tuples
-    if not always and former is not None and encode(former.catalog) == encode(catalog):
+    if not always and previous is not None and encode(previous.catalog) == encode(catalog):
         return
     body = msgspec.json.format(encode(CatalogRecord(database, to_datetime(now_us()), catalog)))
     content = encode(_File(VERSION, sha256(body).hexdigest(), msgspec.Raw(body))) + b"\n"
@@ -99,15 +99,15 @@ def read(directory: Path, database: str) -> CatalogRecord | None:
             return None
         content = path.read_bytes()
     try:
-        found = msgspec.json.decode(content, type=_File)
-        if found.version > VERSION:
+        envelope = msgspec.json.decode(content, type=_File)
+        if envelope.version > VERSION:
             raise pyesdb.NewerFormat(
-                f"{path} is a record of version {found.version}, but this pyesdb supports "
+                f"{path} is a record of version {envelope.version}, but this pyesdb supports "
                 f"version {VERSION}. Upgrade pyesdb."
             )
-        if sha256(found.record).hexdigest() != found.sha256:
+        if sha256(envelope.record).hexdigest() != envelope.sha256:
             raise _damaged(path, "its checksum is wrong")
-        return msgspec.json.decode(found.record, type=CatalogRecord)
+        return msgspec.json.decode(envelope.record, type=CatalogRecord)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise _damaged(path, str(error)) from None
 

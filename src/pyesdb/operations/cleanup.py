@@ -74,8 +74,8 @@ def written_at(db: pyesdb.Database, info: pyesdb.StoreInfo) -> datetime:
     scavenged. That is never earlier.
     """
     if info.store_id.startswith("$"):  # the catalog, whose events are the audit
-        noted = deque(db.audit(), maxlen=1)
-        return noted[0].created if noted else info.created
+        last_events = deque(db.audit(), maxlen=1)
+        return last_events[0].created if last_events else info.created
     store = db.store(info.store_id)
     head = store.stats().position
     last = store.read_all(backwards=True, limit=1, system=True).first()
@@ -83,8 +83,8 @@ def written_at(db: pyesdb.Database, info: pyesdb.StoreInfo) -> datetime:
         return last.created
     if not head:
         return info.created
-    touched = store._ask(LastChange())  # pyright: ignore[reportPrivateUsage]
-    return to_datetime(touched)
+    changed_us = store._ask(LastChange())  # pyright: ignore[reportPrivateUsage]
+    return to_datetime(changed_us)
 
 
 def clean_up(
@@ -169,7 +169,7 @@ def idle_stores(
     Stores that cannot be read are left out and reported to `on_error`; the others continue.
     """
     now = to_datetime(now_us())
-    found: list[tuple[pyesdb.StoreInfo, datetime]] = []
+    idle: list[tuple[pyesdb.StoreInfo, datetime]] = []
     for info in infos:
         try:
             written = written_at(db, info)
@@ -177,5 +177,5 @@ def idle_stores(
             on_error(error)
             continue
         if now - written >= idle_for:
-            found.append((info, written))
-    return found
+            idle.append((info, written))
+    return idle

@@ -1,4 +1,4 @@
-"""The state of a cluster, as the node tells it to which a client is connected."""
+"""The state of a cluster, as reported by the node that the client is connected to."""
 
 from collections.abc import Callable
 from os import PathLike
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 def is_cluster(db: pyesdb.Database) -> bool:
-    """True if the database is that of a cluster, or may be. No call is made."""
+    """True if the database is or may be a cluster. No request is sent."""
     backend = backend_of(db)
     if isinstance(backend, EmbeddedDatabase):
         return backend.node.replication is not None
@@ -51,7 +51,7 @@ def catch_up_catalog(db: pyesdb.Database, timeout_s: float) -> None:
 
 
 def describe(db: pyesdb.Database, stores: str = "*") -> ClusterState:
-    """Its nodes, and how far each has the stores whose ids match a pattern.
+    """Describe the nodes, and their progress on the stores whose ids match a pattern.
 
     Raises RequestError for a database that is not in a cluster.
     """
@@ -59,7 +59,7 @@ def describe(db: pyesdb.Database, stores: str = "*") -> ClusterState:
 
 
 def drain(db: pyesdb.Database, node: str, *, drained: bool = True) -> None:
-    """Let a node give its stores to the others, or take that back. `describe` says how far it is.
+    """Move a node's stores to the other nodes, or undo that. `describe` shows the progress.
 
     Raises RequestError if too few nodes would be left.
     """
@@ -67,7 +67,7 @@ def drain(db: pyesdb.Database, node: str, *, drained: bool = True) -> None:
 
 
 def upgrade(db: pyesdb.Database) -> ClusterUpgrade:
-    """Let the cluster follow the newest machine version of its nodes.
+    """Upgrade the cluster to the newest machine version of its nodes.
 
     Raises Unavailable if a node does not answer, ConflictError if one does not know that version.
     """
@@ -107,7 +107,7 @@ def plan_recovery(db: pyesdb.Database) -> LogRecovery:
 def recover_logs(db: pyesdb.Database) -> LogRecovery:
     """Make new logs for stores whose logs were lost on a majority of the nodes.
 
-    Each store goes on with its newest copy, so events that only other nodes had are lost.
+    Each store continues from its newest replica, so events that only other nodes had are lost.
     """
     return backend_of(db).administer(RecoverLogs())
 
@@ -115,9 +115,9 @@ def recover_logs(db: pyesdb.Database) -> LogRecovery:
 def open_stopped_node(
     directory: str | PathLike[str] | None, config: Config | None = None
 ) -> pyesdb.Database:
-    """The copies in the directory of a node that does not run, for reading only.
+    """Open the replicas in a stopped node's directory, read-only.
 
-    They may be older than those of other nodes, so `pyesdb.open` refuses the directory. Raises
+    They may be older than other nodes' replicas, so `pyesdb.open` refuses the directory. Raises
     AccessDenied while the node runs. The node cannot start until the database is closed.
     """
     from pyesdb.embedded.target import Opened, closed_target, default_store
@@ -138,5 +138,5 @@ def open_stopped_node(
 
 
 def copies(db: pyesdb.Database) -> list[CopyState]:
-    """How far the stores are on the node, or in the directory, that was opened."""
+    """The state of each replica on the connected node, or in the opened directory."""
     return backend_of(db).administer(ListCopies())

@@ -30,6 +30,6 @@ class Diagnosis(msgspec.Struct, frozen=True):
 
 def first_few(names: Iterable[str], most: int = 5) -> str:
     """Format names for a message: the first ones, and how many more there are."""
-    known = sorted(names)
-    more = f" and {len(known) - most:,} more" if len(known) > most else ""
-    return ", ".join(known[:most]) + more
+    ordered = sorted(names)
+    more = f" and {len(ordered) - most:,} more" if len(ordered) > most else ""
+    return ", ".join(ordered[:most]) + more

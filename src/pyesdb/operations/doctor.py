@@ -22,7 +22,7 @@ from pyesdb.operations.keys import check_keys
 
 WAL_LARGE = 256 << 20
 NEARLY = 0.9
-_OURS = {"pyesdb.json", "stores", "locks", "trash", "drafts", "swap"}
+_OWN_NAMES = {"pyesdb.json", "stores", "locks", "trash", "drafts", "swap"}
 _DEVICE = re.compile(r"(con|prn|aux|nul|com|lpt)[-_]?[0-9]*\Z")
 _LIMITS = {"max_events": "events", "max_bytes": "bytes", "max_streams": "streams"}
 
@@ -69,8 +69,8 @@ def _findings(
     if base.is_dir():
         yield from disk(base)
         yield from permissions(base)
-        yield from _foreign(base)
-        yield from _litestream(base)
+        yield from _check_foreign_files(base)
+        yield from _check_litestream(base)
     try:
         with pyesdb.open(target, create=False, read_only=True, config=config) as db:
             yield from _database(db, base, on_progress)
@@ -90,8 +90,10 @@ def _problem(area: str, message: str) -> Finding:
     return Finding(area, "problem", what, advice or "correct this, then run doctor again")
 
 
-def _foreign(base: Path) -> Iterator[Finding]:
-    names = [name for name in _names(base) if name not in _OURS and not name.startswith(".pyesdb")]
+def _check_foreign_files(base: Path) -> Iterator[Finding]:
+    names = [
+        name for name in _names(base) if name not in _OWN_NAMES and not name.startswith(".pyesdb")
+    ]
     if names:
         yield Finding(
             "database", "hint", f"these files do not belong to pyesdb: {first_few(names)}",
@@ -99,7 +101,7 @@ def _foreign(base: Path) -> Iterator[Finding]:
         )  # fmt: skip
 
 
-def _litestream(base: Path) -> Iterator[Finding]:
+def _check_litestream(base: Path) -> Iterator[Finding]:
     """Recognize Litestream by the folder that it keeps beside a file, which may be unreadable."""
     stores, folder = base / "stores", ".store.db-litestream"
     names = [name for name in _names(stores) if os.path.exists(stores / name / folder)]
@@ -127,21 +129,21 @@ def _database(
         yield Finding("catalog", "problem", f"{problem.where}: {problem.what}", problem.advice)
     name = base if base.is_dir() else db  # an address may contain a token
     yield Finding("database", "ok", f"{name}: {len(stores) - 1:,} stores")
-    yield from _directories(db, base, stores)
-    yield from _spellings(stores)
+    yield from _check_directories(db, base, stores)
+    yield from _check_spellings(stores)
     yield from check_keys(db, (store_id for store_id in stores if store_id[0] != "$"))
-    whole = 0
+    healthy_count = 0
     for done, (store_id, info) in enumerate(stores.items(), 1):
-        found = list(_store(db, info)) if store_id[0] != "$" else []
-        found += _log(base, store_id)
-        whole += not found
-        yield from found
+        findings = list(_store(db, info)) if store_id[0] != "$" else []
+        findings += _log(base, store_id)
+        healthy_count += not findings
+        yield from findings
         if on_progress is not None:
             on_progress(done, len(stores))
-    yield Finding("stores", "ok", f"{whole:,} of {len(stores):,} stores without a finding")
+    yield Finding("stores", "ok", f"{healthy_count:,} of {len(stores):,} stores without a finding")
 
 
-def _directories(
+def _check_directories(
     db: pyesdb.Database, base: Path, stores: Mapping[str, pyesdb.StoreInfo]
 ) -> Iterator[Finding]:
     """Compare the directory with the catalog. Missing files are reported with their stores."""
@@ -160,7 +162,7 @@ def _directories(
             "a process is creating, restoring or copying stores; otherwise the next open removes "
             "them",
         )  # fmt: skip
-    kept = {f"{trashed.store_id}.{trashed.incarnation}" for trashed in db.trash()}
+    recoverable = {f"{trashed.store_id}.{trashed.incarnation}" for trashed in db.trash()}
     names = _names(base / "trash")
     aside = [name for name in names if ".unknown." in name]
     if aside:
@@ -168,25 +170,25 @@ def _directories(
             "database", "hint", f"set aside, from another history: {first_few(aside)}",
             "pyesdb never deletes these: check their contents, then delete them yourself",
         )  # fmt: skip
-    over = [name for name in names if name not in kept and name not in aside]
-    if over:
+    expired = [name for name in names if name not in recoverable and name not in aside]
+    if expired:
         yield Finding(
-            "database", "hint", f"expired in the trash: {first_few(over)}",
+            "database", "hint", f"expired in the trash: {first_few(expired)}",
             "open the database for writing: it erases them and frees their space",
         )  # fmt: skip
 
 
-def _spellings(stores: Iterable[str]) -> Iterator[Finding]:
+def _check_spellings(stores: Iterable[str]) -> Iterator[Finding]:
     """Ids that people and other systems may confuse."""
-    alike: dict[str, list[str]] = defaultdict(list)
+    by_spelling: dict[str, list[str]] = defaultdict(list)
     for store_id in stores:
-        alike[store_id.replace("_", "-")].append(store_id)
+        by_spelling[store_id.replace("_", "-")].append(store_id)
         if _DEVICE.match(store_id):
             yield Finding(
                 "stores", "hint", f"{store_id!r} looks like a device name of Windows",
                 "use another name if the directory may move there (copy_store)",
             )  # fmt: skip
-    for names in alike.values():
+    for names in by_spelling.values():
         if len(names) > 1:
             yield Finding(
                 "stores", "hint", f"{first_few(names)} differ only by - and _",
@@ -204,10 +206,10 @@ def _store(db: pyesdb.Database, info: pyesdb.StoreInfo) -> Iterator[Finding]:
         except (pyesdb.Ended, pyesdb.NotFound):
             return  # removed meanwhile
         except pyesdb.PyesdbError as error:
-            yield _not_opened(store_id, message_of(error))
+            yield _open_failure(store_id, message_of(error))
             return
         if has_failed:  # in a part of the file that was not read now
-            yield _not_opened(store_id, message_of(info.reason))
+            yield _open_failure(store_id, message_of(info.reason))
         for setting, counter in _LIMITS.items():
             limit, value = getattr(info.config, setting), getattr(stats, counter)
             if limit is not None and value >= limit * NEARLY:
@@ -220,7 +222,7 @@ def _store(db: pyesdb.Database, info: pyesdb.StoreInfo) -> Iterator[Finding]:
         yield Finding("stores", "hint", f"{store_id} is {info.status}: {info.reason}", "run again")
 
 
-def _not_opened(store_id: str, reason: Message) -> Finding:
+def _open_failure(store_id: str, reason: Message) -> Finding:
     """A store that cannot be opened. A missing key may be intended, so it is only a hint."""
     if reason.get("give_key"):
         what = f"{store_id} is encrypted and was not checked: no key was given for it"

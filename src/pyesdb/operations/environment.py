@@ -48,16 +48,17 @@ def environment(environ: Mapping[str, str]) -> Iterator[Finding]:
 def _sqlite() -> Finding:
     for name in ("apsw-sqlite3mc", "apsw"):
         try:
-            found = metadata.version(name)
+            version = metadata.version(name)
         except metadata.PackageNotFoundError:
             continue
-        numbers = tuple(int(part) for part in found.split(".")[:3] if part.isdigit())
+        numbers = tuple(int(part) for part in version.split(".")[:3] if part.isdigit())
         if numbers >= SAFE_SQLITE:
-            return Finding("environment", "ok", f"{name} {found}")
-        wanted = ".".join(map(str, SAFE_SQLITE))
+            return Finding("environment", "ok", f"{name} {version}")
+        minimum = ".".join(map(str, SAFE_SQLITE))
         return Finding(
-            "environment", "problem", f"{name} {found} has an SQLite version that can lose commits",
-            f"install {name} {wanted} or newer",
+            "environment", "problem",
+            f"{name} {version} has an SQLite version that can lose commits",
+            f"install {name} {minimum} or newer",
         )  # fmt: skip
     return Finding(
         "environment", "hint", "the version of apsw is unknown",
@@ -80,12 +81,12 @@ def _open_files() -> Iterator[Finding]:
 
 def _variables(environ: Mapping[str, str]) -> Iterator[Finding]:
     settings = pyesdb.ServerSettings.__annotations__.keys()
-    known = [f"PYESDB_{name.upper()}" for name in (*PLACES, *settings)]
+    valid_names = [f"PYESDB_{name.upper()}" for name in (*PLACES, *settings)]
     for name in sorted(environ):
-        if name.startswith("PYESDB_") and name not in known:
-            near = get_close_matches(name, known, 1, 0.75)
+        if name.startswith("PYESDB_") and name not in valid_names:
+            matches = get_close_matches(name, valid_names, 1, 0.75)
             overview = "`pyesdb config show` lists the settings"
-            advice = f"did you mean {near[0]}?" if near else overview
+            advice = f"did you mean {matches[0]}?" if matches else overview
             yield Finding("settings", "hint", f"{name} is not a setting of pyesdb", advice)
 
 
@@ -104,32 +105,34 @@ def disk(base: Path) -> Iterator[Finding]:
 
 def kind_of_file_system(base: Path) -> str:
     """The type of the file system, if the system reports it (Linux)."""
-    best, kind = "", "unknown file system"
+    longest_match, kind = "", "unknown file system"
     try:
         lines = Path("/proc/self/mounts").read_text("utf-8", "replace").splitlines()
     except OSError:
         return kind
     for line in lines:
         fields = line.split(" ")
-        point = fields[1].replace("\\040", " ")
-        if len(point) >= len(best) and base.is_relative_to(point):
-            best, kind = point, fields[2]
+        mount_point = fields[1].replace("\\040", " ")
+        if len(mount_point) >= len(longest_match) and base.is_relative_to(mount_point):
+            longest_match, kind = mount_point, fields[2]
     return kind
 
 
 def _fsync(base: Path) -> Iterator[Finding]:
     """The median of a few fsyncs, on a file without a name if the system supports that."""
-    nameless = getattr(os, "O_TMPFILE", None)
+    tmpfile_flag = getattr(os, "O_TMPFILE", None)
     try:
-        if nameless is None:
+        if tmpfile_flag is None:
             descriptor = os.open(base, os.O_RDONLY)
         else:
-            descriptor = os.open(base, nameless | os.O_RDWR, 0o600)
+            descriptor = os.open(base, tmpfile_flag | os.O_RDWR, 0o600)
     except OSError as error:
         yield Finding("disk", "hint", f"fsync was not tried: {error.strerror}")
         return
     try:
-        taken = [_timed_fsync(descriptor, write=nameless is not None) for _ in range(_FSYNCS)]
+        durations_ms = [
+            _timed_fsync(descriptor, write=tmpfile_flag is not None) for _ in range(_FSYNCS)
+        ]
     except OSError as error:
         yield Finding(
             "disk", "problem", f"fsync fails: {error.strerror}",
@@ -138,9 +141,9 @@ def _fsync(base: Path) -> Iterator[Finding]:
         return
     finally:
         os.close(descriptor)
-    middle = sorted(taken)[_FSYNCS // 2]
-    what = f"an fsync takes {middle:.2f} ms"
-    if middle > FSYNC_SLOW_MS:
+    median_ms = sorted(durations_ms)[_FSYNCS // 2]
+    what = f"an fsync takes {median_ms:.2f} ms"
+    if median_ms > FSYNC_SLOW_MS:
         yield Finding(
             "disk",
             "hint",
@@ -162,22 +165,22 @@ def _timed_fsync(descriptor: int, *, write: bool) -> float:
 def permissions(base: Path) -> Iterator[Finding]:
     """Check that directories are 0700, files 0600, and everything belongs to this user."""
     open_to_others: list[str] = []
-    of_others: list[str] = []
+    owned_by_others: list[str] = []
     unwritable: list[str] = []
-    for path in _ours(base):
+    for path in _own_paths(base):
         try:
-            found = path.lstat()
+            status = path.lstat()
         except OSError:
             continue  # deleted meanwhile
-        if found.st_uid != os.geteuid():
-            of_others.append(str(path))
+        if status.st_uid != os.geteuid():
+            owned_by_others.append(str(path))
         if not os.access(path, os.W_OK, effective_ids=os.access in os.supports_effective_ids):
             unwritable.append(str(path))
-        if stat.S_IMODE(found.st_mode) & 0o077:
+        if stat.S_IMODE(status.st_mode) & 0o077:
             open_to_others.append(str(path))
-    if of_others:
+    if owned_by_others:
         yield Finding(
-            "permissions", "problem", f"these belong to another user: {first_few(of_others)}",
+            "permissions", "problem", f"these belong to another user: {first_few(owned_by_others)}",
             "use the database as one user: chown -R, while no process has it open",
         )  # fmt: skip
     if open_to_others:
@@ -185,16 +188,16 @@ def permissions(base: Path) -> Iterator[Finding]:
             "permissions", "problem", f"other users can read {first_few(open_to_others)}",
             f"chmod -R go-rwx {base}",
         )  # fmt: skip
-    if unwritable and not of_others:
+    if unwritable and not owned_by_others:
         yield Finding(
             "permissions", "problem", f"this user cannot write {first_few(unwritable)}",
             f"chmod -R u+w {base}, or mount the disk for writing",
         )  # fmt: skip
-    if not of_others and not open_to_others and not unwritable:
+    if not owned_by_others and not open_to_others and not unwritable:
         yield Finding("permissions", "ok", "only this user can read it")
 
 
-def _ours(base: Path) -> Iterator[Path]:
+def _own_paths(base: Path) -> Iterator[Path]:
     """The database's own files and directories. Other files are not checked."""
     yield base
     yield base / "pyesdb.json"
@@ -244,7 +247,7 @@ class Others:
         self._own = _own_s()
 
     def cores(self) -> float | None:
-        """Cores since this object was created; None if unknown. Call it after child processes."""
+        """Average since this object was created, or None. Child processes must have ended."""
         busy = _busy_s()
         if busy is None or self._busy is None:
             return None

@@ -50,14 +50,19 @@ def mark(directory: Path, database: str, erased: Mapping[str, Collection[int]]) 
 
 
 def _belongs_to(path: Path, database: str, incarnations: Collection[int]) -> bool:
-    found = manifest_of(path)
-    return found is not None and found.database == database and found.incarnation in incarnations
+    manifest = manifest_of(path)
+    return (
+        manifest is not None
+        and manifest.database == database
+        and manifest.incarnation in incarnations
+    )
 
 
 def rotate(folder: Path, keep: int, *, in_use: bool, round_s: float = 0.0) -> None:
-    """Count a round for the marked backups of a store id, and delete those that `keep` have passed.
+    """Count a round for the marked backups of a store id, and delete them after `keep` rounds.
 
-    `in_use`: a store has this id now. `round_s`: the least time between two rounds. Raises OSError.
+    `in_use`: a store has this id now. `round_s`: the minimum time between two rounds. Raises
+    OSError.
     """
     marks = _marks(folder)
     if not marks:
@@ -71,12 +76,12 @@ def rotate(folder: Path, keep: int, *, in_use: bool, round_s: float = 0.0) -> No
             files.sync(folder)  # before the mark is deleted
             logger.info("the backup %s of an erased store was deleted", _backup_of(path))
     delete_unused_marks(folder)
-    left = backups_in(folder.parent, folder.name)
+    remaining = backups_in(folder.parent, folder.name)
     for path in marks:
-        hides_older = path == marks[-1] and bool(left) and is_erased(left[-1])
+        hides_older = path == marks[-1] and bool(remaining) and is_erased(remaining[-1])
         if not hides_older and not _backup_of(path).exists():
             path.unlink(missing_ok=True)
-    if not left and not in_use:
+    if not remaining and not in_use:
         with suppress(OSError):  # it has other files
             folder.rmdir()
 
@@ -84,13 +89,13 @@ def rotate(folder: Path, keep: int, *, in_use: bool, round_s: float = 0.0) -> No
 def _count_round(path: Path, round_s: float) -> int:
     """Count a round in a mark, unless the last one is too recent; returns the count."""
     try:
-        found = msgspec.json.decode(path.read_bytes(), type=_Mark)
+        counter = msgspec.json.decode(path.read_bytes(), type=_Mark)
     except (msgspec.MsgspecError, UnicodeDecodeError, FileNotFoundError):  # a write was interrupted
-        found = _Mark()
-    if abs(now_us() - found.counted_us) >= round_s * 1e6:  # the clock may have been set back
-        found = _Mark(found.rounds + 1, now_us())
-        path.write_bytes(msgspec.json.encode(found))
-    return found.rounds
+        counter = _Mark()
+    if abs(now_us() - counter.counted_us) >= round_s * 1e6:  # the clock may have been set back
+        counter = _Mark(counter.rounds + 1, now_us())
+        path.write_bytes(msgspec.json.encode(counter))
+    return counter.rounds
 
 
 def _marks(folder: Path) -> list[Path]:

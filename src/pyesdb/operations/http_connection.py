@@ -31,11 +31,11 @@ class HttpConnection:
         self._protocol = h11.Connection(h11.CLIENT, max_incomplete_event_size=1 << 20)
         self._start = bytearray()
         """The first bytes that were received for the current request."""
-        self._socket = socket.create_connection((host, port), _left_s(end))
+        self._socket = socket.create_connection((host, port), _remaining_s(end))
         try:
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if tls:
-                self._socket.settimeout(_left_s(end))
+                self._socket.settimeout(_remaining_s(end))
                 self._socket = tls.wrap_socket(self._socket, server_hostname=host)
         except BaseException:
             self.close()
@@ -55,7 +55,7 @@ class HttpConnection:
         unsent = memoryview(b"".join(protocol.send(part) or b"" for part in parts))
         try:
             while unsent:
-                self._socket.settimeout(_left_s(end))
+                self._socket.settimeout(_remaining_s(end))
                 unsent = unsent[self._socket.send(unsent) :]
         except (ConnectionError, ssl.SSLError):  # the endpoint may have refused the request early
             protocol.send_failed()
@@ -77,9 +77,9 @@ class HttpConnection:
         received = {name.decode(): value.decode("latin-1") for name, value in response.headers}
         return Response(response.status_code, received, bytes(text))
 
-    def _receive(self, end: float) -> object:
+    def _receive(self, deadline: float) -> object:
         while (event := self._protocol.next_event()) is h11.NEED_DATA:
-            self._socket.settimeout(_left_s(end))
+            self._socket.settimeout(_remaining_s(deadline))
             if not (data := self._socket.recv(ANSWER_BYTES_MAX)):
                 raise ConnectionError("the connection was closed")
             self._start += data[: ANSWER_BYTES_MAX - len(self._start)]
@@ -91,7 +91,7 @@ class HttpConnection:
         self._socket.close()
 
 
-def _left_s(end: float) -> float:
-    if (left_s := end - time.monotonic()) <= 0:
+def _remaining_s(deadline: float) -> float:
+    if (remaining_s := deadline - time.monotonic()) <= 0:
         raise TimeoutError
-    return left_s
+    return remaining_s

@@ -28,7 +28,7 @@ _REQUEST_BYTES = 48 << 10
 
 @dataclass
 class Outcome:
-    """What became of templates and tokens. `warnings`: what is missing, and what to do."""
+    """The restored templates and tokens. `warnings` say what is missing, and what to do."""
 
     templates: dict[str, dict[str, Any]] = field(default_factory=dict[str, dict[str, Any]])
     tokens: list[TokenDigest] = field(default_factory=list[TokenDigest])
@@ -52,7 +52,7 @@ class Restore:
         for store_id in ids_in(directory):
             self._choose(backups_in(directory, store_id))
         self.record = self._newest_record(directory)
-        # The first token ends the connection to a server that lets everybody in.
+        # The first token ends the connection to a server that requires no token.
         is_open = self._target is not None and not self._target.guarded
         self._tokens_last = is_open and not isinstance(self._backend, EmbeddedDatabase)
 
@@ -61,34 +61,37 @@ class Restore:
             return
         # A new server may have backed up its unused default store before this restore.
         path = next((path for path in reversed(backups) if not self._is_unused(path)), backups[-1])
-        found = manifest_of(path)
-        if is_erased(path) or (found is not None and self._is_erased_here(found)):
+        manifest = manifest_of(path)
+        if is_erased(path) or (manifest is not None and self._is_erased_here(manifest)):
             self.outcome.warnings.append(
                 f"The store {path.parent.name} is left out, because it was erased. To bring it "
                 f"back, restore its file: pyesdb store restore {path}"
             )
             return
         self.backups.append(path)
-        if found is not None:  # otherwise its restore reports the damage
-            self._manifests[path] = found
+        if manifest is not None:  # otherwise its restore reports the damage
+            self._manifests[path] = manifest
 
     def _is_unused(self, path: Path) -> bool:
         """True for a backup of the target's own default store without events."""
         own = self._backend.identity, self._backend.default, 0
-        found = manifest_of(path)
-        return found is not None and (found.database, found.store_id, found.position) == own
+        manifest = manifest_of(path)
+        return (
+            manifest is not None
+            and (manifest.database, manifest.store_id, manifest.position) == own
+        )
 
-    def _is_erased_here(self, found: Manifest) -> bool:
-        erased = self._target.erased.get(found.store_id, ()) if self._target else ()
-        return found.database == self._backend.identity and found.incarnation in erased
+    def _is_erased_here(self, manifest: Manifest) -> bool:
+        erased = self._target.erased.get(manifest.store_id, ()) if self._target else ()
+        return manifest.database == self._backend.identity and manifest.incarnation in erased
 
     def _newest_record(self, directory: Path) -> CatalogRecord | None:
         """The newest record of the databases whose stores are restored.
 
         The target's own record, and one without content, count only if there is no other.
         """
-        databases = sorted({found.database for found in self._manifests.values()})
-        records = [found for id_ in databases if (found := catalog_record.read(directory, id_))]
+        databases = sorted({manifest.database for manifest in self._manifests.values()})
+        records = [record for id_ in databases if (record := catalog_record.read(directory, id_))]
         if not records:
             return None
 
@@ -104,24 +107,24 @@ class Restore:
 
     def begin(self) -> None:
         """Restore the templates. Restore the tokens now if possible, so no store is unguarded."""
-        if (wanted := self._wanted()) is None:
-            self._warn_of_all()
+        if (summary := self._restorable_summary()) is None:
+            self._warn_catalog_skipped()
             return
         if not self._tokens_last:
-            self._restore_tokens(wanted)
-        self._restore_templates(wanted)
+            self._restore_tokens(summary)
+        self._restore_templates(summary)
 
     def finish(self) -> None:
         """Restore the tokens, unless `begin` has done that."""
-        if self._tokens_last and (wanted := self._wanted()) is not None:
-            self._restore_tokens(wanted)
+        if self._tokens_last and (summary := self._restorable_summary()) is not None:
+            self._restore_tokens(summary)
 
-    def _wanted(self) -> CatalogSummary | None:
-        """What the record has; None if there is none, or if this client cannot restore it."""
-        is_able = self._target is not None and self._target.tokens is not None
-        return self.record.catalog if self.record is not None and is_able else None
+    def _restorable_summary(self) -> CatalogSummary | None:
+        """The recorded summary; None if there is none, or if this client cannot restore it."""
+        can_restore = self._target is not None and self._target.tokens is not None
+        return self.record.catalog if self.record is not None and can_restore else None
 
-    def _warn_of_all(self) -> None:
+    def _warn_catalog_skipped(self) -> None:
         if self.record is None:
             reason = "These backups have no record of them. Add them again, if there were any."
         elif not (self.record.catalog.guarded or self.record.catalog.templates):
@@ -133,31 +136,31 @@ class Restore:
         if self.backups:
             self.outcome.warnings.append(f"Templates and access tokens are not restored. {reason}")
 
-    def _restore_templates(self, wanted: CatalogSummary) -> None:
+    def _restore_templates(self, summary: CatalogSummary) -> None:
         before = self._db.templates()
-        for name, settings in wanted.templates.items():
+        for name, settings in summary.templates.items():
             if name not in before:
                 self._backend.administer(RestoreCatalog(templates={name: settings}))
         after = self._db.templates()
-        for name, settings in wanted.templates.items():
+        for name, settings in summary.templates.items():
             if name in after and name not in before:
                 self.outcome.templates[name] = dict(after[name])
             elif name not in after or not _has_same_effect(dict(after[name]), settings):
-                self._warn_of_name("template", name)
+                self._warn_name_taken("template", name)
                 continue
             self._linkable.add(name)
 
-    def _restore_tokens(self, wanted: CatalogSummary) -> None:
-        if not wanted.guarded:
+    def _restore_tokens(self, summary: CatalogSummary) -> None:
+        if not summary.guarded:
             return
         before = set(self._target.tokens or ()) if self._target else set[TokenDigest]()
-        missing = [token for token in wanted.tokens or () if token not in before]
+        missing = [token for token in summary.tokens or () if token not in before]
         batches = list(_batches(missing))
         try:
             for batch in batches:
                 self._send_tokens(batch)
-            found = catalog_record.summarize(self._db)
-            after = set(found.tokens or ()) if found else before
+            current = catalog_record.summarize(self._db)
+            after = set(current.tokens or ()) if current else before
         except pyesdb.Unauthenticated:
             if not self._tokens_last:
                 raise
@@ -166,13 +169,13 @@ class Restore:
                     "The stores and the first access tokens are restored, so the server needs a "
                     "token now. Repeat the restore with the token of an administrator."
                 ) from None
-            after = set(missing)  # they have closed the server, which had no tokens before
+            after = set(missing)  # the server now requires a token, and had none before
         for token in missing:
             if token in after:
                 self.outcome.tokens.append(token)
             else:
-                self._warn_of_name("access token", token.name)
-        if wanted.tokens is None:
+                self._warn_name_taken("access token", token.name)
+        if summary.tokens is None:
             self.outcome.warnings.append(
                 "The access tokens are not restored, because the backups were made without the "
                 "token of an administrator. Add them again: pyesdb access add"
@@ -184,15 +187,15 @@ class Restore:
             )
 
     def _send_tokens(self, batch: tuple[TokenDigest, ...]) -> None:
-        """Raises Unauthenticated if the tokens have closed a server that let everybody in."""
+        """Raises Unauthenticated if these are the server's first tokens, so it now requires one."""
         try:
             self._backend.administer(RestoreCatalog(tokens=batch, guarded=True))
         except pyesdb.OutcomeUnknown:  # such a server may end the connection before it answers
-            found = catalog_record.summarize(self._db) if self._tokens_last else None
-            if found is None or not (found.guarded and set(batch) <= set(found.tokens or ())):
+            current = catalog_record.summarize(self._db) if self._tokens_last else None
+            if current is None or not (current.guarded and set(batch) <= set(current.tokens or ())):
                 raise
 
-    def _warn_of_name(self, kind: str, name: str) -> None:
+    def _warn_name_taken(self, kind: str, name: str) -> None:
         self.outcome.warnings.append(
             f"The {kind} {name} is not restored, because this database has or had one of that name."
         )
@@ -200,39 +203,41 @@ class Restore:
     def restore_store(self, path: Path, on_progress: Callable[[int, int], None]) -> pyesdb.Store:
         """Restore one of `backups`, and give the store its template again."""
         store = self._db.restore_backup(path, on_progress=on_progress)
-        found = self._manifests.get(path)
-        if found is None or self.record is None or found.database != self.record.database:
+        saved = self._manifests.get(path)
+        if saved is None or self.record is None or saved.database != self.record.database:
             return store
-        if found.template in self._linkable:
+        if saved.template in self._linkable:
             try:
-                self._db.update_store(store.id, template=found.template, **_inherited(found))
+                self._db.update_store(store.id, template=saved.template, **_reset_inherited(saved))
             except pyesdb.InvalidConfig as error:
                 self.outcome.warnings.append(
-                    f"The store {store.id} has the values of the template {found.template} as its "
+                    f"The store {store.id} has the values of the template {saved.template} as its "
                     f"own settings: {error}"
                 )
         return store
 
 
-def _has_same_effect(found: dict[str, Any], recorded: dict[str, Any]) -> bool:
-    """True if a template is the recorded one. A restore may have dropped these settings."""
-    dropped = {*CLUSTER_SINCE, "durability"} - found.keys()
-    kept = {name: value for name, value in recorded.items() if name not in dropped}
-    return msgspec.json.encode(found, order="sorted") == msgspec.json.encode(kept, order="sorted")
+def _has_same_effect(actual: dict[str, Any], recorded: dict[str, Any]) -> bool:
+    """True if a template equals the recorded one, except for settings that a restore may drop."""
+    dropped = {*CLUSTER_SINCE, "durability"} - actual.keys()
+    expected = {name: value for name, value in recorded.items() if name not in dropped}
+    return msgspec.json.encode(actual, order="sorted") == msgspec.json.encode(
+        expected, order="sorted"
+    )
 
 
-def _inherited(found: Manifest) -> dict[str, Any]:
+def _reset_inherited(manifest: Manifest) -> dict[str, Any]:
     """The change that resets the settings which a restored store got from its template."""
-    names = set(found.template_settings) - set(found.settings)
+    names = set(manifest.template_settings) - set(manifest.settings)
     for name in CLUSTER_SINCE:
-        layers = getattr(found, name)
+        layers = getattr(manifest, name)
         if "template_settings" in layers and "settings" not in layers:
             names.add(name)
     return dict.fromkeys(names)
 
 
 def _batches(tokens: list[TokenDigest]) -> Iterator[tuple[TokenDigest, ...]]:
-    """The tokens in parts for one request each; at least one part. Administrators come first."""
+    """Yield one batch of tokens for each request, at least one. Administrators come first."""
     batch: list[TokenDigest] = []
     size = 0
     for token in sorted(tokens, key=lambda token: "admin" not in token.may):

@@ -36,7 +36,7 @@ class ScavengeSchedule:
         self._round = self._current_round()
         self._failed: set[int] = set()
         """The incarnations whose last scavenge did not finish."""
-        self._again_s, self._again_at = AGAIN_S, 0.0
+        self._retry_s, self._retry_at = AGAIN_S, 0.0
         self._stop = threading.Event()
 
     def running(self) -> AbstractContextManager[None]:
@@ -48,12 +48,12 @@ class ScavengeSchedule:
         """Run a round, or repeat failed scavenges, if due. Returns the scavenged stores' ids."""
         current = self._current_round()
         is_round = current != self._round
-        if not is_round and not (self._failed and now_us() / 1e6 >= self._again_at):
+        if not is_round and not (self._failed and now_us() / 1e6 >= self._retry_at):
             return []
         stores = self._db.list_stores().values()
-        self._round, self._again_s = current, AGAIN_S if is_round else 2 * self._again_s
+        self._round, self._retry_s = current, AGAIN_S if is_round else 2 * self._retry_s
         failed, self._failed = self._failed, set()
-        done: list[str] = []
+        scavenged_ids: list[str] = []
         for info in stores:
             has_failed = info.incarnation in failed
             is_due = has_failed or (is_round and self._is_own(info.incarnation))
@@ -62,14 +62,14 @@ class ScavengeSchedule:
             try:
                 with node_of(self._db).opened.visit(info.store_id, keep_if_used=False):
                     if self._scavenge(info.store_id, has_failed=has_failed):
-                        done.append(info.store_id)
+                        scavenged_ids.append(info.store_id)
             except pyesdb.DatabaseClosed:
                 raise
             except pyesdb.PyesdbError as error:
                 logger.error("The scavenge of store %s failed: %s", info.store_id, error)
                 self._failed.add(info.incarnation)
-        self._again_at = now_us() / 1e6 + self._again_s
-        return done
+        self._retry_at = now_us() / 1e6 + self._retry_s
+        return scavenged_ids
 
     def _current_round(self) -> int:
         return int(now_us() / 1e6 // self._every_s)
@@ -82,16 +82,16 @@ class ScavengeSchedule:
         if not has_failed and not is_worthwhile(runtime):
             return False  # a scavenge commits, so the next backup would be a full one
         limit_s = runtime.config.timeout
-        done = scavenge(
+        result = scavenge(
             node, runtime, limit_s, None, self._check_running, rewrite=None, is_scheduled=True
         )
-        logger.info("Scavenged store %s: %d events removed", store_id, done.events)
-        periods = node.periods if done.kept_by_cluster else None
+        logger.info("Scavenged store %s: %d events removed", store_id, result.events)
+        periods = node.periods if result.kept_by_cluster else None
         # Age retires a shared stream, so repeating the scavenge would gain nothing there.
         if periods and periods.is_on and not periods.records.traced(runtime.incarnation):
             self._failed.add(runtime.incarnation)
-        if done.held_by:
-            names = ", ".join(done.held_by)
+        if result.held_by:
+            names = ", ".join(result.held_by)
             logger.warning("Store %s keeps hidden events for subscriptions: %s", store_id, names)
         return True
 

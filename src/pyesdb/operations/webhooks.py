@@ -121,17 +121,17 @@ class Endpoint:
 
     def _post(self, event: RecordedEvent, message_id: str) -> None:
         body = msgspec.json.encode(exact_cloudevent(event))
-        end = time.monotonic() + self._timeout_s
+        deadline = time.monotonic() + self._timeout_s
         headers = signed(self._keys, message_id, now_us() // 1_000_000, body)
         headers |= {"content-type": "application/cloudevents+json", "user-agent": "pyesdb"}
         headers |= {"host": self._host, "accept-encoding": "identity"}
         backoff_s = self._backoff_s  # so that simultaneous requests double it only once
         try:
-            response = self._send(headers, body, end)
+            response = self._send(headers, body, deadline)
         except ERRORS as error:
-            late = time.monotonic() >= end
-            why = f"within {self._timeout_s:g} s" if late else f"({error!r:.200})"
-            raise EndpointDown(f"{self.name} did not answer {why}") from None
+            has_timed_out = time.monotonic() >= deadline
+            detail = f"within {self._timeout_s:g} s" if has_timed_out else f"({error!r:.200})"
+            raise EndpointDown(f"{self.name} did not answer {detail}") from None
         if response.status >= 300:
             raise self._to_error(response, backoff_s)
         self._backoff_s = _BACKOFF_FIRST_S
@@ -151,18 +151,20 @@ class Endpoint:
             pause_s, self._backoff_s = backoff_s, min(2 * backoff_s, _BACKOFF_MAX_S)
         return EndpointBusy(message, min(pause_s, PAUSE_MAX_S))
 
-    def _send(self, headers: dict[str, str], body: bytes, end: float) -> Response:
+    def _send(self, headers: dict[str, str], body: bytes, deadline: float) -> Response:
         # there may be no idle connection, or the endpoint may have closed it
         with suppress(IndexError, ConnectionError, ssl.SSLError):
-            return self._exchange(self._idle.pop(), headers, body, end)
-        return self._exchange(HttpConnection(*self._address, self._tls, end), headers, body, end)
+            return self._exchange(self._idle.pop(), headers, body, deadline)
+        return self._exchange(
+            HttpConnection(*self._address, self._tls, deadline), headers, body, deadline
+        )
 
     def _exchange(
-        self, connection: HttpConnection, headers: dict[str, str], body: bytes, end: float
+        self, connection: HttpConnection, headers: dict[str, str], body: bytes, deadline: float
     ) -> Response:
         """Return the response, and keep the connection if it is reusable."""
         try:
-            return connection.post(self._target, headers, body, end)
+            return connection.post(self._target, headers, body, deadline)
         finally:
             if connection.is_reusable:
                 self._idle.append(connection)
