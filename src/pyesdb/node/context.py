@@ -1,6 +1,6 @@
 """What all operations on the stores of a directory share: paths, catalog, keys, locks, settings.
 
-`node.node` adds how stores are opened, kept in line with the catalog, and closed.
+`node.node` adds how stores are opened, reconciled with the catalog, and closed.
 """
 
 from abc import ABC, abstractmethod
@@ -46,7 +46,7 @@ class Context(ABC):
         self.read_only = read_only
         self.exclusive = exclusive
         self.replication: Replication | None = None
-        """None: only this directory has these stores."""
+        """None if the stores are not replicated."""
         self.periods: Periods | None = None
         """Set with `replication`, once the catalog is open."""
         self.file_states = FileStates(base)
@@ -55,7 +55,7 @@ class Context(ABC):
         self.noticed: set[StoreRuntime] = set()
         """The replicas with a new entry or an error that the reconciler has not examined yet."""
         self.leaving: set[int] = set()
-        """The incarnations whose copies this node may be about to delete."""
+        """The incarnations whose replicas this node may be about to delete."""
         self.opened = OpenStores(read_only=read_only)
         self._mutex = new_rlock()
         self._runtimes: WeakValueDictionary[str, StoreRuntime] = WeakValueDictionary()
@@ -72,8 +72,8 @@ class Context(ABC):
 
     def running(self, store_id: str) -> StoreRuntime | None:
         """The store of an id that has a handle or open files, if it has not ended."""
-        found = self._runtimes.get(store_id)
-        return found if found is not None and found.ended is None else None
+        runtime = self._runtimes.get(store_id)
+        return runtime if runtime is not None and runtime.ended is None else None
 
     def runtimes(self) -> list[StoreRuntime]:
         """The stores that have a handle or open files, without `$system`."""
@@ -103,44 +103,46 @@ class Context(ABC):
 
     def config_of(self, record: Record) -> StoreConfig:
         """The effective settings of a store."""
-        return self._layered(
+        return self._merge_layers(
             record, self.catalog.template(record.template) if record.template else None
         )
 
     def wanted(self, record: Record) -> tuple[StoreConfig, Control]:
-        """The settings of a store, and what its own log must record of them and of a freeze.
+        """Return a store's settings, and the settings and freeze state that its log must record.
 
         Both are read at one moment, so a revision never carries older settings. A change of the
         store's template counts as a change of the store.
         """
         record, template = self.catalog.current(record)
-        config = self._layered(record, template)
+        config = self._merge_layers(record, template)
         revision = max(record.revision, template.revision if template else 0)
         return config, Control(revision, table.for_machine(config), record.frozen)
 
     def begins(self, store_id: str, data: dict[str, Any]) -> Control:
         """The settings and the freeze that the file of a new store begins with.
 
-        `data`: that of its StoreCreated. So every node makes the same file. Limits that are not
-        set are left out.
+        `data` is the data of its StoreCreated, so every node creates the same file. Limits that are
+        not set are omitted.
         """
         template = self.catalog.template(data["template"]) if "template" in data else None
-        below = template.settings if template else {}
-        config = table.effective(self.base, store_id, data["server"], below, data["settings"])
+        inherited = template.settings if template else {}
+        config = table.effective(self.base, store_id, data["server"], inherited, data["settings"])
         revision = template.revision if template else 1
-        given = {key: item for key, item in table.for_machine(config).items() if item is not None}
-        return Control(revision, given, data.get("frozen", False))
+        limits = {
+            key: value for key, value in table.for_machine(config).items() if value is not None
+        }
+        return Control(revision, limits, data.get("frozen", False))
 
-    def _layered(self, record: Record, template: Template | None) -> StoreConfig:
+    def _merge_layers(self, record: Record, template: Template | None) -> StoreConfig:
         settings = template.settings if template else {}
         server = record.server
         if self.periods and self.periods.raft_group != "auto":
             server = server | {"raft_group": self.periods.raft_group}
         layers = [server, settings, record.settings]
         replicas = self.replication.default_replicas if self.replication else 1
-        found = table.effective(self.base, record.store_id, *layers, replicas=replicas)
-        if self.replication is None or found.durability == "fsync":
-            return found
-        # "os" has come with a backup or a directory, but a shared log is always synced
-        origins: dict[str, Origin] = {**found.origins, "durability": "default"}
-        return replace(found, durability="fsync", origins=origins)
+        config = table.effective(self.base, record.store_id, *layers, replicas=replicas)
+        if self.replication is None or config.durability == "fsync":
+            return config
+        # "os" came from a backup or a directory, but a replicated log is always synced.
+        origins: dict[str, Origin] = {**config.origins, "durability": "default"}
+        return replace(config, durability="fsync", origins=origins)

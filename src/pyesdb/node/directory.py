@@ -71,11 +71,11 @@ class Holder(msgspec.Struct):
     host: str
     command: str
     upgrading: bool = False
-    """Whether it only upgrades the directory, and shares it right after."""
+    """True if it holds the lock only for an upgrade, and shares it afterwards."""
 
 
 def this_process(*, upgrading: bool = False) -> Holder:
-    """This process, as others are told of it."""
+    """Describe this process for other processes that find the database locked."""
     pid = os.getpid()
     return Holder(pid, socket.gethostname(), command_of(pid), upgrading)
 
@@ -93,11 +93,11 @@ class Layout:
 
     def folder(self, store_id: str) -> Path:
         """The directory of a store."""
-        return _inside(self.stores, store_id)
+        return _child_path(self.stores, store_id)
 
     def file(self, store_id: str) -> Path:
         """The file of a store."""
-        return _inside(self.folder(store_id), "store.db")
+        return _child_path(self.folder(store_id), "store.db")
 
     def lock(self, name: str) -> Path:
         """The lock file of a store, or of "$database"."""
@@ -113,7 +113,7 @@ class Layout:
 
 
 @lru_cache(maxsize=1024)  # building a path takes longer than looking it up
-def _inside(folder: Path, name: str) -> Path:
+def _child_path(folder: Path, name: str) -> Path:
     return folder / name
 
 
@@ -123,14 +123,14 @@ def prepare(base: Path, *, create: bool, clustered: bool = False) -> Marker:
     `clustered`: for the node of a cluster, which is the only one that may use its directory.
     """
     try:
-        found = known(base)
-        if found is None:
+        marker = known(base)
+        if marker is None:
             if not create:
                 raise DatabaseNotFound(
                     f"there is no pyesdb database in {base}"
                     + advice(": check the path, or open with create=True", "create_database")
                 )
-            found = _make(base, Marker(FORMAT, str(uuid4())))
+            marker = _create_database(base, Marker(FORMAT, str(uuid4())))
     except PermissionError as error:
         raise AccessDenied(
             f"{base} cannot be used: {error}" + advice("; check its owner and mode")
@@ -141,21 +141,21 @@ def prepare(base: Path, *, create: bool, clustered: bool = False) -> Marker:
         if error.errno == errno.ENAMETOOLONG:
             raise InvalidTarget(f"the path {str(base)!r:.80}... is too long: shorten it") from None
         raise translate(error, base) from error
-    if found.format == CLUSTERED and not clustered:
+    if marker.format == CLUSTERED and not clustered:
         raise AccessDenied(
             f"{base} belongs to a node of a cluster ({MARKER}): use its server, pyesdb://HOST, and "
             "`pyesdb store backup` for a copy that can be restored anywhere"
         )
-    return found
+    return marker
 
 
 def join(base: Path, database: str) -> None:
-    """Make the directory of a cluster's node, for the database that the cluster has.
+    """Create the directory of a cluster node, with the cluster's database id.
 
     Raises InvalidTarget if another database is there.
     """
-    found = known(base) or _make(base, Marker(CLUSTERED, database))
-    if found != Marker(CLUSTERED, database):
+    marker = known(base) or _create_database(base, Marker(CLUSTERED, database))
+    if marker != Marker(CLUSTERED, database):
         raise InvalidTarget(
             f"{base} holds a database that does not belong to this cluster. Start a new node with "
             "an empty directory"
@@ -164,12 +164,12 @@ def join(base: Path, database: str) -> None:
 
 def format_of(base: Path) -> int:
     """The format of an existing database."""
-    found = known(base)
-    return FORMAT if found is None else found.format
+    marker = known(base)
+    return FORMAT if marker is None else marker.format
 
 
 def set_format(base: Path, database: str, form: int = FORMAT) -> None:
-    """Replace the marker by one of today's format, or of `CLUSTERED`, durably."""
+    """Durably replace the marker with one of the current format, or of `CLUSTERED`."""
     draft = base / ".pyesdb.upgrade"
     write_synced(draft, msgspec.json.encode(Marker(form, database)), os.O_TRUNC)
     os.replace(draft, base / MARKER)
@@ -183,7 +183,7 @@ def known(base: Path) -> Marker | None:
         raise InvalidTarget(f"{base} is a file. Specify a directory")
     content = _marker_bytes(base)
     if content is None:
-        if not base.exists() or all(map(_may_precede, os.listdir(base))):
+        if not base.exists() or all(map(_may_precede_marker, os.listdir(base))):
             return None
         content = _marker_bytes(base)  # another process may have created the database meanwhile
     if content is None:
@@ -192,20 +192,20 @@ def known(base: Path) -> Marker | None:
             + advice(": choose an empty directory")
         )
     try:
-        found = msgspec.json.decode(content, type=Marker)
+        marker = msgspec.json.decode(content, type=Marker)
     except msgspec.MsgspecError as error:
         raise Corrupt(
             f"{base / MARKER} is damaged ({error})" + advice(": restore it from a backup")
         ) from error
-    if found.format > FORMAT and found.format != CLUSTERED:
+    if marker.format > FORMAT and marker.format != CLUSTERED:
         raise NewerFormat(
-            f"{base} has format {found.format} ({MARKER}), but this pyesdb supports format "
+            f"{base} has format {marker.format} ({MARKER}), but this pyesdb supports format "
             f"{FORMAT}" + UPGRADE
         )
-    return found
+    return marker
 
 
-def _may_precede(name: str) -> bool:
+def _may_precede_marker(name: str) -> bool:
     """Whether a file may be in the directory of a database before its marker is."""
     return name.startswith(".pyesdb") or name in CLUSTER_FILES or is_system_entry(name)
 
@@ -233,7 +233,7 @@ def _make_directory(base: Path) -> None:
         files.sync(folder.parent)
 
 
-def _make(base: Path, marker: Marker) -> Marker:
+def _create_database(base: Path, marker: Marker) -> Marker:
     _make_directory(base)
     draft = base / f".pyesdb.{os.getpid()}.{uuid4().hex}"
     write_synced(draft, msgspec.json.encode(marker))
@@ -244,8 +244,8 @@ def _make(base: Path, marker: Marker) -> Marker:
     finally:
         draft.unlink()
     files.sync(base)
-    found = known(base)
-    return marker if found is None else found
+    stored_marker = known(base)
+    return marker if stored_marker is None else stored_marker
 
 
 def make_folders(layout: Layout) -> None:
@@ -265,10 +265,10 @@ def lock_database(layout: Layout, *, exclusive: bool, writable: bool) -> LockFil
     with typed_errors(path):
         lock = LockFile(path, writable=writable)
 
-        def taken() -> bool:
+        def try_lock() -> bool:
             return lock.try_acquire(lock) if exclusive else lock.try_shared()
 
-        if taken() or (wait_for_upgrade(lock) and taken()):
+        if try_lock() or (wait_for_upgrade(lock) and try_lock()):
             if exclusive:
                 lock.write(msgspec.json.encode(this_process()))
             return lock
@@ -282,15 +282,15 @@ def wait_for_upgrade(lock: LockFile) -> bool:
 
     Returns False if the lock is held for longer than that: by an open with exclusive=True.
     """
-    end = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + PATIENCE_S
     while (pid := lock.exclusive_holder()) is not None:
         try:
-            written = msgspec.json.decode(lock.read(), type=Holder)
+            holder = msgspec.json.decode(lock.read(), type=Holder)
         except (msgspec.MsgspecError, UnicodeDecodeError):
-            written = None
+            holder = None
         # a process that has just taken the lock has not written its name yet
-        named = written is not None and pid in (0, written.pid)
-        if (named and written and not written.upgrading) or time.monotonic() >= end:
+        is_named = holder is not None and pid in (0, holder.pid)
+        if (is_named and holder and not holder.upgrading) or time.monotonic() >= deadline:
             return False
         time.sleep(POLL_S)
     return True
@@ -301,9 +301,9 @@ def locked_by(base: Path, lock: LockFile) -> DatabaseLocked:
     pid = lock.holder() if lock.writable else None
     holder = Holder(pid or 0, socket.gethostname(), command_of(pid) if pid else "unknown")
     try:
-        written = msgspec.json.decode(lock.read(), type=Holder)
-        if pid in (None, written.pid):
-            holder = written
+        recorded_holder = msgspec.json.decode(lock.read(), type=Holder)
+        if pid in (None, recorded_holder.pid):
+            holder = recorded_holder
     except (msgspec.MsgspecError, UnicodeDecodeError):
         pass
     return DatabaseLocked(

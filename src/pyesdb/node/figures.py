@@ -1,7 +1,7 @@
-"""The figures of all stores, for monitoring.
+"""Statistics of all stores, for monitoring.
 
-Invariants: asking for them does not count as use, and leaves no store open that was closed. The
-figures of a store are read only when it has changed, so an idle store costs two calls of `stat`.
+Invariants: sampling does not count as use, and leaves no store open that was closed. A store is
+read only when it has changed, so an idle store costs two calls of `stat`.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ if TYPE_CHECKING:
     from pyesdb.store.reader import Reader
 
 BUDGET_S = 5.0
-"""How long one call reads changed stores. The others keep their former figures until the next."""
+"""Time limit of one call for reading changed stores. The rest keep their previous statistics."""
 SUBSCRIPTIONS_MAX = 100
-"""Subscriptions of one store that are described."""
+"""The maximum number of subscriptions that are reported for one store."""
 
 Stamp = tuple[int, ...]
 """Size and time of the last change, of a store's file and of its log."""
@@ -55,16 +55,16 @@ class _Known(NamedTuple):
 
 
 class Figures:
-    """The figures of the stores of one node, as they were read last."""
+    """Caches the most recently read statistics of a node's stores."""
 
     def __init__(self) -> None:
         self._mutex = new_lock()
         """Held while all stores are sampled, so that two callers do not read the same stores."""
-        self._known: dict[int, _Known] = {}
+        self._cache: dict[int, _Known] = {}
         """By incarnation."""
 
     def handlers(self) -> tuple[Handler[Any], ...]:
-        """The requests that these figures answer."""
+        """Return the handlers of the requests for statistics."""
         return Handler(ListFigures, self._list_figures), Handler(ListSamples, self._list_samples)
 
     def _list_figures(self, context: RequestContext, _: ListFigures) -> list[StoreFigures]:
@@ -76,7 +76,7 @@ class Figures:
     def all(
         self, node: Node, visible: Visible = everything, first_reads_s: float | None = None
     ) -> list[StoreSample]:
-        """Sample all visible stores that are here, in order of their ids.
+        """Sample all visible stores on this node, in order of their ids.
 
         A caller that samples periodically passes `first_reads_s`. It limits the time for stores
         that were never read, and lets an unchanged store keep its status without a new check.
@@ -84,89 +84,91 @@ class Figures:
         node.check()
         with self._mutex:
             records = [r for r in node.catalog.records().values() if r.exists and _is_here(node, r)]
-            for incarnation in set(self._known).difference([r.incarnation for r in records]):
-                del self._known[incarnation]
-            found = [self._former(node, record) for record in records if visible(record.store_id)]
-            end = time.monotonic() + BUDGET_S
+            for incarnation in set(self._cache).difference([r.incarnation for r in records]):
+                del self._cache[incarnation]
+            candidates = [
+                self._cached_sample(node, record) for record in records if visible(record.store_id)
+            ]
+            deadline = time.monotonic() + BUDGET_S
             first_reads_left_s = BUDGET_S if first_reads_s is None else first_reads_s
             samples: list[StoreSample] = []
-            for known in sorted(found, key=_urgency):
-                began = time.monotonic()
-                may_read = began < end and (known.read > 0 or first_reads_left_s > 0)
+            for cached in sorted(candidates, key=_read_priority):
+                started = time.monotonic()
+                may_read = started < deadline and (cached.read > 0 or first_reads_left_s > 0)
                 is_periodic = first_reads_s is not None
-                if is_periodic and _is_current(node, known, may_read=may_read):
-                    samples.append(known.sample)
+                if is_periodic and _is_current(node, cached, may_read=may_read):
+                    samples.append(cached.sample)
                     continue
-                samples.append(self._sample(node, known, may_read=may_read))
-                if not known.read:
-                    first_reads_left_s -= time.monotonic() - began
+                samples.append(self._sample(node, cached, may_read=may_read))
+                if not cached.read:
+                    first_reads_left_s -= time.monotonic() - started
             return sorted(samples, key=lambda sample: sample.figures.store_id)
 
     def one(self, node: Node, record: Record) -> StoreSample | None:
-        """Sample one store without waiting for `all`. Returns None if this node has no copy."""
-        known = self._former(node, record)
-        if node.replication is not None and not os.path.exists(known.path):
+        """Sample one store without waiting for `all`. Returns None if this node has no replica."""
+        cached = self._cached_sample(node, record)
+        if node.replication is not None and not os.path.exists(cached.path):
             return None
-        return self._sample(node, known, may_read=True)
+        return self._sample(node, cached, may_read=True)
 
-    def _former(self, node: Node, record: Record) -> _Known:
-        known = self._known.get(record.incarnation)
-        if known is not None and known.record is record:
-            return known
+    def _cached_sample(self, node: Node, record: Record) -> _Known:
+        cached = self._cache.get(record.incarnation)
+        if cached is not None and cached.record is record:
+            return cached
         path = str(node.layout.file(record.store_id))
-        if known is not None:
-            return known._replace(record=record, path=path, seen=())
+        if cached is not None:
+            return cached._replace(record=record, path=path, seen=())
         figures = StoreFigures(record.store_id, StoreStatus.STARTING)
         return _Known(StoreSample(record.incarnation, figures), record, path)
 
-    def _sample(self, node: Node, known: _Known, *, may_read: bool) -> StoreSample:
+    def _sample(self, node: Node, cached: _Known, *, may_read: bool) -> StoreSample:
         """Check the status of a store, and read the store again if it has changed."""
-        record = known.record
-        stamp, applied = content_stamp(known.path), _applied(node, record)
+        record = cached.record
+        stamp, applied = content_stamp(cached.path), _last_applied(node, record)
         status, reason = status_of(node, record)
-        sample = known.sample
-        has_changed = stamp != known.stamp or applied > known.applied
+        sample = cached.sample
+        has_changed = stamp != cached.stamp or applied > cached.applied
         if has_changed and may_read and status is not StoreStatus.STARTING:
             try:
                 sample = _peek(node, record, status)
-                known = known._replace(stamp=stamp, applied=applied, read=time.monotonic())
-                if status is StoreStatus.FAILED:  # reading has fetched a missing copy
+                cached = cached._replace(stamp=stamp, applied=applied, read=time.monotonic())
+                if status is StoreStatus.FAILED:  # reading has fetched a missing replica
                     status, reason = status_of(node, record)
             except PyesdbError:  # the status says why
                 status, reason = status_of(node, record)
         size = sum(stamp[::2])
         figures = replace(sample.figures, store_id=record.store_id, status=status, file_bytes=size)
         sample = replace(sample, incarnation=record.incarnation, figures=figures, reason=reason)
-        if sample == known.sample:  # callers detect a change by identity
-            sample = known.sample
-        self._known[record.incarnation] = known._replace(sample=sample, seen=stamp)
+        if sample == cached.sample:  # callers detect a change by identity
+            sample = cached.sample
+        self._cache[record.incarnation] = cached._replace(sample=sample, seen=stamp)
         return sample
 
 
 def _is_here(node: Node, record: Record) -> bool:
-    """Whether this directory is to have a store, or has it. In a cluster, others may keep it."""
-    kept = node.replication is None or node.replication.keeps(record.incarnation)
-    return kept or node.layout.folder(record.store_id).exists()
+    """Whether this directory has a store or should have it. In a cluster it may be elsewhere."""
+    is_assigned = node.replication is None or node.replication.keeps(record.incarnation)
+    return is_assigned or node.layout.folder(record.store_id).exists()
 
 
-def _urgency(known: _Known) -> tuple[bool, float, int]:
-    """Sort failed stores last, and otherwise by the age of their figures and their last change."""
-    return bool(known.sample.reason), known.read, -max(known.seen[1::2], default=0)
+def _read_priority(cached: _Known) -> tuple[bool, float, int]:
+    """Sort failed stores last, and otherwise by the age of their sample and their last change."""
+    return bool(cached.sample.reason), cached.read, -max(cached.seen[1::2], default=0)
 
 
-def _is_current(node: Node, known: _Known, *, may_read: bool) -> bool:
+def _is_current(node: Node, cached: _Known, *, may_read: bool) -> bool:
     """Whether a new sample of a store would show nothing new."""
-    if known.sample.reason or content_stamp(known.path) != known.seen:
+    if cached.sample.reason or content_stamp(cached.path) != cached.seen:
         return False
-    running = node.running(known.record.store_id)
-    if running is not None and (running.failure or running.applier.newest > known.applied):
+    runtime = node.running(cached.record.store_id)
+    if runtime is not None and (runtime.failure or runtime.applier.newest > cached.applied):
         return False
-    return known.seen == known.stamp or not may_read
+    return cached.seen == cached.stamp or not may_read
 
 
-def _applied(node: Node, record: Record) -> int:
-    running = node.running(record.store_id)
-    return 0 if running is None else running.applier.newest
+def _last_applied(node: Node, record: Record) -> int:
+    runtime = node.running(record.store_id)
+    return 0 if runtime is None else runtime.applier.newest
 
 
 def _peek(node: Node, record: Record, status: StoreStatus) -> StoreSample:

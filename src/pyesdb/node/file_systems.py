@@ -49,14 +49,14 @@ def check(base: Path, *, exists: bool, allowed: bool) -> None:
 
     `exists`: the directory already has a database. `allowed`: the user accepts the risk.
     """
-    found = None if allowed else file_system(base)
-    if found is None or not found.shared:
+    mount = None if allowed else file_system(base)
+    if mount is None or not mount.shared:
         return
     risk = (
-        f"{base} is on a network or shared file system ({found.kind}), where locks and fsync are "
+        f"{base} is on a network or shared file system ({mount.kind}), where locks and fsync are "
         "not reliable"
     )
-    if exists and found.kind not in ALWAYS_REFUSED:
+    if exists and mount.kind not in ALWAYS_REFUSED:
         warnings.warn(
             f"{risk}: events may be lost. Move the directory to a local disk while no process "
             'has it open; file_system="any" turns this warning off',
@@ -71,19 +71,21 @@ def check(base: Path, *, exists: bool, allowed: bool) -> None:
 
 
 def file_system(base: Path) -> FileSystem | None:
-    """The file system that a path is on or would be created on; None if the system cannot tell."""
+    """The file system that a path is on or would be created on; None if it is unknown."""
     if sys.platform == "darwin":
-        return _of_macos(base)
+        return _macos_file_system(base)
     try:
         mounts = Path("/proc/self/mounts").read_text("utf-8", "replace").splitlines()
     except OSError:
         return None
-    best, kind = "", ""
+    longest_match, kind = "", ""
     for line in mounts:
         fields = line.split(" ")
-        point = _ESCAPE.sub(lambda code: chr(int(code[1], 8)), fields[1]) if len(fields) > 2 else ""
-        if len(point) >= len(best) and base.is_relative_to(point):
-            best, kind = point, fields[2]
+        mount_point = (
+            _ESCAPE.sub(lambda code: chr(int(code[1], 8)), fields[1]) if len(fields) > 2 else ""
+        )
+        if len(mount_point) >= len(longest_match) and base.is_relative_to(mount_point):
+            longest_match, kind = mount_point, fields[2]
     fuse = kind.startswith("fuse.") and kind not in FUSE_ON_THIS_MACHINE
     return FileSystem(kind, fuse or kind in ALWAYS_REFUSED or kind in SHARED)
 
@@ -93,13 +95,13 @@ _STATFS_BYTES, _FLAGS_AT, _KIND_AT, _KIND_BYTES = 4096, 64, 72, 16
 _MNT_LOCAL = 0x1000
 
 
-def _of_macos(base: Path) -> FileSystem | None:
-    there = next((path for path in (base, *base.parents) if path.exists()), None)
+def _macos_file_system(base: Path) -> FileSystem | None:
+    existing_path = next((path for path in (base, *base.parents) if path.exists()), None)
     library = ctypes.CDLL(None, use_errno=True)
-    call = getattr(library, "statfs$INODE64", None) or getattr(library, "statfs", None)
-    answer = ctypes.create_string_buffer(_STATFS_BYTES)
-    if there is None or call is None or call(os.fsencode(there), answer) != 0:
+    statfs = getattr(library, "statfs$INODE64", None) or getattr(library, "statfs", None)
+    buffer = ctypes.create_string_buffer(_STATFS_BYTES)
+    if existing_path is None or statfs is None or statfs(os.fsencode(existing_path), buffer) != 0:
         return None
-    flags = int.from_bytes(answer.raw[_FLAGS_AT : _FLAGS_AT + 4], sys.byteorder)
-    kind = answer.raw[_KIND_AT : _KIND_AT + _KIND_BYTES].split(b"\0")[0].decode("ascii", "replace")
+    flags = int.from_bytes(buffer.raw[_FLAGS_AT : _FLAGS_AT + 4], sys.byteorder)
+    kind = buffer.raw[_KIND_AT : _KIND_AT + _KIND_BYTES].split(b"\0")[0].decode("ascii", "replace")
     return FileSystem(kind, not flags & _MNT_LOCAL or kind in ALWAYS_REFUSED | SHARED)

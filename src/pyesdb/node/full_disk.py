@@ -30,9 +30,9 @@ from pyesdb.telemetry.log import logger
 T = TypeVar("T")
 RESERVE_BYTES = 1 << 20
 RESERVE = ".pyesdb.reserve"
-_PLENTY = 2
-"""The reserve is created when the disk has room for this many."""
-_OTHERS = 64
+_FREE_SPACE_FACTOR = 2
+"""The reserve is created when the free space is at least this multiple of its size."""
+_OTHER_LOGS_MAX = 64
 """Before a call fails, the logs of this many other stores are emptied, the largest first."""
 _QUIET_S = 2.0
 FREEING = (c.DeleteStream, c.TruncateStream, c.SetStreamMetadata)
@@ -41,17 +41,17 @@ FREEING_EVENTS = (REMOVED, ERASED)
 """Events of the catalog that free space."""
 
 
-def _keep_reserve(layout: Layout, *, refill: bool = False) -> None:
+def _ensure_reserve(layout: Layout, *, refill: bool = False) -> None:
     """Create the reserve if the disk has room for two; `refill`: use whatever room there is."""
     path = layout.base / RESERVE
-    has = 0
+    current_size = 0
     try:
-        has = path.stat().st_size if path.exists() else 0
-        if has >= RESERVE_BYTES:
+        current_size = path.stat().st_size if path.exists() else 0
+        if current_size >= RESERVE_BYTES:
             return
-        free = _free(layout)
-        size = min(RESERVE_BYTES, has + free)
-        if size <= has or not (refill or free >= _PLENTY * RESERVE_BYTES):
+        free = _free_bytes(layout)
+        size = min(RESERVE_BYTES, current_size + free)
+        if size <= current_size or not (refill or free >= _FREE_SPACE_FACTOR * RESERVE_BYTES):
             return
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
@@ -59,8 +59,8 @@ def _keep_reserve(layout: Layout, *, refill: bool = False) -> None:
         finally:
             os.close(descriptor)
     except OSError as error:
-        logger.info("the reserve for a full disk stays at %d bytes: %s", has, error)
-        if not has:
+        logger.info("the reserve for a full disk stays at %d bytes: %s", current_size, error)
+        if not current_size:
             path.unlink(missing_ok=True)
 
 
@@ -71,16 +71,16 @@ def using_reserve(layout: Layout) -> Generator[None]:
     Refilling at once keeps the room for the next call, even if another program fills the disk.
     """
     path = layout.base / RESERVE
-    had = path.exists()
+    had_reserve = path.exists()
     try:
-        if had and _free(layout) < RESERVE_BYTES:
+        if had_reserve and _free_bytes(layout) < RESERVE_BYTES:
             path.unlink(missing_ok=True)
         yield
     finally:
-        _keep_reserve(layout, refill=had)
+        _ensure_reserve(layout, refill=had_reserve)
 
 
-def _free(layout: Layout) -> int:
+def _free_bytes(layout: Layout) -> int:
     disk = os.statvfs(layout.base)
     return disk.f_bavail * disk.f_frsize
 
@@ -93,7 +93,7 @@ def _allocate(descriptor: int, size: int) -> None:
 
 
 def retry_with_room(node: Context, runtime: StoreRuntime, action: Callable[[], T]) -> T:
-    """Run an action that frees space, and make room for it on a full disk; else raises DiskFull.
+    """Run an action that frees space, making room on a full disk. Raises DiskFull if that fails.
 
     The caller is inside `using_reserve`. DiskFull says that nothing was stored, so `action` is
     called again.
@@ -101,13 +101,13 @@ def retry_with_room(node: Context, runtime: StoreRuntime, action: Callable[[], T
     try:
         return action()
     except DiskFull as error:
-        full = error
+        last_error = error
     for _ in _make_room(node, runtime):
         try:
             return action()
         except DiskFull as error:
-            full = error
-    raise full
+            last_error = error
+    raise last_error
 
 
 def append_event(node: Context, record: Record, kind: str, data: dict[str, object]) -> None:
@@ -135,19 +135,19 @@ def _make_room(node: Context, runtime: StoreRuntime) -> Iterator[None]:
 
 
 def _largest_logs(node: Context) -> list[StoreRuntime]:
-    ready = [id_ for id_, record in node.catalog.records().items() if record.ready]
-    ready.sort(key=lambda id_: size_of(f"{node.layout.file(id_)}-wal"), reverse=True)
-    found: list[StoreRuntime] = []
-    for store_id in ready[:_OTHERS]:
+    ready_ids = [id_ for id_, record in node.catalog.records().items() if record.ready]
+    ready_ids.sort(key=lambda id_: size_of(f"{node.layout.file(id_)}-wal"), reverse=True)
+    runtimes: list[StoreRuntime] = []
+    for store_id in ready_ids[:_OTHER_LOGS_MAX]:
         try:
-            found.append(node.runtime(store_id))
+            runtimes.append(node.runtime(store_id))
         except PyesdbError:  # it is being moved, or failed: its log stays as it is
             continue
-    return found
+    return runtimes
 
 
-def _shorten_log(node: Context, store: StoreRuntime, how: Callable[[Compacting], bool]) -> bool:
-    """Free unneeded room of a store's log; returns whether that was possible now."""
+def _shorten_log(node: Context, store: StoreRuntime, shorten: Callable[[Compacting], bool]) -> bool:
+    """Free unused space in a store's write-ahead log. Returns False if that is not possible now."""
     if not size_of(f"{store.path}-wal"):
         return False
     keys = node.keys.of(SYSTEM if store is node.system else store.store_id)
@@ -156,7 +156,7 @@ def _shorten_log(node: Context, store: StoreRuntime, how: Callable[[Compacting],
             if store.readers.synced:  # commits after a damaged frame must be kept
                 tail.check(file.connection, store.path)
             deadline = time.monotonic() + _QUIET_S
-            return while_quiet(node, store, deadline, lambda: how(file))
+            return while_quiet(node, store, deadline, lambda: shorten(file))
     except PyesdbError as error:  # its file has no room to grow, or the store is busy
         logger.info(
             "the write-ahead log of store %s could not be truncated: %s", store.store_id, error

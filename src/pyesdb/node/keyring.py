@@ -19,11 +19,11 @@ class Keyring:
 
     def __init__(self, source: KeySource | None) -> None:
         self._sources: tuple[KeySource, ...] = ()
-        self._users: list[int] = []
+        self._handle_counts: list[int] = []
         """For each source, the number of handles that were opened with it."""
         self._mutex = new_lock()
-        self._fitting: set[tuple[str, str]] = set()
-        """Store ids and key checks for which a key was found: a listing asks once for each."""
+        self._matched_checks: set[tuple[str, str]] = set()
+        """Store ids and key checks with a matching key, cached so that listings ask only once."""
         self.add(source)
 
     def add(self, source: KeySource | None) -> None:
@@ -33,21 +33,24 @@ class Keyring:
         cipher.require()
         with self._mutex:
             if source in self._sources:
-                self._users[self._sources.index(source)] += 1
+                self._handle_counts[self._sources.index(source)] += 1
             else:
-                self._sources, self._users = (*self._sources, source), [*self._users, 1]
+                self._sources, self._handle_counts = (
+                    (*self._sources, source),
+                    [*self._handle_counts, 1],
+                )
 
     def drop(self, source: KeySource | None) -> None:
         """Drop the source of a closed handle, unless another handle has the same one."""
         with self._mutex:
             if source not in self._sources:
                 return
-            at = self._sources.index(source)
-            self._users[at] -= 1
-            if not self._users[at]:
-                self._sources = self._sources[:at] + self._sources[at + 1 :]
-                del self._users[at]
-                self._fitting.clear()
+            index = self._sources.index(source)
+            self._handle_counts[index] -= 1
+            if not self._handle_counts[index]:
+                self._sources = self._sources[:index] + self._sources[index + 1 :]
+                del self._handle_counts[index]
+                self._matched_checks.clear()
 
     def offered(self, *store_ids: str) -> tuple[Key, ...]:
         """The keys of a store, the current one first. A store may have had several ids."""
@@ -55,7 +58,7 @@ class Keyring:
         return tuple(key for id_ in ids for source in self._sources for key in source.keys(id_))
 
     def places(self) -> set[str]:
-        """What messages may say of the files with keys."""
+        """The descriptions of the key files that may appear in messages."""
         return {place for source in self._sources for place in source.places()}
 
     def faults(self) -> list[str]:
@@ -64,8 +67,8 @@ class Keyring:
 
     def misses(self, store_id: str, path: Path) -> bool:
         """Whether a store's file is unencrypted, possibly by mistake (see KeySource.misses)."""
-        found = cipher.read_check(path)
-        return found is None and any(source.misses(store_id) for source in self._sources)
+        check = cipher.read_check(path)
+        return check is None and any(source.misses(store_id) for source in self._sources)
 
     def of(self, *store_ids: str) -> cipher.Keys:
         """A function that returns the keys of a store, for a file that is opened later."""
@@ -93,10 +96,10 @@ class Keyring:
         """Why the present keys cannot read a store's file; "" if they can."""
         try:
             check = cipher.read_check(path)
-            if check is None or (store_id, check.check) in self._fitting:
+            if check is None or (store_id, check.check) in self._matched_checks:
                 return ""
             cipher.key_for(check, self.of(store_id), path)
         except PyesdbError as error:
             return str(error)
-        self._fitting.add((store_id, check.check))
+        self._matched_checks.add((store_id, check.check))
         return ""

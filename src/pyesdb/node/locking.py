@@ -14,29 +14,29 @@ from pyesdb.sqlite.locks import LockFile, command_of
 from pyesdb.store.runtime import StoreRuntime
 
 T = TypeVar("T")
-_PATIENCE_S = 0.002
+_POLL_S = 0.002
 
 
 def while_quiet(
     node: Context, runtime: StoreRuntime, deadline: float, action: Callable[[], T]
 ) -> T:
-    """The result of `action`, during which writers wait.
+    """Run `action` while writers wait, and return its result.
 
     Raises Unavailable at the deadline (monotonic), and the error of a store that has ended.
     """
 
-    def alone() -> T:
-        """Writers of an exclusive database take no lock file, but whoever moves files does."""
-        done: list[T] = []
-        while not runtime.queue.run_if_idle(lambda: done.append(action())):
+    def run_when_idle() -> T:
+        """Pause the write queue, because writers of an exclusive database take no lock file."""
+        results: list[T] = []
+        while not runtime.queue.run_if_idle(lambda: results.append(action())):
             if runtime.ended is not None:
                 raise runtime.ended
             if time.monotonic() >= deadline:
                 raise runtime.queue.deadline_exceeded("the store is busy")
-            time.sleep(_PATIENCE_S)
-        return done[0]
+            time.sleep(_POLL_S)
+        return results[0]
 
-    return locked(node, runtime.store_id, deadline, alone if node.exclusive else action)
+    return locked(node, runtime.store_id, deadline, run_when_idle if node.exclusive else action)
 
 
 def locked(node: Context, store_id: str, deadline: float, action: Callable[[], T]) -> T:
@@ -50,8 +50,8 @@ def locked(node: Context, store_id: str, deadline: float, action: Callable[[], T
             if time.monotonic() >= deadline:
                 raise _timeout(turn.lock)
             turn.queue()
-            time.sleep(_PATIENCE_S)
-        done = action()
+            time.sleep(_POLL_S)
+        result = action()
         turn.end()
     except BaseException:
         # a single C call, so no signal handler can interrupt it; signals do not reach that thread
@@ -60,11 +60,11 @@ def locked(node: Context, store_id: str, deadline: float, action: Callable[[], T
         except RuntimeError:  # no thread can be started, as after the end of the main thread
             turn.end()
         raise
-    return done
+    return result
 
 
 class _Turn:
-    """One use of a lock file, which this object owns.
+    """One acquisition of a lock file. This object is the lock's owner.
 
     If a caller only tried the lock, it would never find a busy store free. So a thread waits in the
     queue for it: signals do not interrupt that thread, and the caller may give up earlier.
@@ -72,16 +72,16 @@ class _Turn:
 
     def __init__(self, lock: LockFile) -> None:
         self.lock = lock
-        self._queued = self._come = False
+        self._queued = self._acquired = False
         self._error: BaseException | None = None
-        self._first = threading.Lock()
+        self._end_guard = threading.Lock()
         """If a thread waits, two threads call `end`; the first of them takes this lock."""
 
     def has_come(self) -> bool:
         """Whether the lock is held; raises the error that prevents it."""
         if self._error is not None:
             raise self._error
-        return self._come if self._queued else self.lock.try_acquire(self)
+        return self._acquired if self._queued else self.lock.try_acquire(self)
 
     def queue(self) -> None:
         """Start a thread that waits for the lock. If none can start, the caller keeps trying."""
@@ -95,11 +95,11 @@ class _Turn:
         except BaseException as error:  # noqa: BLE001  (raised by `has_come`)
             self._error = error
         self.end()
-        self._come = True  # last: from now on only the caller releases the lock
+        self._acquired = True  # last: from now on only the caller releases the lock
 
     def end(self) -> None:
         """Release the lock. If the thread still waits for it, the thread releases it instead."""
-        if not self._queued or not self._first.acquire(blocking=False):
+        if not self._queued or not self._end_guard.acquire(blocking=False):
             self.lock.release_and_close(self)
 
 

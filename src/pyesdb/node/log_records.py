@@ -52,7 +52,7 @@ def recording(
     return with_digest(RecordLog, uuid7_bytes(), incarnation, record.version, encoded, condition)
 
 
-def _shared_in(record: LogRecord) -> set[str]:
+def _shared_streams_of(record: LogRecord) -> set[str]:
     return {period.stream for period in record.periods if is_shared(period.stream)}
 
 
@@ -86,8 +86,8 @@ class LogRecords:
         """The record of a store's log. It does not block."""
         if incarnation == 0:
             return record_of(self._system.applier.end)
-        found = self._records.get(incarnation)
-        return found or (NEVER_WRITTEN if incarnation in self._streamless else ONLY_FIRST)
+        record = self._records.get(incarnation)
+        return record or (NEVER_WRITTEN if incarnation in self._streamless else ONLY_FIRST)
 
     def owner(self, stream: str) -> tuple[int, Period] | None:
         """The incarnation and the period of a stream that is not shared. It does not block."""
@@ -127,45 +127,45 @@ class LogRecords:
         return self.count_stores(key) < sharing.PERIODS_MAX
 
     def traced(self, incarnation: int, entry: int = POSITION_MAX) -> set[str]:
-        """The shared streams that are in use, and may have a store's bytes from up to an entry."""
+        """The shared streams in use that may hold bytes of a store's entries up to `entry`."""
         with self._mutex:
             record = self.of(incarnation)
             earlier = {period.stream for period in record.periods if period.after < entry}
             return earlier.union(record.traces) & self._shared
 
     def now(self) -> int:
-        """The time (us) that the catalog's next entry will have at least, if clocks agree."""
+        """The earliest time (us) that the catalog's next entry can have, if clocks agree."""
         return max(now_us(), self._system.applier.clock)
 
     def refresh(self) -> None:
         """Read the records that have changed, and notify the listeners."""
         with self._mutex:
             is_current = self._system.applier.log_records == self.version
-            rows = [] if is_current else self._system.peek(self._changed)
+            rows = [] if is_current else self._system.peek(self._read_changes)
             for version, incarnation, encoded in rows:
                 if incarnation == SHARED_LIST:
-                    self._keep_list(replace(_decode_list(encoded), version=version))
+                    self._update_list(replace(_decode_list(encoded), version=version))
                 else:
-                    self._keep(incarnation, replace(_decode(encoded), version=version))
+                    self._update_record(incarnation, replace(_decode(encoded), version=version))
                 self.version = version
             if rows:  # last, because a stream may seem unused until all rows are read
                 self._shared = frozenset([*self.listed.streams, *self._stores])
         for listener in self.listeners if rows else ():
             listener({incarnation for _, incarnation, _ in rows} - {SHARED_LIST})
 
-    def _changed(self, reader: Reader) -> list[tuple[int, int, bytes]]:
+    def _read_changes(self, reader: Reader) -> list[tuple[int, int, bytes]]:
         if not self.version and LOG_RECORDS not in dict(reader.all("meta")):
             return []
         return reader.all("log_records_after", self.version)
 
-    def _keep_list(self, listed: SharedList) -> None:
+    def _update_list(self, listed: SharedList) -> None:
         changed, self.listed = set(self.listed.streams) ^ set(listed.streams), listed
         for key in changed:
             for incarnation in self._stores.get(key, ()):
                 self._classify(incarnation)
 
-    def _keep(self, incarnation: int, record: LogRecord) -> None:
-        previous, shared = self._records.get(incarnation, NEVER_WRITTEN), _shared_in(record)
+    def _update_record(self, incarnation: int, record: LogRecord) -> None:
+        previous, shared = self._records.get(incarnation, NEVER_WRITTEN), _shared_streams_of(record)
         periods = {period.stream: period for period in record.periods if period.stream}
         self._owners |= {key: (incarnation, periods[key]) for key in periods.keys() - shared}
         for key in shared:
@@ -182,8 +182,8 @@ class LogRecords:
     def _classify(self, incarnation: int) -> None:
         record = self._records[incarnation]
         (self._with_streams.add if record.periods else self._with_streams.discard)(incarnation)
-        only = record.current if len(record.periods) == 1 else None
-        if not record.periods or (only and only.stream in self.listed.streams):
+        sole_period = record.current if len(record.periods) == 1 else None
+        if not record.periods or (sole_period and sole_period.stream in self.listed.streams):
             self._needing_upkeep.discard(incarnation)
         else:
             self._needing_upkeep.add(incarnation)
@@ -203,8 +203,8 @@ class LogRecords:
         If `listed` is passed, the list must be unchanged, too. The traces are carried over.
         """
         previous = self.of(incarnation)
-        left = {period.stream for period in previous.periods if period not in record.periods}
-        if traces := {key for key in left.union(previous.traces) if is_shared(key)}:
+        dropped = {period.stream for period in previous.periods if period not in record.periods}
+        if traces := {key for key in dropped.union(previous.traces) if is_shared(key)}:
             traces &= self.traced(incarnation)
         traced = replace(record, traces=tuple(sorted(traces)))
         self._post_until(recording(incarnation, traced, listed), on_done, until)
@@ -216,11 +216,11 @@ class LogRecords:
     def retire(self, keys: Collection[str], on_done: OnWritten) -> None:
         """Take shared streams off the list, unless the catalog has a newer list than this node."""
         listed = self.listed
-        left = tuple([key for key in listed.streams if key not in keys])
-        if left == listed.streams:
+        remaining = tuple([key for key in listed.streams if key not in keys])
+        if remaining == listed.streams:
             on_done(True)  # noqa: FBT003
         else:
-            self.write_list(SharedList(listed.version, left), on_done)
+            self.write_list(SharedList(listed.version, remaining), on_done)
 
     def _post_until(self, command: RecordLog, on_done: OnWritten, until: int) -> None:
         self._post(replace(command, expires=min(until, self.now() + EXPIRES_US)), on_done)
@@ -228,28 +228,28 @@ class LogRecords:
     def catch_up(self, on_done: OnDone) -> None:
         """Get all records that were committed before this call."""
         barrier = self._system.queue.barrier()
-        self._post(barrier, lambda found: on_done(None if isinstance(found, bool) else found))
+        self._post(barrier, lambda result: on_done(None if isinstance(result, bool) else result))
 
     def _post(self, command: Command, on_done: OnWritten) -> None:
-        once = [on_done]  # a call may be answered twice
+        callbacks = [on_done]  # a call may be answered twice
         try:
-            self._system.post(PostedCall(command, partial(self._answered, once)))
+            self._system.post(PostedCall(command, partial(self._on_answer, callbacks)))
         except PyesdbError as error:
             on_done(error)
 
-    def _answered(self, once: list[OnWritten], call: PostedCall) -> None:
-        found: bool | PyesdbError
+    def _on_answer(self, callbacks: list[OnWritten], call: PostedCall) -> None:
+        result: bool | PyesdbError
         if isinstance(call.outcome, Done):
             try:
                 self.refresh()  # again, so that an error is not lost
-                found = bool(call.outcome.value)
+                result = bool(call.outcome.value)
             except PyesdbError as error:
-                found = error
+                result = error
         elif isinstance(call.outcome, Refused):
-            found = error_of(call.outcome)
+            result = error_of(call.outcome)
         elif isinstance(call.error, PyesdbError):
-            found = call.error
+            result = call.error
         else:
-            found = Internal(f"the catalog answered {call.error!r}")
-        if once:
-            once.pop()(found)
+            result = Internal(f"the catalog answered {call.error!r}")
+        if callbacks:
+            callbacks.pop()(result)

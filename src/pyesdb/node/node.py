@@ -84,15 +84,15 @@ class Node(Context):
         replication: Replication | None = None,
         of_stopped_node: bool = False,
     ) -> None:
-        """With `replication` other nodes have these stores, too. No other process may open them.
+        """Open a directory. With `replication`, it is replicated and no other process may open it.
 
-        `of_stopped_node`: with `read_only`, the directory may be that of a cluster's node.
+        With `of_stopped_node` and `read_only`, the directory may belong to a cluster node.
         """
-        ring = Keyring(keys)
+        keyring = Keyring(keys)
         clustered = replication is not None or (of_stopped_node and read_only)
         marker = prepare(base, create=create and not read_only, clustered=clustered)
         exclusive = exclusive or replication is not None
-        super().__init__(base, marker.database, ring, read_only=read_only, exclusive=exclusive)
+        super().__init__(base, marker.database, keyring, read_only=read_only, exclusive=exclusive)
         self.replication = replication
         self.strictly_read_only = read_only and twin is None
         """Whether this process must not create or change any file, not even the index of a log."""
@@ -112,21 +112,21 @@ class Node(Context):
         """Set when the node has joined its cluster."""
         self.has_removed_tokens = False
         """Whether its catalog is stuck with access tokens that other nodes no longer have."""
-        self._refreshed = 0
+        self._refreshed_position = 0
         """The position of the catalog up to which `refresh` has succeeded."""
-        self._missing: set[int] = set()
+        self._logged_missing: set[int] = set()
         """Incarnations of the stores whose missing file was already logged."""
         self.pool = ThreadPoolExecutor(2, thread_name_prefix="pyesdb")
-        # apart from the pool: tasks there wait for commits, and a leader must still find a thread
+        # A separate pool: tasks in `pool` wait for commits, so a leader needs its own thread.
         self.leaders = WritePool()
         if not read_only:
             make_folders(self.layout)
         # record locks belong to the process: opening and closing the file again would drop them
-        shared = twin.database_lock if twin else None
+        shared_lock = twin.database_lock if twin else None
         if marker.format < FORMAT and not read_only:
-            self.database_lock = upgrade.lock_and_upgrade(self, shared, exclusive=exclusive)
+            self.database_lock = upgrade.lock_and_upgrade(self, shared_lock, exclusive=exclusive)
         else:
-            self.database_lock = shared or lock_database(
+            self.database_lock = shared_lock or lock_database(
                 self.layout, exclusive=exclusive, writable=not read_only
             )
         try:
@@ -137,7 +137,7 @@ class Node(Context):
             self.catalog = Catalog(self.system, replication.place_by if replication else None)
             if replication:
                 self._follow_catalog(replication)
-            if catalog_lost:  # the stores of this node are newer than its first entries
+            if catalog_lost:  # this node's stores are newer than the catalog's first entries
                 self.system.catch_up(_COPY_S)
             if not read_only:
                 settle(self)
@@ -145,7 +145,7 @@ class Node(Context):
                 self.reconciler = Reconciler(self)
                 self.reconciler.start()
         except BaseException:
-            self.shut(DatabaseClosed(), unlock=shared is None)
+            self.shut(DatabaseClosed(), unlock=shared_lock is None)
             raise
 
     def _follow_catalog(self, replication: Replication) -> None:
@@ -179,7 +179,7 @@ class Node(Context):
 
         An idle store reads the catalog before it opens its files again.
         """
-        changed, position = self.catalog.changed_after(self._refreshed)
+        changed, position = self.catalog.changed_after(self._refreshed_position)
         has_failed = False
         for store in changed:
             runtime = self._runtimes.get(store.store_id)
@@ -191,20 +191,19 @@ class Node(Context):
                 continue
             record = self._existing_record(runtime)
             if record is None:
-                self._moved(runtime)
+                self._on_moved(runtime)
                 continue
             try:
                 self.apply_record(runtime, record)
                 runtime.catalog_position = position
-            except (
-                PyesdbError
-            ) as error:  # only this store is affected: its next command applies them
+            except PyesdbError as error:
+                # only this store is affected: its next command applies them
                 logger.warning(
                     "store %s has not applied its settings yet: %s", runtime.store_id, error
                 )
                 has_failed = True
         if not has_failed:
-            self._refreshed = position
+            self._refreshed_position = position
 
     def apply_record(self, runtime: StoreRuntime, record: Record) -> bool:
         """Apply a catalog record to an open store, and to its file before this returns.
@@ -218,7 +217,7 @@ class Node(Context):
         return True
 
     def expire_trash(self) -> None:
-        """Erase stores whose time in the trash is over, unless one is recovered first."""
+        """Erase the expired stores in the trash, unless they are recovered first."""
         purging.expire(self)
 
     # -- runtimes
@@ -242,8 +241,8 @@ class Node(Context):
         log = None
         if self.replication and not source:
             follow = partial(self.replication.log, SYSTEM, 0)
-            log = CatalogLog(lambda: made.applier.end, follow, call_later)
-        made = StoreRuntime(
+            log = CatalogLog(lambda: runtime.applier.end, follow, call_later)
+        runtime = StoreRuntime(
             store_id=store_id,
             incarnation=incarnation,
             path=path,
@@ -254,26 +253,26 @@ class Node(Context):
             shared=shared,
             read_only=self.strictly_read_only,
             pool=self.leaders,
-            on_moved=self._moved,
-            on_open=self._opening,
+            on_moved=self._on_moved,
+            on_open=self._on_open,
             on_wait=self.poller.watch,
-            on_commit=self.watch.on_commit if log is None else [self._catalog_committed],
+            on_commit=self.watch.on_commit if log is None else [self._on_catalog_commit],
             keys=keys,
             database=self.database,
             log=PeriodLog(source) if source else log,
         )
         if source and self.periods:
-            self.periods.attach(source, made)
-            made.on_failure = self.noticed.add
-            made.applier.catalog = self.system.applier
-        return made
+            self.periods.attach(source, runtime)
+            runtime.on_failure = self.noticed.add
+            runtime.applier.catalog = self.system.applier
+        return runtime
 
     def _save_file_states(self) -> None:
         for incarnation in self.catalog.erased_among(self.file_states.incarnations()):
             self.file_states.forget(incarnation)
         self.file_states.save()
 
-    def _catalog_committed(self, store_id: str) -> None:
+    def _on_catalog_commit(self, store_id: str) -> None:
         """Called after each entry of a replicated catalog, before its calls are answered."""
         try:
             if self.periods:
@@ -292,24 +291,24 @@ class Node(Context):
             runtime.configure(*self.wanted(record))
             runtime.catalog_position = position
         elif position != runtime.catalog_position and not self.exclusive:
-            self._refreshed = 0  # another process has removed the store while it was closed
+            # another process has removed the store while it was closed
+            self._refreshed_position = 0
 
-    def _opening(self, runtime: StoreRuntime) -> None:
+    def _on_open(self, runtime: StoreRuntime) -> None:
         """Called when a store opens a file, on that thread. `$system` always stays open."""
         if runtime.store_id == SYSTEM:
             return
         if self.opened.add(runtime) or not runtime.configured:
             self._configure(runtime)
-            runtime.configured = (
-                True  # last, so that concurrent calls and calls after an error check too
-            )
+            # last, so that concurrent calls and calls after an error check too
+            runtime.configured = True
             self.start_duties()
 
     def _existing_record(self, runtime: StoreRuntime) -> Record | None:
         """The record of a runtime, if the catalog says that its store exists."""
         record = self.catalog.get(runtime.store_id)
-        there = record and record.ready and record.incarnation == runtime.incarnation
-        return record if there else None
+        exists = record and record.ready and record.incarnation == runtime.incarnation
+        return record if exists else None
 
     def start_duties(self) -> None:
         """Start the periodic tasks of this node."""
@@ -323,60 +322,63 @@ class Node(Context):
     def runtime(self, store_id: str, wait_s: float | None = None) -> StoreRuntime:
         """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting."""
         self.check()
-        found = self._runtimes.get(store_id)
+        runtime = self._runtimes.get(store_id)
         record = self._newest_record(store_id, wait_s)
-        if found is not None and found.ended is None:
-            if record is not None and record.ready and record.incarnation == found.incarnation:
-                copies.unseal(self, found, record)
-                return found
-            self._moved(found)  # another process removed it
+        if runtime is not None and runtime.ended is None:
+            if record is not None and record.ready and record.incarnation == runtime.incarnation:
+                copies.unseal(self, runtime, record)
+                return runtime
+            self._on_moved(runtime)  # another process removed it
         if record is not None and record.exists and not reconcile.matches(self, record):
             record = self._wait_until_ready(record, wait_s)
         if record is None or not record.ready:
             raise missing(store_id, record)
-        made = self.replication is not None and not copies.is_here(self, record)
-        if made:
+        is_new_replica = self.replication is not None and not copies.is_here(self, record)
+        if is_new_replica:
             copies.check_here(self, record)
             copies.make_copy(self, record, time.monotonic() + _COPY_S)
         try:
             reconcile.check_present(self, record)
         except StoreFailed as error:
             copies.check_here(self, record)  # it may have left this node a moment ago
-            # it was here a moment ago, so the copy of another node is taking its place
-            is_replaced = self.replication and not made and not copies.is_here(self, record)
+            # The file was here a moment ago, so another node's replica is replacing it.
+            is_replaced = (
+                self.replication and not is_new_replica and not copies.is_here(self, record)
+            )
             if not is_replaced and self._is_file_missing(record):
-                if record.incarnation not in self._missing:
-                    self._missing.add(record.incarnation)
+                if record.incarnation not in self._logged_missing:
+                    self._logged_missing.add(record.incarnation)
                     logger.error("%s", error)
                 raise
             return self.runtime(store_id, wait_s)  # it was removed meanwhile, or is being recovered
         with self._mutex:
             self.check()
-            found = self._runtimes.get(store_id)
-            if found is None or found.ended is not None:
-                found = self._runtime(store_id, record.incarnation, *self.wanted(record))
-                self._runtimes[store_id] = found
-        found.follow()
-        copies.unseal(self, found, record)  # first: a sealed store refuses a barrier
-        if made and not copies.is_empty(self, record):  # else the first reads would find no events
-            found.catch_up(found.config.timeout if wait_s is None else wait_s)
-        return found
+            runtime = self._runtimes.get(store_id)
+            if runtime is None or runtime.ended is not None:
+                runtime = self._runtime(store_id, record.incarnation, *self.wanted(record))
+                self._runtimes[store_id] = runtime
+        runtime.follow()
+        copies.unseal(self, runtime, record)  # first: a sealed store refuses a barrier
+        # Without a catch-up, the first reads of a new replica would find no events.
+        if is_new_replica and not copies.is_empty(self, record):
+            runtime.catch_up(runtime.config.timeout if wait_s is None else wait_s)
+        return runtime
 
     def seal_shared(self, record: Record, deadline: float) -> None:
         """See `Context`."""
         if not self.layout.file(record.store_id).exists():
             return
         with self._mutex:
-            found = self.running(record.store_id)
-            if found is not None and found.incarnation != record.incarnation:
+            runtime = self.running(record.store_id)
+            if runtime is not None and runtime.incarnation != record.incarnation:
                 return  # a newer store has its id
-            if found is None:
-                found = self._runtime(record.store_id, record.incarnation, *self.wanted(record))
-                self._runtimes[record.store_id] = found
-        copies.seal(self, found, record, deadline)
+            if runtime is None:
+                runtime = self._runtime(record.store_id, record.incarnation, *self.wanted(record))
+                self._runtimes[record.store_id] = runtime
+        copies.seal(self, runtime, record, deadline)
 
     def _newest_record(self, store_id: str, wait_s: float | None) -> Record | None:
-        """The record of an id. One that does not exist here may exist on another node."""
+        """The record of an id. If the store is not ready here, catch up with the catalog first."""
         record = self.catalog.get(store_id)
         if self.replication and (record is None or not record.ready):
             self.system.catch_up(self.system.config.timeout if wait_s is None else wait_s)
@@ -390,8 +392,12 @@ class Node(Context):
 
     def failure(self, record: Record) -> str:
         """The fault that any process found in a store's file; "" for none."""
-        found = self._runtimes.get(record.store_id)
-        if found and found.incarnation == record.incarnation and (failure := found.current_failure):
+        runtime = self._runtimes.get(record.store_id)
+        if (
+            runtime
+            and runtime.incarnation == record.incarnation
+            and (failure := runtime.current_failure)
+        ):
             return str(failure)
         path = self.layout.file(record.store_id)
         return damage.recorded(path) or self.keys.locked(record.store_id, path)
@@ -418,10 +424,10 @@ class Node(Context):
         """Whether this thread is the leader of a commit in one of the stores."""
         return any(r.queue.leads_on_this_thread() for r in [*self.runtimes(), self.system])
 
-    def _moved(self, runtime: StoreRuntime) -> PyesdbError:
+    def _on_moved(self, runtime: StoreRuntime) -> PyesdbError:
         """The error for a runtime whose file is not in its place, according to the catalog."""
         record = None if runtime is self.system else self._existing_record(runtime)
-        if self.replication and (record or runtime is self.system) and self._in_place(runtime):
+        if self.replication and (record or runtime is self.system) and self._is_in_place(runtime):
             return StoreStarting(
                 f"store {runtime.store_id!r} was copied from another node a moment ago, or its "
                 "log is lost. Nothing was stored. Try again; `pyesdb cluster status` shows the "
@@ -431,7 +437,7 @@ class Node(Context):
         if record and (moving or not reconcile.matches(self, record)):
             self._wait_until_ready(record)
             return StoreStarting(f"store {runtime.store_id!r} was being recovered: try again")
-        if record and self._in_place(runtime):
+        if record and self._is_in_place(runtime):
             return StoreStarting(
                 f"the files of store {runtime.store_id!r} were moved or replaced during the "
                 "call: try again"
@@ -453,7 +459,7 @@ class Node(Context):
         start_thread(runtime.dispose, error)  # if no thread starts, the files stay open until exit
         return error
 
-    def _in_place(self, runtime: StoreRuntime) -> bool:
+    def _is_in_place(self, runtime: StoreRuntime) -> bool:
         """Whether the file at a runtime's path belongs to its store."""
         keys = self.keys.of(runtime.store_id)
         return commit.incarnation_of(runtime.path, keys, self.database) == runtime.incarnation

@@ -38,16 +38,16 @@ def open_node(
     """The node of a directory, created if this process does not have it open."""
     detect_fork()
     with _registry_lock:
-        found = _find(base, read_only=read_only)
-        if found is not None:
-            if exclusive and not found.exclusive:
-                raise _locked_here(found)
-            found.keys.add(keys)
-            found.handles += 1
-            return found
+        existing = _find(base, read_only=read_only)
+        if existing is not None:
+            if exclusive and not existing.exclusive:
+                raise _already_open_error(existing)
+            existing.keys.add(keys)
+            existing.handles += 1
+            return existing
         twin = _find(base, read_only=not read_only)
         if twin is not None and exclusive:
-            raise _locked_here(twin)
+            raise _already_open_error(twin)
         if twin is not None and not read_only:
             twin.beside_writer(there=True)
         try:
@@ -78,9 +78,9 @@ def closed_here(base: Path) -> Generator[None]:
     """
     detect_fork()
     with _registry_lock:
-        found = _find(base, read_only=False) or _find(base, read_only=True)
-        if found is not None:
-            raise _locked_here(found)
+        node = _find(base, read_only=False) or _find(base, read_only=True)
+        if node is not None:
+            raise _already_open_error(node)
         yield
 
 
@@ -103,9 +103,9 @@ def release(node: Node, keys: KeySource | None = None) -> None:
         return  # the node belongs to the parent
     with _registry_lock:
         node.closing_handles += 1
-        alone = node.closing_handles >= node.handles
+        is_last = node.closing_handles >= node.handles
     try:
-        if alone:  # without the lock: this may take seconds, and other handles open and close
+        if is_last:  # without the lock: this may take seconds, and other handles open and close
             close_members([runtime.changes.groups for runtime in node.runtimes()])
     finally:
         _release(node, keys)
@@ -122,23 +122,23 @@ def _release(node: Node, keys: KeySource | None) -> None:
                 runtime.changes.notify_all()
             node.watch.changed.notify()
             return
-        places = [place for place, found in _registry.items() if found is node]
-        for place in places:
-            del _registry[place]
+        registry_keys = [key for key, registered in _registry.items() if registered is node]
+        for key in registry_keys:
+            del _registry[key]
         lock = node.database_lock
-        alone = not any(other.database_lock is lock for other in _registry.values())
-        node.shut(DatabaseClosed(), unlock=alone)
-        for device, inode, read_only in places:
-            reading = _registry.get((device, inode, True))
-            if reading is not None and not read_only:
-                reading.beside_writer(there=False)
+        is_last = not any(other.database_lock is lock for other in _registry.values())
+        node.shut(DatabaseClosed(), unlock=is_last)
+        for device, inode, read_only in registry_keys:
+            read_only_node = _registry.get((device, inode, True))
+            if read_only_node is not None and not read_only:
+                read_only_node.beside_writer(there=False)
     if node.temporary:
         shutil.rmtree(node.base, ignore_errors=True)
 
 
 def _key(base: Path, *, read_only: bool) -> tuple[int, int, bool]:
-    found = base.stat()
-    return found.st_dev, found.st_ino, read_only
+    status = base.stat()
+    return status.st_dev, status.st_ino, read_only
 
 
 def _find(base: Path, *, read_only: bool) -> Node | None:
@@ -148,7 +148,7 @@ def _find(base: Path, *, read_only: bool) -> Node | None:
         return None
 
 
-def _locked_here(node: Node) -> DatabaseLocked:
+def _already_open_error(node: Node) -> DatabaseLocked:
     return DatabaseLocked(
         f"{node.base} is already open in this process: close it first",
         pid=os.getpid(),

@@ -15,7 +15,7 @@ from pyesdb.store.runtime import StoreRuntime
 
 
 class StoreElsewhere(StoreStarting):
-    """Other nodes keep the store, and this one has no copy. Nothing was done."""
+    """Other nodes keep the store, and this one has no replica. Nothing was done."""
 
     incarnation: int = 0
 
@@ -25,7 +25,7 @@ del PyesdbError.by_code["store_elsewhere"]
 
 
 class PlacementRules(NamedTuple):
-    """What the catalog says about where stores are. So all nodes go by the same."""
+    """The catalog's rules for placing stores, which are the same on all nodes."""
 
     drained: frozenset[str] = frozenset()
     """The nodes that get no stores."""
@@ -34,7 +34,7 @@ class PlacementRules(NamedTuple):
     replicas: Mapping[int, int] = MappingProxyType({})
     """The setting `replicas` of each store that has it, by incarnation."""
     raft_groups: Mapping[int, str] = MappingProxyType({})
-    """The same for `raft_group`. The catalog updates it in place, so do not iterate over it."""
+    """Each store's `raft_group`. The catalog updates this in place, so do not iterate over it."""
 
 
 class NewStream(NamedTuple):
@@ -57,7 +57,7 @@ class Erasure(Protocol):
     """Removes erased data from the logs and from the files of all nodes."""
 
     def finish_scavenge(self, runtime: StoreRuntime, *, is_scheduled: bool) -> bool:
-        """After a scavenge has cleaned this node's copy: return whether no node has the data.
+        """After a scavenge has cleaned this node's replica: return True if no node has the data.
 
         A scheduled scavenge retires no shared stream, because age does that within minutes.
         """
@@ -68,7 +68,7 @@ class Erasure(Protocol):
         ...
 
     def erase_traces(self, request: EraseTraces) -> str:
-        """Remove what this node has of the data. Returns what is left, or ""."""
+        """Erase the data from this node. Returns what remains, or ""."""
         ...
 
 
@@ -77,16 +77,16 @@ class Replication(Protocol):
 
     @property
     def default_replicas(self) -> int:
-        """How many nodes have a copy of a store without the setting `replicas`."""
+        """The number of replicas of a store without the setting `replicas`."""
         ...
 
     @property
     def replicas_max(self) -> int:
-        """How many copies a store can have: one on each node that is not drained."""
+        """The maximum number of replicas: one on each node that is not drained."""
         ...
 
     def create(self, store_id: str, incarnation: int, after: int = 0) -> None:
-        """Make the log of a new store, whose first entry has the number `after` + 1.
+        """Create the log of a new store, whose first entry has the number `after` + 1.
 
         If there is one already, nothing changes.
         """
@@ -109,7 +109,7 @@ class Replication(Protocol):
     ) -> None:
         """Pass an empty stream to `on_created`. It does not block.
 
-        That is `previous`, if it still works. It may have been lost with the logs.
+        The stream `previous` is reused unless it no longer works, as after a loss of the logs.
         """
         ...
 
@@ -130,29 +130,29 @@ class Replication(Protocol):
         ...
 
     def keeps(self, incarnation: int) -> bool:
-        """Whether this node is to have a copy of a store. With many nodes, only some have it."""
+        """Whether placement assigns a replica of a store to this node."""
         ...
 
     def keeps_alone(self, incarnation: int) -> bool:
-        """Whether this node, and no other node, is to have a copy of a store."""
+        """Whether placement assigns the only replica of a store to this node."""
         ...
 
     def is_kept(self, copy: CopyState) -> bool:
-        """Whether all nodes that are to have a store have all that is in this node's copy.
+        """Whether all nodes that should keep a store have every entry of this node's replica.
 
-        Then this copy is not needed any more.
+        If so, this replica is no longer needed.
         """
         ...
 
     def stale_since(self, incarnation: int) -> int | None:
         """Since when (us) this node may lack entries of a store, because no majority answers.
 
-        None while one does. It does not block.
+        None while a majority answers. It does not block.
         """
         ...
 
     def last_entry(self, incarnation: int) -> int:
-        """The newest entry of a store's log that this node knows of, even without a copy.
+        """The newest entry of a store's log that this node knows of, even without a replica.
 
         It does not block.
         """
@@ -188,16 +188,16 @@ class Replication(Protocol):
         ...
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
-        """Write a backup of another node's copy of a store into a new file.
+        """Write a backup of another node's replica of a store into a new file.
 
-        Raises Unavailable if no other node can give one.
+        Raises Unavailable if no other node can provide one.
         """
         ...
 
     def wait_for_copies(self, store_id: str, incarnation: int, wait_s: float) -> None:
-        """Wait until a majority of the nodes that keep a store have a copy; raises Unavailable.
+        """Wait until a majority of a store's nodes have a replica. Raises Unavailable.
 
-        If this node is one of them, it must have its copy already.
+        If this node is one of them, it must have its replica already.
         """
         ...
 

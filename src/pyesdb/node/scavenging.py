@@ -4,8 +4,8 @@ Commands remove the events in small steps. SQLite leaves their bytes in the file
 the file is rewritten, for which writers must wait. So a large file is rewritten only on request;
 otherwise its free pages are returned in small steps.
 
-Invariant: a result never reports data as erased that is still there. In a cluster, that
-includes the logs and the copies of all nodes (`replication.Erasure`).
+Invariant: a result never reports data as erased that is still there. In a cluster, that includes
+the logs and the replicas of all nodes (`replication.Erasure`).
 """
 
 import time
@@ -39,7 +39,7 @@ REWRITE_BYTES = 64 << 20
 """Files up to this size are rewritten without a request: writers wait about a second."""
 
 GROWN_BYTES = 8 << 20
-"""Files of older versions from this size on are prepared for steps while that is quick."""
+"""From this size, old files are converted for stepwise shrinking, while that is still quick."""
 
 _QUIET_S = 15.0
 _LOG_S = 2.0
@@ -65,18 +65,18 @@ def scavenge(
     def submit(command: Command, limit: float) -> Outcome:
         return retry_with_room(node, runtime, lambda: runtime.submit(command, limit))
 
-    before = files.size_with_log(runtime.path)
+    size_before = files.size_with_log(runtime.path)
     with using_reserve(node.layout):
         events = runtime.scavenge(timeout_s, on_progress, going, submit)
-        _forget(runtime, timeout_s, going)
+        _erase_names(runtime, timeout_s, going)
         erased = _Emptying(node, runtime, going, rewrite=rewrite).run()
-    given_back = max(0, before - files.size_with_log(runtime.path))
+    freed_bytes = max(0, size_before - files.size_with_log(runtime.path))
     held_by = runtime.ask(leftovers.holders)
     is_done = erased and not held_by
     is_kept = is_done and node.replication is not None
     if is_kept and node.erasure is not None:
         is_kept = not node.erasure.finish_scavenge(runtime, is_scheduled=is_scheduled)
-    return ScavengeResult(events, given_back, held_by, is_done and not is_kept, is_kept)
+    return ScavengeResult(events, freed_bytes, held_by, is_done and not is_kept, is_kept)
 
 
 def is_worthwhile(runtime: StoreRuntime) -> bool:
@@ -88,27 +88,29 @@ def is_worthwhile(runtime: StoreRuntime) -> bool:
     return not is_clean and files.size_with_log(runtime.path) <= REWRITE_BYTES
 
 
-def _forget(runtime: StoreRuntime, timeout_s: float, going: Callable[[], None]) -> None:
+def _erase_names(
+    runtime: StoreRuntime, timeout_s: float, check_cancelled: Callable[[], None]
+) -> None:
     """Erase unused names, and texts in the recorded outcomes of commands."""
     names: leftovers.Ids = 0, 0, 0
     while True:
         command, names = runtime.ask(partial(leftovers.unused_names, after=names))
         if command is None:
             break
-        going()
+        check_cancelled()
         runtime.submit(command, timeout_s)
     after: leftovers.Key | None = b"", b""
-    clean = runtime.ask(leftovers.removed)[1]  # then only outcomes that name removed streams
+    is_clean = runtime.ask(leftovers.removed)[1]  # then only outcomes that name removed streams
     while after is not None:
-        going()
-        question = partial(leftovers.quoting_records, after=after, gone_only=clean)
-        command, after = runtime.ask(question)
+        check_cancelled()
+        query = partial(leftovers.quoting_records, after=after, gone_only=is_clean)
+        command, after = runtime.ask(query)
         if command is not None:
             runtime.submit(command, timeout_s)
 
 
 _clean_at: WeakKeyDictionary[StoreRuntime, int] = WeakKeyDictionary()
-"""The entry at which each copy was last found to have no erased events left."""
+"""For each replica, the entry at which it was last found to have no erased events left."""
 
 
 def clean_copies(node: Node) -> None:
@@ -122,10 +124,10 @@ def clean_copies(node: Node) -> None:
 
 
 def clean_copy(node: Node, runtime: StoreRuntime) -> bool:
-    """Remove from a copy what a scavenge on another node has removed; returns whether it is clean.
+    """Erase from a replica what another node has scavenged. Returns whether it is clean.
 
-    The entries of a scavenge reach every copy, the rewriting of the file does not. A file beside
-    the store says how far that was done here.
+    The entries of a scavenge are replicated, but the rewrite of the file is not. A marker file
+    beside the store records how far this node has cleaned.
     """
     entry = runtime.applier.newest
     if entry == _clean_at.get(runtime):
@@ -150,8 +152,8 @@ class _Emptying:
     ) -> None:
         self._node = node
         self._runtime = runtime
-        self._going = going
-        self._wanted = rewrite
+        self._check_cancelled = going
+        self._requested_rewrite = rewrite
         self._removed = 0
 
     def run(self, cleaned: int | None = None) -> bool:
@@ -163,13 +165,17 @@ class _Emptying:
         with closing(Compacting(runtime.path, self._node.keys.of(runtime.store_id))) as file:
             with typed_errors(runtime.path):
                 check_identity(files.identity_of(file.connection), runtime)
-            clean = runtime.ask(leftovers.removed)[1]
-            used = file.used_bytes
-            due = not clean or (used > GROWN_BYTES and not file.gives_back)
-            wanted = due and used <= REWRITE_BYTES if self._wanted is None else self._wanted
-            rewritten = wanted and self._rewrite(file)
-            while not rewritten and self._quietly(file.give_back):
-                self._going()
+            is_clean = runtime.ask(leftovers.removed)[1]
+            used_bytes = file.used_bytes
+            is_due = not is_clean or (used_bytes > GROWN_BYTES and not file.gives_back)
+            should_rewrite = (
+                is_due and used_bytes <= REWRITE_BYTES
+                if self._requested_rewrite is None
+                else self._requested_rewrite
+            )
+            rewritten = should_rewrite and self._rewrite(file)
+            while not rewritten and self._run_exclusively(file.give_back):
+                self._check_cancelled()
             emptied = self._empty_log(file)
         if rewritten and emptied:
             if cleaned is None:
@@ -178,15 +184,15 @@ class _Emptying:
                 runtime.submit(command, runtime.config.timeout)
             if self._node.replication:  # not what is recorded now: more may have been removed since
                 cleaned_mark(runtime.path).write_bytes(b"%d" % cleaned)
-        return emptied and (clean or rewritten)
+        return emptied and (is_clean or rewritten)
 
-    def _quietly(self, step: Callable[[], bool]) -> bool:
+    def _run_exclusively(self, step: Callable[[], bool]) -> bool:
         """Run a step while no process writes and return its answer; False if the store is busy."""
         deadline = time.monotonic() + _QUIET_S
         try:
             return while_quiet(self._node, self._runtime, deadline, step)
         except Unavailable as error:
-            if self._wanted:
+            if self._requested_rewrite:
                 raise
             logger.warning(
                 "the file of store %s could not be shrunk: %s", self._runtime.store_id, error
@@ -205,9 +211,9 @@ class _Emptying:
 
         try:
             with drafts.new_draft(self._node) as draft:
-                return self._quietly(step)
+                return self._run_exclusively(step)
         except DiskFull as error:
-            if self._wanted:
+            if self._requested_rewrite:
                 raise
             logger.warning("store %s was not rewritten: %s", self._runtime.store_id, error)
             return False
@@ -215,8 +221,8 @@ class _Emptying:
     def _empty_log(self, file: Compacting) -> bool:
         """Empty the log as soon as no reader needs it."""
         deadline = time.monotonic() + _LOG_S
-        while not self._quietly(file.empty_log):
-            self._going()
+        while not self._run_exclusively(file.empty_log):
+            self._check_cancelled()
             if time.monotonic() >= deadline:
                 return False
             time.sleep(_PAUSE_S)

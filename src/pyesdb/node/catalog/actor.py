@@ -34,13 +34,16 @@ def _fixed(pid: int) -> dict[str, Any]:
 def actor() -> dict[str, Any]:
     """Metadata of a catalog event: user, host, process, program, and the reason if one is set.
 
-    For a client of a server they are its token, address and program; "server" has the process.
+    For a client of a server, the actor is its token, address and program, and "server" describes
+    this process.
     """
-    reason, client, here = _reason.get(), _client.get(), _fixed(os.getpid())
-    found = {"actor": here} if client is None else {"actor": client, "server": here}
+    reason, client, process = _reason.get(), _client.get(), _fixed(os.getpid())
+    metadata = {"actor": process} if client is None else {"actor": client, "server": process}
     request = _request.get()
     return (
-        found | ({"reason": reason} if reason else {}) | ({"request": request} if request else {})
+        metadata
+        | ({"reason": reason} if reason else {})
+        | ({"request": request} if request else {})
     )
 
 
@@ -58,7 +61,7 @@ def set_to(variable: ContextVar[T], value: T) -> Generator[None]:
 def on_behalf_of(user: str, host: str, program: str, request: str = "") -> Generator[None]:
     """Name a client of a server as the actor of the catalog events of this block.
 
-    `request`: the id of what it asked for. If the answer is lost, the client asks again.
+    `request` is the id of the client's request, which it repeats if the response is lost.
     """
     client = {"user": user, "host": host, "pid": None, "program": program}
     with set_to(_client, client), set_to(_request, request):

@@ -85,12 +85,12 @@ class Record(msgspec.Struct, frozen=True):
     draft: str = ""
     """The directory with its initial content, created before StoreCreated."""
     begins: Control | None = None
-    """What its file begins with. None in events of the first release."""
+    """The initial settings and freeze state of its file. None in events of the first release."""
     revision: int = 1
     """The position of its newest change; the store's file may have an older one."""
     frozen: bool = False
     encrypted: bool = False
-    """Whether it was created with a key. The key check beside its file tells the present state."""
+    """Whether it was created with a key. The key check beside its file shows the current state."""
     reason: str = ""
     removed: int = 0
     removal: int = 0
@@ -165,8 +165,10 @@ def template_stream(name: str) -> str:
 def with_texts(data: dict[str, Any]) -> list[dict[str, Any]]:
     """The settings in an event's data that have a description or tags."""
     holders: list[dict[str, Any]] = [data, data.get("record") or {}]
-    found: list[dict[str, Any]] = [holder.get("settings") or {} for holder in holders]
-    return [settings for settings in found if any(settings.get(name) for name in TEXT_SETTINGS)]
+    candidates: list[dict[str, Any]] = [holder.get("settings") or {} for holder in holders]
+    return [
+        settings for settings in candidates if any(settings.get(name) for name in TEXT_SETTINGS)
+    ]
 
 
 class Fold:
@@ -194,7 +196,7 @@ class Fold:
         self.described: set[int] = set()
         """The incarnations that have had a description or tags."""
         self.last_text_erasure = 0
-        """The position of the last StoreErased of one of these."""
+        """The position of the last StoreErased of an incarnation in `described`."""
         self.existing = 0
         self.streamless: set[int] = set()
         """The incarnations of a cluster that were created without a stream for their log."""
@@ -209,7 +211,7 @@ class Fold:
     def add(self, event: RecordedEvent) -> None:
         """Apply an event of `$system`."""
         self._add(event)
-        for store_id in self._concerned(event):
+        for store_id in self._affected_ids(event):
             self.changes.pop(store_id, None)
             self.changes[store_id] = event.position
             record = self.records[store_id]
@@ -220,7 +222,7 @@ class Fold:
         if event.stream.startswith((TEMPLATE_PREFIX, NODE_PREFIX, ZONE_PREFIX)):
             self._rules = None
 
-    def _concerned(self, event: RecordedEvent) -> Iterable[str]:
+    def _affected_ids(self, event: RecordedEvent) -> Iterable[str]:
         """The ids of the stores that an event may have changed or moved."""
         if event.stream.startswith(PREFIX):
             return self.records.keys() & {event.stream.removeprefix(PREFIX)}
@@ -233,7 +235,7 @@ class Fold:
         if event.stream.startswith(PREFIX):
             store_id = event.stream.removeprefix(PREFIX)
             before = self.records.get(store_id)
-            record = self._following(store_id, before, event)
+            record = self._next_record(store_id, before, event)
             if record is not None:
                 self.records[store_id] = record
                 if record.exists:
@@ -268,7 +270,7 @@ class Fold:
             self.described.add(record.incarnation)
 
     def placement(self) -> PlacementRules:
-        """What decides where the stores of a cluster are."""
+        """The rules that place the stores of a cluster on its nodes."""
         self._rules = self._rules or self._placement()
         return self._rules
 
@@ -277,7 +279,11 @@ class Fold:
         having_logs = [record for record in records if record.exists or record.in_trash]
         return PlacementRules(
             frozenset([name for name, node in self.nodes.items() if node.drained]),
-            {name: found.zone for name, found in self.zones.items() if found.zone},
+            {
+                name: zone_record.zone
+                for name, zone_record in self.zones.items()
+                if zone_record.zone
+            },
             {
                 record.incarnation: count
                 for record in having_logs
@@ -298,7 +304,7 @@ class Fold:
         layers = record.settings, template.settings if template else {}, record.server
         return next((layer[name] for layer in layers if name in layer), None)
 
-    def _following(
+    def _next_record(
         self, store_id: str, record: Record | None, event: RecordedEvent
     ) -> Record | None:
         data = event.json()
@@ -307,14 +313,14 @@ class Fold:
                 self.trash[record.incarnation] = record
             if data.get("streamless"):
                 self.streamless.add(event.position)
-            return _first(store_id, event, data)
+            return _first_record(store_id, event, data)
         if record is None:
             return None
         if event.type in (RECOVERED, ERASED):
-            return self._out_of_trash(record, event, data)
+            return self._leave_trash(record, event, data)
         return msgspec.structs.replace(record, **_changes(record, event, data))
 
-    def _out_of_trash(self, record: Record, event: RecordedEvent, data: Any) -> Record:
+    def _leave_trash(self, record: Record, event: RecordedEvent, data: Any) -> Record:
         """Apply StoreRecovered or StoreErased, which may concern an older incarnation of the id."""
         incarnation = data["incarnation"]
         change: dict[str, Any] = {"last": event.type}
@@ -342,25 +348,25 @@ class Fold:
         return msgspec.structs.replace(record, version=event.version)
 
 
-def _first(store_id: str, event: RecordedEvent, data: Any) -> Record:
+def _first_record(store_id: str, event: RecordedEvent, data: Any) -> Record:
     """The record of a store that is new under its id."""
     created = event.type == CREATED
-    known = data if created else data["record"]
+    fields = data if created else data["record"]
     return Record(
         store_id=store_id,
         incarnation=event.position if created else data["incarnation"],
         version=event.version,
         last=event.type,
-        created=event._created if created else known["created"],  # pyright: ignore[reportPrivateUsage]
-        settings=known["settings"],
-        server=known["server"],
-        template=known.get("template"),
-        draft=known.get("draft", ""),
-        begins=Control(*known["begins"]) if "begins" in known else None,
-        machine=known.get("machine"),
+        created=event._created if created else fields["created"],  # pyright: ignore[reportPrivateUsage]
+        settings=fields["settings"],
+        server=fields["server"],
+        template=fields.get("template"),
+        draft=fields.get("draft", ""),
+        begins=Control(*fields["begins"]) if "begins" in fields else None,
+        machine=fields.get("machine"),
         revision=1 if created else event.position,
-        frozen=known.get("frozen", False),
-        encrypted=known.get("encrypted", False),
+        frozen=fields.get("frozen", False),
+        encrypted=fields.get("encrypted", False),
         recovered=0 if created else event.position,
         trashed_as=data.get("from", ""),
     )
@@ -390,9 +396,9 @@ def _changes(record: Record, event: RecordedEvent, data: Any) -> dict[str, Any]:
     return changes
 
 
-def _template(name: str, known: Template | None, event: RecordedEvent) -> Template:
-    if event.type == TEMPLATE_REMOVED and known is not None:
-        return msgspec.structs.replace(known, version=event.version, removed=True)
+def _template(name: str, previous: Template | None, event: RecordedEvent) -> Template:
+    if event.type == TEMPLATE_REMOVED and previous is not None:
+        return msgspec.structs.replace(previous, version=event.version, removed=True)
     return Template(name, event.version, event.position, event.json()["settings"], removed=False)
 
 
@@ -424,9 +430,9 @@ def append_change(
 
     If another process was faster, the record is read again.
     """
-    while event := change(found := read()):
+    while event := change(record := read()):
         with suppress(WrongExpectedVersion):
-            append_to_catalog(system, stream, -1 if found is None else found.version, *event)
+            append_to_catalog(system, stream, -1 if record is None else record.version, *event)
             return event[0]
     return ""
 
@@ -444,8 +450,8 @@ def append_together(
     for change in changes:
         streams.setdefault(change[0], []).append(change)
     parts = [
-        stream_append(stream, found[0][1], new_events([_event(change) for change in found]))
-        for stream, found in streams.items()
+        stream_append(stream, group[0][1], new_events([_event(change) for change in group]))
+        for stream, group in streams.items()
     ]
     command = append_events(uuid7_bytes(), parts, condition, many=len(parts) > 1)
     try:
@@ -481,7 +487,7 @@ def _event(change: Change) -> NewEvent:
 class Catalog:
     """The state of `$system`, brought up to date at each call.
 
-    `place_by` gets the rules of placement before any caller sees the records that they are for.
+    `place_by` receives the placement rules before any caller sees the records they apply to.
     """
 
     def __init__(
@@ -521,10 +527,12 @@ class Catalog:
         """The ids that a store has lost, through a recovery under another id or an erasure."""
         with self._mutex:
             self._update()
-            found = {id_ for id_, one in self._fold.departed if one == record.incarnation}
+            ids = {
+                id_ for id_, incarnation in self._fold.departed if incarnation == record.incarnation
+            }
         if record.trashed_as:  # a rebuilt catalog has only this
-            found.add(record.trashed_as)
-        return sorted(found)
+            ids.add(record.trashed_as)
+        return sorted(ids)
 
     def is_ready(self, incarnation: int) -> bool:
         """Whether an incarnation is a running store, as far as the catalog was read."""
@@ -532,13 +540,13 @@ class Catalog:
         return record is not None and record.ready and record.incarnation == incarnation
 
     def current(self, record: Record) -> tuple[Record, Template | None]:
-        """The newest record of a store and its template, both of the same moment."""
+        """The newest record of a store and its template, read atomically."""
         with self._mutex:
             self._update()
-            now = self._fold.records.get(record.store_id, record)
-            if now.incarnation != record.incarnation:
-                now = record
-            return now, self._fold.templates.get(now.template or "")
+            latest = self._fold.records.get(record.store_id, record)
+            if latest.incarnation != record.incarnation:
+                latest = record
+            return latest, self._fold.templates.get(latest.template or "")
 
     def trash(self, store_id: str | None = None) -> list[Record]:
         """The stores that can be recovered, of one id or of all, the oldest removal first.
@@ -549,31 +557,31 @@ class Catalog:
             self._update()
             records = self._fold.records
             ids = records if store_id is None else [store_id] if store_id in records else []
-            found = [records[id_] for id_ in ids if records[id_].in_trash]
-            found += [
+            trashed = [records[id_] for id_ in ids if records[id_].in_trash]
+            trashed += [
                 msgspec.structs.replace(older, version=records[older.store_id].version)
                 for older in self._fold.trash.values()
                 if store_id in (None, older.store_id)
             ]
-        return sorted(found, key=lambda record: record.removal)
+        return sorted(trashed, key=lambda record: record.removal)
 
     def erased(self, incarnation: int) -> bool:
-        """Whether a history was erased."""
+        """Whether an incarnation was erased."""
         return self._read(lambda fold: incarnation in fold.erased)
 
     def erased_among(self, incarnations: Iterable[int]) -> list[int]:
-        """Select the histories that were erased, with one read of the catalog."""
-        return self._read(lambda fold: [one for one in incarnations if one in fold.erased])
+        """Select the incarnations that were erased, with one read of the catalog."""
+        return self._read(lambda fold: [number for number in incarnations if number in fold.erased])
 
     def purged_by_id(self) -> dict[str, tuple[int, ...]]:
         """The incarnations that were erased on request, under each id that they have had."""
-        found: dict[str, tuple[int, ...]] = {}
+        purged: dict[str, tuple[int, ...]] = {}
         with self._mutex:
             self._update()
             for store_id, incarnation in sorted(self._fold.departed):
                 if incarnation in self._fold.purged:
-                    found[store_id] = (*found.get(store_id, ()), incarnation)
-        return found
+                    purged[store_id] = (*purged.get(store_id, ()), incarnation)
+        return purged
 
     def erased_under(self, store_id: str) -> dict[int, bool]:
         """The erased incarnations that have had an id, and whether each had descriptive texts."""
@@ -594,10 +602,14 @@ class Catalog:
         with self._mutex:
             self._update()
             fold = self._fold
-            found = [place for place, life in fold.texts.items() if life in fold.erased]
-        if not found:
+            positions = [
+                position
+                for position, incarnation in fold.texts.items()
+                if incarnation in fold.erased
+            ]
+        if not positions:
             return []
-        return self._system.ask(partial(events_at, source=self._system, positions=found))
+        return self._system.ask(partial(events_at, source=self._system, positions=positions))
 
     def mark_redacted(self, positions: Iterable[int]) -> None:
         """Mark events as redacted."""
@@ -612,7 +624,7 @@ class Catalog:
     def templates(self) -> list[Template]:
         """The existing templates."""
         return self._read(
-            lambda fold: [found for found in fold.templates.values() if not found.removed]
+            lambda fold: [template for template in fold.templates.values() if not template.removed]
         )
 
     def token(self, name: str) -> TokenRecord | None:
@@ -622,7 +634,7 @@ class Catalog:
     def tokens(self) -> list[TokenRecord]:
         """The existing access tokens."""
         return self._read(
-            lambda fold: [found for found in fold.tokens.values() if not found.removed]
+            lambda fold: [token for token in fold.tokens.values() if not token.removed]
         )
 
     def is_guarded(self) -> bool:
@@ -638,25 +650,26 @@ class Catalog:
         return self._read(lambda fold: fold.zones.get(name, ZoneRecord()))
 
     def placement(self) -> PlacementRules:
-        """What decides where the stores of a cluster are."""
+        """The rules that place the stores of a cluster on its nodes."""
         return self._read(lambda fold: fold.placement())
 
     def count(self) -> tuple[int, int]:
         """The number of stores, and the position in `$system` that it is valid for."""
         return self._read(lambda fold: (fold.existing, self._seen))
 
-    def _read(self, question: Callable[[Fold], T]) -> T:
-        """Answer a question about the newest state."""
+    def _read(self, query: Callable[[Fold], T]) -> T:
+        """Run a query on the newest state."""
         with self._mutex:
             self._update()
-            return question(self._fold)
+            return query(self._fold)
 
     def _update(self) -> None:
-        # In a cluster no other process writes, and each change of a period asks several times.
+        # In a cluster no other process writes, so the read can be skipped. That matters because
+        # each change of a period queries the catalog several times.
         more = self._place_by is None or not self._system.applier.ends_at(self._seen)
         while more:
             with readable():
-                events = self._system.ask(self._behind)
+                events = self._system.ask(self._read_next_page)
             for event in events:
                 self._fold.add(event)
                 self._seen = event.position
@@ -664,7 +677,7 @@ class Catalog:
                 self._place_by(self._fold.placement())
             more = len(events) == _PAGE
 
-    def _behind(self, reader: Reader) -> list[RecordedEvent]:
-        """The next events of `$system`, which is a single statement when there are none."""
+    def _read_next_page(self, reader: Reader) -> list[RecordedEvent]:
+        """Read the next events of `$system`. This costs one statement if there are none."""
         rows = reader.all("all_forwards", self._seen, POSITION_MAX, _PAGE)
         return build(reader, self._system, rows) if rows else []

@@ -1,8 +1,8 @@
 """A check before the first event that a request of a client appends to the catalog.
 
-Changes of the catalog begin again when another one was faster. That one may be the same request,
-which its client has sent to a second node. Every append expects a version that was read before this
-check, so the other node's event is either seen by the check, or fails the append.
+A catalog change is retried if it loses a race. The winner may be the same request, which its client
+has sent to a second node. Every append expects a version that was read before this check, so the
+other node's event is either seen by the check, or fails the append.
 """
 
 from collections.abc import Callable, Generator
@@ -37,9 +37,9 @@ def is_pending() -> bool:
 
 @contextmanager
 def apart() -> Generator[None]:
-    """Around appends that finish earlier changes, which any call may do on its way.
+    """Wrap appends that complete earlier changes, which any call may do as a side effect.
 
-    These events do not belong to its request, because they do not show that it was carried out.
+    These events do not carry the request's id, because they do not prove that it was executed.
     """
     with set_to(_check, None), without_request():
         yield
@@ -47,7 +47,7 @@ def apart() -> Generator[None]:
 
 @contextmanager
 def appending() -> Generator[None]:
-    """Around an append to the catalog."""
+    """Wrap an append to the catalog, and run the pending check first."""
     check = _check.get()
     if check is not None:
         check()

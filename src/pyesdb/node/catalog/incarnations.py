@@ -14,7 +14,7 @@ from pyesdb.store.runtime import StoreRuntime
 LIMIT = 2**53
 """Incarnations appear in JSON, and many parsers round larger integers."""
 _GAP = 1_000_000
-"""The least distance from a known position, because a damaged catalog may have had later ones."""
+"""The minimum distance from a known position, because a damaged catalog may have had later ones."""
 _SHARE = 16
 """A catalog begins in the first sixteenth of the free range, which leaves room for rebuilds."""
 _NEAR = 4

@@ -3,8 +3,8 @@
     $node-<name>    NodeDrained -> NodeReturned, and drained again
     $zone-<name>    NodeZoneChanged
 
-A node without them is to have stores, and has no zone. The zone has a stream of its own, because
-older releases take any other event in `$node-<name>` for NodeReturned.
+A node without these streams accepts stores and has no zone. The zone has a stream of its own,
+because older releases mistake any other event in `$node-<name>` for NodeReturned.
 """
 
 import msgspec
@@ -18,7 +18,7 @@ ZONE_CHANGED = "NodeZoneChanged"
 
 
 class NodeRecord(msgspec.Struct, frozen=True):
-    """Whether a node is drained: it gives its stores to the others."""
+    """Whether a node is drained, which moves its stores to the other nodes."""
 
     version: int
     drained: bool

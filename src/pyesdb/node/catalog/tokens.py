@@ -21,7 +21,7 @@ ACCESS_STREAM, REQUIRED = "$access", "TokenRequired"
 
 
 class TokenRecord(msgspec.Struct, frozen=True):
-    """The state of a token. A removed one is kept, because its stream goes on."""
+    """The state of a token. A removed one is kept, because its stream continues."""
 
     name: str
     version: int

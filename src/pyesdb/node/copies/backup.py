@@ -121,12 +121,14 @@ def is_current(context: RequestContext, request: CompareBackup) -> bool:
         replica = node.runtime(store_id)
         if not _catch_up(node, replica):
             return False
-        moment = snapshot_of(node, store_id)
+        snapshot = snapshot_of(node, store_id)
     except StoreElsewhere:
         return False
-    with closing(moment):
-        new = _manifest(node, store_id, moment, old.bytes, old.sha256, encrypted=bool(moment.key))
-        if moment.key and not (old.key and old.key.fits(moment.key)):
+    with closing(snapshot):
+        new = _manifest(
+            node, store_id, snapshot, old.bytes, old.sha256, encrypted=bool(snapshot.key)
+        )
+        if snapshot.key and not (old.key and old.key.fits(snapshot.key)):
             return False
     if replica.barrier_run.is_unchanged(old.seq, old.chain, new.seq):
         new = replace(new, seq=old.seq, chain=old.chain)
@@ -142,42 +144,42 @@ def _fetch_backup(node: Node, store_id: str, incarnation: int, part: Path) -> Ba
     node.replication.fetch(store_id, incarnation, part)
     manifest = archive.read_manifest(part)
     digest = archive.Digest(part)
-    place = str(part), store_id, manifest.incarnation, manifest.position
+    identity = str(part), store_id, manifest.incarnation, manifest.position
     is_stale = confirmed is None or manifest.seq < confirmed
-    return BackupInfo(*place, digest.bytes, digest.sha256, is_stale)
+    return BackupInfo(*identity, digest.bytes, digest.sha256, is_stale)
 
 
 def _newer_backup(node: Node, store_id: str, part: Path) -> BackupInfo | None:
-    """The backup of another node, if this node's copy has stopped and lacks the last events."""
-    found = node.running(store_id)
-    if found is None or not found.halted:
+    """Fetch another node's backup if this node's replica is halted and lacks the last events."""
+    replica = node.running(store_id)
+    if replica is None or not replica.halted:
         return None
     try:
-        info = _fetch_backup(node, store_id, found.incarnation, part)
+        info = _fetch_backup(node, store_id, replica.incarnation, part)
     except Unavailable as error:
         logger.info("Store %s is backed up from its halted replica: %s", store_id, error)
         return None
-    if archive.read_manifest(part).seq >= found.peek(applied):
+    if archive.read_manifest(part).seq >= replica.peek(applied):
         return info
     part.unlink()
     return None
 
 
 def write_backup(node: Node, store_id: str, file: Path, on_progress: Progress | None) -> BackupInfo:
-    """Write a backup into a file of the database's own, which the caller deletes after an error.
+    """Write a backup into an internal file, which the caller deletes after an error.
 
     Raises StoreElsewhere if only other nodes keep the store.
     """
-    with closing(snapshot_of(node, store_id)) as moment:
-        copy = node.running(store_id) if node.replication and store_id != SYSTEM else None
+    with closing(snapshot_of(node, store_id)) as snapshot:
+        replica = node.running(store_id) if node.replication and store_id != SYSTEM else None
         try:
-            info = _write(node, store_id, moment, file, on_progress)
+            info = _write(node, store_id, snapshot, file, on_progress)
         except Corrupt:
-            # else the backup is what is damaged
-            if copy is not None and other_programs.misfits(copy.path):
-                copy.give_up_copy("a backup cannot read all of its pages")
+            # If the replica's checksums are valid, the damage is in the backup.
+            if replica is not None and other_programs.misfits(replica.path):
+                replica.give_up_copy("a backup cannot read all of its pages")
             raise
-        moment.check()
+        snapshot.check()
     return info
 
 
@@ -194,9 +196,9 @@ def write_trash_backup(
 ) -> BackupInfo:
     """Like `write_backup`, for what `find_in_trash` has returned."""
     keys = node.keys.of(record.store_id)
-    with closing(FileSnapshot(source, read_only=node.strictly_read_only, keys=keys)) as moment:
-        info = _write(node, record.store_id, moment, file, on_progress, record)
-        moment.check()
+    with closing(FileSnapshot(source, read_only=node.strictly_read_only, keys=keys)) as snapshot:
+        info = _write(node, record.store_id, snapshot, file, on_progress, record)
+        snapshot.check()
     return info
 
 
@@ -207,12 +209,12 @@ def snapshot_of(node: Node, store_id: str) -> FileSnapshot:
     runtime.check_log()
     if not node.strictly_read_only:
         repaired(runtime.path)  # the backup reads every page, also those no read has checked
-    moment = FileSnapshot(
+    snapshot = FileSnapshot(
         runtime.path, read_only=node.strictly_read_only, keys=node.keys.of(store_id)
     )
-    with files.closed_on_error(moment.connection):
-        check_identity(moment.identity, runtime)
-    return moment
+    with files.closed_on_error(snapshot.connection):
+        check_identity(snapshot.identity, runtime)
+    return snapshot
 
 
 def copy_of(node: Node, moment: FileSnapshot, target: Path, on_progress: Progress | None) -> None:
@@ -242,8 +244,8 @@ def _new_path(node: Node, path: object) -> Path:
     target = new_file.checked_path(path)
     new_file.check_new(target)
     layout, parent = node.layout, target.parent.resolve()
-    for own in (layout.stores, layout.locks, layout.trash, layout.drafts, layout.swap):
-        if parent.is_relative_to(own.resolve()):
+    for reserved in (layout.stores, layout.locks, layout.trash, layout.drafts, layout.swap):
+        if parent.is_relative_to(reserved.resolve()):
             raise RequestError(f"{target} is among the database's own files. Use another path")
     return target
 
@@ -251,26 +253,26 @@ def _new_path(node: Node, path: object) -> Path:
 def _write(
     node: Node,
     store_id: str,
-    moment: FileSnapshot,
+    snapshot: FileSnapshot,
     part: Path,
     on_progress: Progress | None,
     removed: Record | None = None,
 ) -> BackupInfo:
     """Write a complete, durable backup under a temporary name."""
-    copy_of(node, moment, part, on_progress)
+    copy_of(node, snapshot, part, on_progress)
     digest, encrypted = archive.Digest(part), archive.encrypted(part)
     manifest = _manifest(
-        node, store_id, moment, digest.bytes, digest.sha256, encrypted=encrypted, removed=removed
+        node, store_id, snapshot, digest.bytes, digest.sha256, encrypted=encrypted, removed=removed
     )
     archive.seal(part, manifest, digest)
-    place = str(part), store_id, manifest.incarnation, manifest.position
-    return BackupInfo(*place, digest.bytes, digest.sha256)
+    identity = str(part), store_id, manifest.incarnation, manifest.position
+    return BackupInfo(*identity, digest.bytes, digest.sha256)
 
 
 def _manifest(
     node: Node,
     store_id: str,
-    moment: FileSnapshot,
+    snapshot: FileSnapshot,
     size: int,
     sha256: str,
     *,
@@ -282,7 +284,7 @@ def _manifest(
     if record is None:
         raise StoreRemoved(f"store {store_id!r} was removed")
     template = node.catalog.template(record.template) if record.template else None
-    state = newest_state(moment.all)
+    state = newest_state(snapshot.all)
     from importlib.metadata import version
 
     layers = {
@@ -290,7 +292,7 @@ def _manifest(
         "server": dict(record.server),
         "template_settings": dict(template.settings) if template else {},
     }
-    of_cluster: dict[str, Any] = {
+    cluster_settings: dict[str, Any] = {
         setting: {name: layer.pop(setting) for name, layer in layers.items() if setting in layer}
         for setting in CLUSTER_SINCE
     }
@@ -307,14 +309,14 @@ def _manifest(
         created=to_datetime(now_us()).isoformat(timespec="seconds"),
         pyesdb=version("pyesdb"),
         encrypted=encrypted,
-        frozen=bool(moment.identity.get("frozen", 0)),
+        frozen=bool(snapshot.identity.get("frozen", 0)),
         settings=layers["settings"],
         server=layers["server"],
         template=record.template,
         template_settings=layers["template_settings"],
-        key=cipher.new_check(moment.key) if moment.key else None,
-        lives=previous_incarnations(moment.identity),
-        **of_cluster,
+        key=cipher.new_check(snapshot.key) if snapshot.key else None,
+        lives=previous_incarnations(snapshot.identity),
+        **cluster_settings,
     )
 
 

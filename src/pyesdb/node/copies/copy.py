@@ -70,9 +70,9 @@ def _settings(node: Node, source: str, draft: Draft) -> dict[str, Any]:
 
 def _clone(node: Node, source: str, draft: Draft, as_of: AsOf) -> Key | None:
     """Copy the file under the same key, and remove the events after `as_of`."""
-    with closing(snapshot_of(node, source)) as moment:
-        key = moment.key
-        copy_of(node, moment, draft.file, None)
+    with closing(snapshot_of(node, source)) as snapshot:
+        key = snapshot.key
+        copy_of(node, snapshot, draft.file, None)
     if key is not None:
         cipher.write_check(draft.file, cipher.new_check(key))
     keys: Keys = lambda: [key] if key else []  # noqa: E731
@@ -109,8 +109,8 @@ def _split(
     ):
         check_identity(files.identity_of(reader.connection), runtime)
         until = answers.position_until(reader, as_of)
-        moment = OneConnection(reader, Origin(source, runtime.incarnation))
-        extract.copy_selected(moment, select, until, draft.file, lambda: [key] if key else [])
+        snapshot = OneConnection(reader, Origin(source, runtime.incarnation))
+        extract.copy_selected(snapshot, select, until, draft.file, lambda: [key] if key else [])
     return key
 
 

@@ -53,10 +53,10 @@ def rekey_store(node: Node, store_id: str, timeout_s: float) -> bool:
         return False
     deadline = time.monotonic() + timeout_s
     action = partial(_replace_file, node, runtime, check, offered[0])
-    done = while_quiet(node, runtime, deadline, action)
-    if done:
-        _note(node, store_id, runtime.incarnation)
-    return done
+    replaced = while_quiet(node, runtime, deadline, action)
+    if replaced:
+        _record_rekey(node, store_id, runtime.incarnation)
+    return replaced
 
 
 def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key: Key) -> bool:
@@ -69,20 +69,20 @@ def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key
     runtime.ask(applied)  # checks the log too, or commits after damage would be left out
     folder = runtime.path.parent
     with typed_errors(folder):
-        made = replace_directory.begin(folder) / runtime.path.name
+        new_path = replace_directory.begin(folder) / runtime.path.name
         keys = node.keys.of(runtime.store_id)
         repaired(runtime.path)
-        rekeying.rewrite(runtime.path, keys, made, key)
-        # the same history, and the offered keys open it
-        if rekeying.summary(runtime.path, keys) != rekeying.summary(made, keys):
-            raise Internal(f"{made} differs from its source: please report this")
+        rekeying.rewrite(runtime.path, keys, new_path, key)
+        # Verify that the new file has the same history and that the offered keys open it.
+        if rekeying.summary(runtime.path, keys) != rekeying.summary(new_path, keys):
+            raise Internal(f"{new_path} differs from its source: please report this")
         reconcile.hook("rekeyed")
         replace_directory.replace(folder, reconcile.hook)
     runtime.readers.renew()
     return True
 
 
-def _note(node: Node, store_id: str, incarnation: int) -> None:
+def _record_rekey(node: Node, store_id: str, incarnation: int) -> None:
     """Record the change for the audit. The key check beside the file stays authoritative."""
     while True:
         record = node.catalog.get(store_id)

@@ -39,9 +39,9 @@ def restore_backup(context: RequestContext, request: RestoreBackup) -> str:
     store_id = check_store_id(manifest.store_id if as_ is None else as_)
     check_free(node, store_id, context.default)
     data = _settings(node, manifest)
-    key = _key(node, manifest, store_id, source)
+    key = _backup_key(node, manifest, store_id, source)
     keys: Keys = lambda: [key] if key else []  # noqa: E731
-    progress = _in_two_halves(manifest, on_progress)
+    progress = _two_phase_progress(manifest, on_progress)
     with keeping_default(context), drafts.new_draft(node) as draft:
         reconcile.hook("draft made")
         backup.run_steps(archive.extract(source, manifest, draft.file), progress)
@@ -49,8 +49,8 @@ def restore_backup(context: RequestContext, request: RestoreBackup) -> str:
             cipher.write_check(draft.file, cipher.new_check(key))
         backup.back_to_wal(draft.file, keys)
         reconcile.hook("draft filled")
-        of_cluster = node.machine() if node.replication else None
-        unpacking.prove(source, manifest, draft.file, keys, progress, of_cluster)
+        cluster_version = node.machine() if node.replication else None
+        unpacking.prove(source, manifest, draft.file, keys, progress, cluster_version)
         data |= drafts.encrypt(node, draft, store_id, key)
         draft.sync()
         reconcile.hook("draft proved")
@@ -60,7 +60,7 @@ def restore_backup(context: RequestContext, request: RestoreBackup) -> str:
     return store_id
 
 
-def _key(node: Node, manifest: Manifest, store_id: str, source: Path) -> Key | None:
+def _backup_key(node: Node, manifest: Manifest, store_id: str, source: Path) -> Key | None:
     """The key of an encrypted backup, looked up under its own id and the new one."""
     if manifest.key is None:
         return None
@@ -74,8 +74,8 @@ def _key(node: Node, manifest: Manifest, store_id: str, source: Path) -> Key | N
     return cipher.key_for(manifest.key, node.keys.of(store_id, manifest.store_id), source)
 
 
-def _in_two_halves(manifest: Manifest, on_progress: Progress | None) -> Progress | None:
-    """Progress over both halves of the work, reading and verifying: twice the bytes."""
+def _two_phase_progress(manifest: Manifest, on_progress: Progress | None) -> Progress | None:
+    """Report progress over both phases, reading and verifying, so the total is twice the size."""
     if on_progress is None:
         return None
     return lambda done, _: on_progress(done, 2 * manifest.bytes)
@@ -83,16 +83,16 @@ def _in_two_halves(manifest: Manifest, on_progress: Progress | None) -> Progress
 
 def _settings(node: Node, manifest: Manifest) -> dict[str, Any]:
     """The store's settings. If its template is unknown here, its values become the store's own."""
-    own, server, below = _layers(node, manifest)
+    own, server, inherited = _layers(node, manifest)
     data: dict[str, Any] = {"server": server}
     if manifest.frozen:
         data["frozen"] = True
     if manifest.template is not None:
-        known = node.catalog.template(manifest.template)
-        if manifest.database == node.database and known is not None:
+        template = node.catalog.template(manifest.template)
+        if manifest.database == node.database and template is not None:
             data["template"] = manifest.template
         else:
-            own = below | own
+            own = inherited | own
     if node.temporary:  # ":memory:" is deleted at exit, so it needs no fsync
         own.pop("durability", None)
         data["server"] = {**server, "durability": "os"}
@@ -100,9 +100,9 @@ def _settings(node: Node, manifest: Manifest) -> dict[str, Any]:
 
 
 def _layers(node: Node, manifest: Manifest) -> list[dict[str, Any]]:
-    """The settings of the store, the server and the template, as far as this database has them.
+    """The settings of the store, the server and the template that this database supports.
 
-    A cluster with too few nodes takes `replicas`, too: a backup must always be restorable.
+    Even a cluster with too few nodes accepts `replicas`, because a backup must be restorable.
     """
     layers: list[dict[str, Any]] = []
     dropped: set[str] = set()

@@ -41,7 +41,7 @@ _UNUSED = StoreStats(events=0, streams=0, bytes=0, position=0, snapshots=0, subs
 
 
 def taken(store_id: str, default: str) -> StoreAlreadyExists:
-    """The error for an id that is taken; it names a way out that works for this store."""
+    """The error for an id that is taken; it names a remedy that works for this store."""
     if store_id == default:
         return StoreAlreadyExists(
             f"store {store_id!r} is the default store and has been used or set up, so it is not "
@@ -71,7 +71,7 @@ def used(node: Node, record: c.Record) -> bool:
         repaired(path)
         with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
             identity = files.identity_of(reader.connection)
-            return identity.get("incarnation") != record.incarnation or _anything(reader)
+            return identity.get("incarnation") != record.incarnation or _has_content(reader)
     except Unavailable:
         if node.catalog.get(record.store_id) == record:
             raise
@@ -83,7 +83,7 @@ def used(node: Node, record: c.Record) -> bool:
         ) from error
 
 
-def _anything(reader: Reader) -> bool:
+def _has_content(reader: Reader) -> bool:
     return answers.stats(reader) != _UNUSED or bool(reader.all("any_tracked")[0][0])
 
 
@@ -114,7 +114,7 @@ def replace(
 
 
 def _leave_shared_stream(node: Node, record: c.Record, deadline: float) -> None:
-    """End the store's period. In the trash it would stay open, and block others' erasures."""
+    """End the store's period, or it would stay open in the trash and block other erasures."""
     periods = node.periods
     period = periods.records.of(record.incarnation).current if periods else None
     if periods and period and is_shared(period.stream):
@@ -122,7 +122,7 @@ def _leave_shared_stream(node: Node, record: c.Record, deadline: float) -> None:
 
 
 def removed(node: Node, keep_s: float) -> None:
-    """Start what must follow a removal: expiry of the trash."""
+    """Start the expiry of the trash, which must follow a removal."""
     if not keep_s:
         node.expire_trash()
     node.start_duties()

@@ -25,7 +25,9 @@ from pyesdb.sqlite.errors import typed_errors
 from pyesdb.store.reading.read import AllRead
 
 AUDIT_PAGE = 1000
-_COPIED = "this node copies it from another node. If this lasts, run `pyesdb cluster status`"
+_REPLICA_REMEDY = (
+    "this node copies it from another node. If this lasts, run `pyesdb cluster status`"
+)
 Visible = Callable[[str], bool]
 """Whether a list may show the store of an id."""
 
@@ -64,7 +66,7 @@ def status_of(node: Node, record: c.Record) -> tuple[StoreStatus, str]:
             elsewhere = node.replication and not node.replication.keeps(record.incarnation)
             is_due = node.replication and copies.is_empty(node, record)  # any call would create it
             if not path.exists() and not elsewhere and not is_due:
-                remedy = _COPIED if node.replication else "restore it from a backup"
+                remedy = _REPLICA_REMEDY if node.replication else "restore it from a backup"
                 return StoreStatus.FAILED, f"{path} is missing: {remedy}"
             if path.exists() and not os.access(path, os.R_OK):
                 return StoreStatus.FAILED, f"{path} cannot be read: check its owner and mode"
@@ -125,17 +127,17 @@ def _system_info(node: Node) -> StoreInfo:
 
 
 def list_stores(context: RequestContext, request: a.ListStores) -> dict[str, StoreInfo]:
-    """The stores that exist, by id; `tags`: those that carry all of them."""
+    """The existing stores by id. If the request has tags, a store must have all of them."""
     node, visible, prefix = context.node, context.visible, request.prefix
     if prefix is not None and not isinstance(prefix, str):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise RequestError(f"prefix must be a str, not {type(prefix).__name__}")
-    wanted = set(request.tags or ())
+    required_tags = set(request.tags or ())
     stores = {SYSTEM: _system_info(node)} if request.system and visible(SYSTEM) else {}
     for store_id, record in sorted(node.catalog.records().items()):
         if record.exists and store_id.startswith(prefix or "") and visible(store_id):
-            described = _info(node, record)
-            if wanted.issubset(described.config.tags):
-                stores[store_id] = described
+            store_info = _info(node, record)
+            if required_tags.issubset(store_info.config.tags):
+                stores[store_id] = store_info
     return stores
 
 
@@ -180,8 +182,8 @@ def _size(folder: Path) -> int:
 def templates(node: Node) -> dict[str, StoreSettings]:
     """The templates by name, with their settings."""
     node.check()
-    found = sorted(node.catalog.templates(), key=lambda template: template.name)
-    return {template.name: cast(StoreSettings, deepcopy(template.settings)) for template in found}
+    by_name = sorted(node.catalog.templates(), key=lambda template: template.name)
+    return {template.name: cast(StoreSettings, deepcopy(template.settings)) for template in by_name}
 
 
 def _changed_stores(context: RequestContext, request: a.ChangedStores) -> StoreReport:

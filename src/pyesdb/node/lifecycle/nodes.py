@@ -1,4 +1,4 @@
-"""Records that a node of a cluster is drained, and its zone. A repeated request does no harm."""
+"""Records that a node of a cluster is drained, and its zone. Both are idempotent."""
 
 from pyesdb.model.errors import WrongExpectedVersion
 from pyesdb.node.catalog import nodes as n
@@ -7,10 +7,10 @@ from pyesdb.node.context import Context
 
 
 def set_drained(node: Context, name: str, *, drained: bool) -> None:
-    """Record whether the node `name` is to give its stores to the others."""
+    """Record whether the node `name` is drained, which moves its stores to other nodes."""
 
-    def change(found: n.NodeRecord | None) -> tuple[str, dict[str, object]] | None:
-        if (found is not None and found.drained) == drained:
+    def change(record: n.NodeRecord | None) -> tuple[str, dict[str, object]] | None:
+        if (record is not None and record.drained) == drained:
             return None
         return n.DRAINED if drained else n.RETURNED, {}
 
@@ -19,10 +19,10 @@ def set_drained(node: Context, name: str, *, drained: bool) -> None:
 
 def set_zone(node: Context, name: str, zone: str) -> None:
     """Record the zone of the node `name`; "" for none."""
-    while (found := node.catalog.zone(name)).zone != zone:
+    while (record := node.catalog.zone(name)).zone != zone:
         stream, data = n.ZONE_PREFIX + name, {"zone": zone}
         try:
-            append_to_catalog(node.system, stream, found.version, n.ZONE_CHANGED, data)
+            append_to_catalog(node.system, stream, record.version, n.ZONE_CHANGED, data)
         except WrongExpectedVersion:
             continue
         return

@@ -1,7 +1,7 @@
 """Enforces `max_stores`, also when several processes create stores at the same time.
 
 The stores are counted up to a position of `$system`. The event that adds a store is appended on the
-condition that no store was added after that position (a DCB append condition, as users have it).
+condition that no store was added after that position (an ordinary DCB append condition).
 """
 
 from collections.abc import Sequence
@@ -13,7 +13,7 @@ from pyesdb.model.selectors import Clause
 from pyesdb.node.catalog.catalog import CREATED, RECOVERED, Catalog, Change, append_together
 from pyesdb.node.context import Context
 
-_ONE_MORE = (Clause(types=(CREATED, RECOVERED)),)
+_STORE_ADDED = (Clause(types=(CREATED, RECOVERED)),)
 """The events that add a store."""
 
 
@@ -28,14 +28,16 @@ def append_new_store(
     Raises LimitExceeded if there are `max_stores` already (None: no limit), WrongExpectedVersion.
     """
     while True:
-        condition = None if max_stores is None else _room(node.catalog, store_id, max_stores)
+        condition = (
+            None if max_stores is None else _limit_condition(node.catalog, store_id, max_stores)
+        )
         try:
             return append_together(node.system, changes, condition)
         except ConditionFailed:
             continue  # another store was added since the count
 
 
-def _room(catalog: Catalog, store_id: str, max_stores: int) -> Condition:
+def _limit_condition(catalog: Catalog, store_id: str, max_stores: int) -> Condition:
     count, position = catalog.count()
     if count >= max_stores:
         raise LimitExceeded(
@@ -49,4 +51,4 @@ def _room(catalog: Catalog, store_id: str, max_stores: int) -> Condition:
             value=count + 1,
             setting="max_stores",
         )
-    return Condition(_ONE_MORE, position)
+    return Condition(_STORE_ADDED, position)

@@ -28,7 +28,7 @@ class RequestEvent(NamedTuple):
 
 
 def finish_request(node: Node, event: RequestEvent) -> bool:
-    """Do what must follow the last event of any request. Returns False if it has failed."""
+    """Complete the steps after a request's last event. Returns False if the request failed."""
     record = node.catalog.get(event.store_id) if node.replication else None
     if record and record.in_trash and record.removal == event.position:
         copies.check_here(node, record)  # only a node with a replica can seal the store's log

@@ -37,15 +37,17 @@ def update_store(context: RequestContext, request: a.UpdateStore) -> StoreConfig
     When this returns, the store's own log has the change, or a sleeping store gets it with its next
     command. Raises StoreNotFound, InvalidConfig.
     """
-    node, wanted = context.node, dict(request.settings)
-    templates = {"template": wanted.pop("template")} if "template" in wanted else {}
-    check_template(node, templates.get("template"))
-    check_cluster_settings(node, wanted, templates.get("template"))
+    node, settings = context.node, dict(request.settings)
+    template_update = {"template": settings.pop("template")} if "template" in settings else {}
+    check_template(node, template_update.get("template"))
+    check_cluster_settings(node, settings, template_update.get("template"))
 
     def change(record: c.Record) -> tuple[str, dict[str, Any]] | None:
-        new = {k: v for k, v in wanted.items() if record.settings.get(k) != v}
-        moved = {k: v for k, v in templates.items() if record.template != v}
-        return (c.UPDATED, {"settings": new, **moved}) if new or moved else None
+        changed = {k: v for k, v in settings.items() if record.settings.get(k) != v}
+        new_template = {k: v for k, v in template_update.items() if record.template != v}
+        return (
+            (c.UPDATED, {"settings": changed, **new_template}) if changed or new_template else None
+        )
 
     return node.config_of(_change(node, request.store_id, change))
 
@@ -62,7 +64,7 @@ def set_frozen(context: RequestContext, request: a.SetFrozen) -> None:
 
 
 def _resume_change(node: Node, _: object, event: RequestEvent) -> None:
-    """Put a change of a store into its own log, because the catalogs of other nodes may be late."""
+    """Record a change in the store's own log, because the catalogs of other nodes may lag."""
     record = node.catalog.get(event.store_id) if node.replication else None
     if record and record.ready and record.incarnation <= event.position:  # not a later store
         copies.check_here(node, record)
@@ -86,14 +88,14 @@ def _change(
     while True:
         record = existing(node, store_id)
         copies.check_here(node, record)
-        found = change(record)
-        if found is None:
+        event = change(record)
+        if event is None:
             break
         try:
-            append_event(node, record, *found)
+            append_event(node, record, *event)
         except WrongExpectedVersion:
             continue
-        reconcile.hook(f"noted {found[0]}")
+        reconcile.hook(f"noted {event[0]}")
         break
     return apply_to_store(node, store_id)
 
@@ -112,29 +114,29 @@ def save_template(context: RequestContext, request: a.SaveTemplate) -> None:
     Open stores of this process have the new settings when this returns, the others before their
     next command. Raises InvalidConfig.
     """
-    node, name, wanted = context.node, request.name, request.settings
-    check_cluster_settings(node, wanted)
+    node, name, settings = context.node, request.name, request.settings
+    check_cluster_settings(node, settings)
 
-    def change(found: c.Template | None) -> tuple[str, dict[str, Any]] | None:
-        if found is not None and not found.removed and found.settings == wanted:
+    def change(template: c.Template | None) -> tuple[str, dict[str, Any]] | None:
+        if template is not None and not template.removed and template.settings == settings:
             return None
-        return c.TEMPLATE_SAVED, {"settings": wanted}
+        return c.TEMPLATE_SAVED, {"settings": settings}
 
     _change_template(node, name, change)
     node.refresh()
 
 
 def remove_template(context: RequestContext, request: a.RemoveTemplate) -> None:
-    """Remove a template: it cannot be given to new stores, and those that have it keep it.
+    """Remove a template. New stores cannot use it, but the stores that have it keep it.
 
     Raises InvalidConfig if it does not exist.
     """
     node, name = context.node, request.name
 
-    def change(found: c.Template | None) -> tuple[str, dict[str, Any]]:
-        if found is None or found.removed:
-            known = ", ".join(sorted(t.name for t in node.catalog.templates())) or "none"
-            raise InvalidConfig(f"there is no template {name!r}: the templates are {known}")
+    def change(template: c.Template | None) -> tuple[str, dict[str, Any]]:
+        if template is None or template.removed:
+            names = ", ".join(sorted(t.name for t in node.catalog.templates())) or "none"
+            raise InvalidConfig(f"there is no template {name!r}: the templates are {names}")
         return c.TEMPLATE_REMOVED, {}
 
     _change_template(node, name, change)
@@ -143,12 +145,12 @@ def remove_template(context: RequestContext, request: a.RemoveTemplate) -> None:
 def check_cluster_settings(
     node: Node, settings: Mapping[str, Any], template: str | None = None
 ) -> None:
-    """Raise InvalidConfig for settings that this cluster, or a single directory, cannot keep.
+    """Raise InvalidConfig for settings that this cluster, or a single directory, cannot support.
 
-    `template`: the one that the store gets with them.
+    `template` is the template that the store gets together with these settings.
     """
-    below = node.catalog.template(template) if template else None
-    inherited = below.settings if below else {}
+    template_record = node.catalog.template(template) if template else None
+    inherited = template_record.settings if template_record else {}
     for name, version in table.CLUSTER_SINCE.items():
         if value := settings.get(name) or inherited.get(name):
             check_cluster_setting(node.replication, name, value)
@@ -166,7 +168,7 @@ def check_cluster_settings(
 
 
 def unsupported_settings(node: Node) -> set[str]:
-    """The settings of clusters that this database's catalog must not store."""
+    """The cluster settings that this database's catalog must not store."""
     return {
         name
         for name, version in table.CLUSTER_SINCE.items()

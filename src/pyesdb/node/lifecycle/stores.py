@@ -68,25 +68,25 @@ def needs_no_barrier(context: RequestContext, request: a.CreateStore) -> bool:
 def create_store(context: RequestContext, request: a.CreateStore) -> None:
     """Raises StoreAlreadyExists, InvalidConfig, LimitExceeded when `max_stores` exist already."""
     node, store_id = context.node, request.store_id
-    wanted, template = request.settings, request.template
+    settings, template = request.settings, request.template
     check_template(node, template)
-    check_cluster_settings(node, wanted, template)
-    data: dict[str, Any] = {"settings": wanted, "server": dict(context.server)}
+    check_cluster_settings(node, settings, template)
+    data: dict[str, Any] = {"settings": settings, "server": dict(context.server)}
     if template is not None:
         data["template"] = template
     if node.periods and node.periods.is_on:  # its first command will begin a period
         data["streamless"] = True
-    created = _note_created(node, store_id, data, context.max_stores)
+    created = _record_creation(node, store_id, data, context.max_stores)
     if isinstance(created, c.Record):
-        _existing(node, created, wanted, template, exist_ok=request.exist_ok)
+        _check_existing(node, created, settings, template, exist_ok=request.exist_ok)
         return
     reconcile.hook("noted StoreCreated")
     _finish_creation(node, store_id, created)
     if data.get("streamless"):
-        _make_own_copy(node, store_id)
+        _create_local_replica(node, store_id)
 
 
-def _make_own_copy(node: Node, store_id: str) -> None:
+def _create_local_replica(node: Node, store_id: str) -> None:
     """Create this node's replica of a new store, so that creations cannot outrun the files."""
     record = node.catalog.get(store_id)
     if record and record.ready and node.replication and node.replication.keeps(record.incarnation):
@@ -101,7 +101,7 @@ def create_from_draft(context: RequestContext, store_id: str, data: dict[str, An
     nothing was stored.
     """
     node, default = context.node, context.default
-    created = _note_created(node, store_id, data, context.max_stores, default)
+    created = _record_creation(node, store_id, data, context.max_stores, default)
     if isinstance(created, c.Record):
         raise taken(store_id, default)
     reconcile.hook("noted StoreCreated")
@@ -111,7 +111,7 @@ def create_from_draft(context: RequestContext, store_id: str, data: dict[str, An
 
 @contextmanager
 def keeping_default(context: RequestContext) -> Generator[None]:
-    """Create the default store again if the store that was to replace it failed late."""
+    """Create the default store again if it was removed and its replacement then failed."""
     try:
         yield
     except PyesdbError:
@@ -139,18 +139,18 @@ def _is_replaceable(node: Node, record: c.Record, default: str) -> bool:
     if moving or not reconcile.matches(node, record):  # another process may be creating it
         reconcile.reconcile(node, default, time.monotonic() + _TIMEOUT_S)
     if node.replication is not None:
-        now = node.catalog.get(default)
-        if now is None or now.incarnation != record.incarnation or not now.ready:
+        latest = node.catalog.get(default)
+        if latest is None or latest.incarnation != record.incarnation or not latest.ready:
             return True  # it was replaced meanwhile, so changes for this record are refused
-        catch_up(node, now)
+        catch_up(node, latest)
     if not used(node, record):
         return True
-    if node.reconciler is not None:  # perhaps the copy was only made for this
+    if node.reconciler is not None:  # the replica may have been created only for this check
         node.reconciler.check_again(default)
     return False
 
 
-def _note_created(
+def _record_creation(
     node: Node, store_id: str, data: dict[str, Any], max_stores: int | None, default: str = ""
 ) -> c.Record | int:
     """Append StoreCreated and return the incarnation; or the record of a store that exists.
@@ -159,8 +159,8 @@ def _note_created(
     """
     while True:
         record = node.catalog.get(store_id)
-        there = record is not None and record.exists
-        if record is not None and there and not _is_replaceable(node, record, default):
+        exists = record is not None and record.exists
+        if record is not None and exists and not _is_replaceable(node, record, default):
             return record
         if _finish_removal(node, record):
             continue
@@ -175,17 +175,17 @@ def _note_created(
             if data.get("streamless"):  # nothing is left to do, because each node makes its file
                 ready: c.Change = (*change[:2], c.READY, {})
                 return append_new_store(node, store_id, [change, ready], max_stores) - 1
-            if record is None or not there:
+            if record is None or not exists:
                 return append_new_store(node, store_id, [change], max_stores)
             return replace(node, record, [change], _TIMEOUT_S) or record
         except WrongExpectedVersion:
             continue  # the store was created or removed meanwhile: read the catalog again
 
 
-def _existing(
+def _check_existing(
     node: Node,
     record: c.Record,
-    wanted: Mapping[str, Any],
+    settings: Mapping[str, Any],
     template: str | None,
     *,
     exist_ok: bool,
@@ -200,12 +200,12 @@ def _existing(
             f"store {record.store_id!r} exists with template {record.template!r}, not {template!r}"
         )
     config = node.config_of(record)
-    for name, value in wanted.items():
-        found = getattr(config, name)
-        if found != table.as_tuple(value):
+    for name, value in settings.items():
+        actual = getattr(config, name)
+        if actual != table.as_tuple(value):
             raise InvalidConfig(
                 f"store {record.store_id!r} exists with {name}="
-                + literal(found)
+                + literal(actual)
                 + f", not {value!r}"
                 + advice(
                     ": use update_store to change the settings of an existing store", "update_store"
@@ -237,7 +237,7 @@ def _give_up(node: Node, record: c.Record, error: PyesdbError) -> bool:
 def _check_created(node: Node, store_id: str, incarnation: int) -> None:
     """Raise StoreFailed if a store was not created.
 
-    A removal, or another creation, that came after it is no failure: its handle reports that.
+    A later removal or creation is not a failure. The store's handle reports it.
     """
     record = node.catalog.get(store_id)
     if record is not None and record.incarnation != incarnation:
@@ -258,10 +258,10 @@ def remove_store(context: RequestContext, request: a.RemoveStore) -> None:
             + ("the catalog" if store_id == SYSTEM else "the default store (PYESDB_STORE_ID)")
         )
     with full_disk.using_reserve(node.layout):
-        there, seen = _remove(node, store_id, purge=purge)
-        if purge:  # another node may have answered meanwhile, and the id be used again
-            there = purging.purge(node, store_id, seen) or there
-    if not there and not request.missing_ok:
+        existed, position = _remove(node, store_id, purge=purge)
+        if purge:  # another node may have answered meanwhile, and the id may be in use again
+            existed = purging.purge(node, store_id, position) or existed
+    if not existed and not request.missing_ok:
         raise c.missing(store_id, node.catalog.get(store_id))
 
 
@@ -276,12 +276,12 @@ def _resume_removal(node: Node, request: a.RemoveStore, event: RequestEvent) -> 
 
 
 def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
-    """Remove a store if it exists; returns whether it did, and the catalog's position before."""
+    """Remove a store. Returns whether it existed, and the catalog's previous position."""
     while True:
         record = node.catalog.get(store_id)
-        _, seen = node.catalog.count()
+        _, position = node.catalog.count()
         if record is None or not record.exists:
-            return False, seen
+            return False, position
         copies.check_here(node, record)  # it is sealed through its log before this returns
         _make_short_copy(node, record)
         if not reconcile.matches(node, record):  # a later rename could bring its directory back
@@ -291,7 +291,7 @@ def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
                 if record.last != c.CREATED:
                     raise
                 if _give_up(node, record, error):  # otherwise it could never be removed
-                    return True, seen
+                    return True, position
             continue
         folder = node.layout.folder(store_id)
         if folder.exists() and not os.access(folder, os.W_OK):  # before the removal is recorded
@@ -309,17 +309,17 @@ def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
         reconcile.hook("noted StoreRemoved")
         reconcile.reconcile(node, store_id, time.monotonic() + _TIMEOUT_S)
         removed(node, keep_s)
-        return True, seen
+        return True, position
 
 
 def _make_short_copy(node: Node, record: c.Record) -> None:
-    """Make this node's copy of a store if its log still has everything: it is sealed with that.
+    """Create this node's replica, which sealing needs, if the store's log has all entries.
 
-    A longer copy takes too long, and there may be none any more of a store that is removed.
+    Fetching a replica would take too long, and a store that is being removed may have none left.
     """
     if node.replication is None or not record.ready or copies.is_here(node, record):
         return
-    with suppress(StoreNotFound, StoreRemoved, StoreStarting):  # removed meanwhile, or long
+    with suppress(StoreNotFound, StoreRemoved, StoreStarting):  # removed, or needs a fetch
         copies.check_copy(node, record.store_id)
         node.runtime(record.store_id, _TIMEOUT_S)
 
@@ -357,9 +357,9 @@ def recover_store(context: RequestContext, request: a.RecoverStore) -> str:
     store_id, target = request.store_id, request.as_ or request.store_id
     while True:
         record = node.catalog.get(store_id)
-        there = record if target == store_id else node.catalog.get(target)
-        taken_by = there if there is not None and there.exists else None
-        if taken_by is not None and not _is_replaceable(node, taken_by, default):
+        target_record = record if target == store_id else node.catalog.get(target)
+        occupant = target_record if target_record is not None and target_record.exists else None
+        if occupant is not None and not _is_replaceable(node, occupant, default):
             raise _id_taken(target, default)
         trashed = purging.find(node, store_id)
         if trashed is not None and (record is None or trashed.version != record.version):
@@ -368,13 +368,13 @@ def recover_store(context: RequestContext, request: a.RecoverStore) -> str:
             if record is not None and record.exists:
                 raise StoreAlreadyExists(f"store {store_id!r} exists, and none is in the trash")
             raise c.missing(store_id, record)
-        if _finish_removal(node, there) or _finish_removal(node, record):
+        if _finish_removal(node, target_record) or _finish_removal(node, record):
             continue
         try:
-            changes = _recovery(trashed, target, there)
-            if taken_by is None:
+            changes = _recovery_events(trashed, target, target_record)
+            if occupant is None:
                 append_new_store(node, target, changes, context.max_stores)
-            elif replace(node, taken_by, changes, _TIMEOUT_S) is None:
+            elif replace(node, occupant, changes, _TIMEOUT_S) is None:
                 raise _id_taken(target, default)
         except WrongExpectedVersion:
             continue  # erased, recovered or created meanwhile: read the catalog again
@@ -402,13 +402,15 @@ def _id_taken(target: str, default: str) -> StoreAlreadyExists:
     )
 
 
-def _recovery(trashed: c.Record, target: str, there: c.Record | None) -> list[c.Change]:
+def _recovery_events(
+    trashed: c.Record, target: str, target_record: c.Record | None
+) -> list[c.Change]:
     """The events that move a store out of the trash, under its own id or another one."""
     data: dict[str, Any] = {"incarnation": trashed.incarnation}
-    leaving = c.store_stream(trashed.store_id), trashed.version, c.RECOVERED
-    changes: list[c.Change] = [(*leaving, data)]
+    source_change = c.store_stream(trashed.store_id), trashed.version, c.RECOVERED
+    changes: list[c.Change] = [(*source_change, data)]
     if target != trashed.store_id:
-        known = {
+        fields = {
             "created": trashed.created,
             "settings": trashed.settings,
             "server": trashed.server,
@@ -416,10 +418,14 @@ def _recovery(trashed: c.Record, target: str, there: c.Record | None) -> list[c.
             "frozen": trashed.frozen,
             "encrypted": trashed.encrypted,
         }
-        arriving = c.store_stream(target), -1 if there is None else there.version, c.RECOVERED
+        target_change = (
+            c.store_stream(target),
+            -1 if target_record is None else target_record.version,
+            c.RECOVERED,
+        )
         changes = [
-            (*leaving, data | {"as": target}),
-            (*arriving, data | {"from": trashed.store_id, "record": known}),
+            (*source_change, data | {"as": target}),
+            (*target_change, data | {"from": trashed.store_id, "record": fields}),
         ]
     return changes
 

@@ -22,18 +22,18 @@ from pyesdb.node.node import Node
 
 
 def summarize(node: Node) -> CatalogSummary:
-    """The summary that an administrator gets."""
+    """Summarize the catalog for an administrator."""
     templates = {name: dict(settings) for name, settings in listing.templates(node).items()}
     tokens = tuple(
-        TokenDigest(found.name, found.digest, found.stores, found.may, found.calls_per_second)
-        for found in sorted(node.catalog.tokens(), key=lambda found: found.name)
+        TokenDigest(token.name, token.digest, token.stores, token.may, token.calls_per_second)
+        for token in sorted(node.catalog.tokens(), key=lambda token: token.name)
     )
     return CatalogSummary(node.catalog.is_guarded(), tokens, templates, node.catalog.purged_by_id())
 
 
 def restore(node: Node, request: RestoreCatalog) -> None:
     """Add the missing templates and tokens, all or none. Raises RequestError, InvalidConfig."""
-    while changes := list(_missing(node, request)):
+    while changes := list(_missing_events(node, request)):
         try:
             c.append_together(node.system, changes)
         except WrongExpectedVersion:  # another call has used one of the names meanwhile
@@ -41,12 +41,12 @@ def restore(node: Node, request: RestoreCatalog) -> None:
         return
 
 
-def _missing(node: Node, request: RestoreCatalog) -> Iterator[c.Change]:
+def _missing_events(node: Node, request: RestoreCatalog) -> Iterator[c.Change]:
     catalog = node.catalog
     for name, settings in request.templates.items():
         check_template_name(name)
         if catalog.template(name) is None:
-            data = {"settings": _usable(node, settings)}
+            data = {"settings": _supported_settings(node, settings)}
             yield c.template_stream(name), -1, c.TEMPLATE_SAVED, data
     for name, token in {token.name: token for token in request.tokens}.items():
         if catalog.token(name) is None:
@@ -55,8 +55,8 @@ def _missing(node: Node, request: RestoreCatalog) -> Iterator[c.Change]:
         yield t.ACCESS_STREAM, -1, t.REQUIRED, {}
 
 
-def _usable(node: Node, settings: Mapping[str, Any]) -> dict[str, Any]:
-    """The settings of a template without those that do not exist in this kind of database."""
+def _supported_settings(node: Node, settings: Mapping[str, Any]) -> dict[str, Any]:
+    """The settings of a template that this kind of database supports."""
     usable = table.checked(settings)
     for name in unsupported_settings(node):
         usable.pop(name, None)

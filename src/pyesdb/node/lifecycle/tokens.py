@@ -1,4 +1,4 @@
-"""Access tokens: add, rotate, remove, list. A repeated request does no harm."""
+"""Access tokens: add, rotate, remove, list. Repeating a request is safe."""
 
 from collections.abc import Callable
 from typing import Any
@@ -20,10 +20,10 @@ def add_token(node: Node, request: a.AddToken) -> None:
     """Add a token; raises ConflictError if there is one of this name."""
     data = added_data(request)
 
-    def change(found: t.TokenRecord | None) -> tuple[str, dict[str, Any]] | None:
-        if found is None or found.removed:
+    def change(token: t.TokenRecord | None) -> tuple[str, dict[str, Any]] | None:
+        if token is None or token.removed:
             return t.ADDED, data
-        if found.digest == request.digest:
+        if token.digest == request.digest:
             return None
         raise ConflictError(
             f"the token {request.name!r} already exists: rotate it, or remove it first to change "
@@ -47,8 +47,8 @@ def rotate_token(node: Node, request: a.RotateToken) -> None:
     """Replace the secret of a token; raises NotFound."""
     digest = _hex(request.digest)
 
-    def change(found: t.TokenRecord | None) -> tuple[str, dict[str, Any]] | None:
-        if _existing(found, request.name).digest == request.digest:
+    def change(token: t.TokenRecord | None) -> tuple[str, dict[str, Any]] | None:
+        if _require_token(token, request.name).digest == request.digest:
             return None
         return t.ROTATED, {"sha256": digest}
 
@@ -58,8 +58,8 @@ def rotate_token(node: Node, request: a.RotateToken) -> None:
 def remove_token(node: Node, name: str) -> None:
     """Remove a token; raises NotFound."""
 
-    def change(found: t.TokenRecord | None) -> tuple[str, dict[str, Any]]:
-        _existing(found, name)
+    def change(token: t.TokenRecord | None) -> tuple[str, dict[str, Any]]:
+        _require_token(token, name)
         return t.REMOVED, {}
 
     _change(node, name, change)
@@ -70,16 +70,16 @@ def list_tokens(node: Node) -> list[AccessToken]:
     node.check()
     return [
         AccessToken(
-            found.name, found.stores, found.may, found.calls_per_second, to_datetime(found.created)
+            token.name, token.stores, token.may, token.calls_per_second, to_datetime(token.created)
         )
-        for found in sorted(node.catalog.tokens(), key=lambda found: found.name)
+        for token in sorted(node.catalog.tokens(), key=lambda token: token.name)
     ]
 
 
-def _existing(found: t.TokenRecord | None, name: str) -> t.TokenRecord:
-    if found is None or found.removed:
+def _require_token(token: t.TokenRecord | None, name: str) -> t.TokenRecord:
+    if token is None or token.removed:
         raise NotFound(f"there is no token {name!r}: `pyesdb access list` shows the tokens")
-    return found
+    return token
 
 
 def _hex(digest: bytes) -> str:

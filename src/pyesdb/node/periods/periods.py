@@ -1,4 +1,4 @@
-"""The periods of all stores of a node: makes their logs, and ends a period on request."""
+"""The periods of all stores of a node: creates their logs, and ends a period on request."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Periods:
         self._configure = configure
         self.awake_max: int = EVERY["max_awake_stores"].default
         self.raft_group: str = "auto"
-        """The setting of the stores that have none of their own."""
+        """The default for stores without a `raft_group` setting."""
         self.records = LogRecords(system, catalog.streamless, catalog.id_of)
         self.records.listeners.append(self._advance)
         self._shared_waking = SharedWaking(self.records, replication)
@@ -62,7 +62,7 @@ class Periods:
 
     @property
     def is_on(self) -> bool:
-        """Whether periods may end. Nodes of an earlier machine version cannot follow that."""
+        """Whether periods may end. Nodes of an earlier machine version do not support that."""
         return self._system.applier.machine >= PERIODS_SINCE
 
     def source(self) -> StoreSource:
@@ -86,7 +86,7 @@ class Periods:
         return setting == "shared" or (setting == "auto" and is_large)
 
     def fits(self, incarnation: int, period: Period) -> bool:
-        """Whether an open period may go on in its stream. Raises PyesdbError.
+        """Whether an open period may continue in its stream. Raises PyesdbError.
 
         If the cluster has become small, a store stays in its shared stream until that retires.
         """
@@ -122,18 +122,18 @@ class Periods:
             changed, self._position = self._catalog.changed_after(self._position)
             catalog, stored = self._catalog, recorded()
             self._unrecorded = {
-                one
-                for one in self._unrecorded.union([record.incarnation for record in changed])
-                if self.records.of(one) is ONLY_FIRST and catalog.is_ready(one)
+                candidate
+                for candidate in self._unrecorded.union([record.incarnation for record in changed])
+                if self.records.of(candidate) is ONLY_FIRST and catalog.is_ready(candidate)
             }
-            having = self._unrecorded | stored
-        return {incarnation: self.records.of(incarnation) for incarnation in having}
+            incarnations = self._unrecorded | stored
+        return {incarnation: self.records.of(incarnation) for incarnation in incarnations}
 
     def attach(self, source: StoreSource, runtime: StoreRuntime) -> None:
         """Connect a new runtime to its source and its record. Calls must not overlap."""
         source.runtime = runtime
         runtimes = [*self._running(runtime.incarnation), runtime]
-        self._runtimes[runtime.incarnation] = [weakref.ref(each) for each in runtimes]
+        self._runtimes[runtime.incarnation] = [weakref.ref(live) for live in runtimes]
 
     def _running(self, incarnation: int) -> list[StoreRuntime]:
         runtimes = [reference() for reference in self._runtimes.get(incarnation, ())]
@@ -155,15 +155,15 @@ class Periods:
         while True:
             record = self.records.of(runtime.incarnation)
             ends = [*[period.after for period in record.periods], record.last or 0]
-            end = min([one for one in ends if one >= entry], default=None)
+            end = min([boundary for boundary in ends if boundary >= entry], default=None)
             if end is not None and runtime.peek(progress.applied) >= end:
                 return end
             if error := runtime.ended or runtime.problem:
                 raise error
             if self._catalog.erased(runtime.incarnation):
                 raise StoreRemoved(f"store {runtime.store_id!r} was removed")
-            left_s = deadline - time.monotonic()
-            if left_s <= 0 or runtime.halted:
+            remaining_s = deadline - time.monotonic()
+            if remaining_s <= 0 or runtime.halted:
                 raise Unavailable(
                     f"The log of store {runtime.store_id!r} does not answer. Try again later."
                 )
@@ -171,13 +171,13 @@ class Periods:
                 log.end_period()
             if self.record_end(runtime, answers.put):
                 with suppress(Empty):
-                    answers.get(timeout=left_s)
+                    answers.get(timeout=remaining_s)
             time.sleep(_POLL_S)
 
     def record_end(self, runtime: StoreRuntime, on_done: OnWritten) -> bool:
-        """Request the record that a store sleeps, if its file ends with the open period's `Close`.
+        """Start recording that a store sleeps, if its file ends with the open period's `Close`.
 
-        Returns whether it was requested.
+        Returns whether a request was sent to the catalog.
         """
         record, closed = self.records.of(runtime.incarnation), log_of(runtime).end.entry
         if record.last is not None or not record.ends_with(closed, closed):

@@ -84,8 +84,8 @@ class OwnWaking:
                 else:
                     on_written(answer)
 
-            opened = _with_period(record, stream.key, after, chain)
-            self._records.write(incarnation, opened, on_answer, stream.until)
+            updated = _with_period(record, stream.key, after, chain)
+            self._records.write(incarnation, updated, on_answer, stream.until)
 
         replicas = self._replication.log_replicas(incarnation)
         self._offer.make(after, replicas, partial(write, record), on_done)
@@ -121,8 +121,8 @@ class SharedWaking:
 
     def _add_stream(self, listed: sharing.SharedList, replicas: int, on_done: OnDone) -> None:
         def write(stream: NewStream, on_written: OnWritten) -> None:
-            longer = sharing.SharedList(listed.version, (*listed.streams, stream.key))
-            self._records.write_list(longer, on_written, stream.until)
+            extended_list = sharing.SharedList(listed.version, (*listed.streams, stream.key))
+            self._records.write_list(extended_list, on_written, stream.until)
 
         with self._mutex:
             self._waiting.setdefault(replicas, []).append(on_done)

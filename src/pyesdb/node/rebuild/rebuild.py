@@ -45,7 +45,7 @@ from pyesdb.store.writing.applier import Applier
 from pyesdb.telemetry.clock import now_us
 
 Identity = dict[str, int | str]
-_TOGETHER = 100
+_BATCH_SIZE = 100
 _KEEP_US = 24 * 3600 * 1_000_000
 """How long a store stays in the trash if its expiry time is lost."""
 
@@ -53,7 +53,7 @@ _KEEP_US = 24 * 3600 * 1_000_000
 class Rebuilt(msgspec.Struct, frozen=True):
     """Result of a rebuild: ids of stores, stores in the trash, templates, and what was skipped.
 
-    `left`: directories that are no readable store, each with the reason. `kept`: where the damaged
+    `left`: directories that hold no readable store, each with the reason. `kept`: where the damaged
     catalog is now, "" when it was lost. `lost`: stores whose newest settings could not be read:
     their template, tags, description, timeout and other settings that are not in their own file may
     be missing or older. `guarded`: the old catalog showed that there were access tokens, so no
@@ -76,102 +76,118 @@ def rebuild_catalog(base: Path, keys: KeySource | None) -> Rebuilt:
     DatabaseLocked, DatabaseNotFound; AccessDenied, NewerFormat, Unavailable for a store that cannot
     be read now. Then nothing was changed.
     """
-    ring = Keyring(keys)
+    keyring = Keyring(keys)
     with closed_here(base):
         marker, layout = prepare(base, create=False), Layout(base)
         make_folders(layout)
         lock = lock_database(layout, exclusive=True, writable=True)
         try:
-            return _rebuild(layout, marker, ring)
+            return _rebuild(layout, marker, keyring)
         finally:
             if lock is not None:
                 lock.close()
 
 
-def _refuse_needless(
-    layout: Layout, identity: Identity, ring: Keyring, found: Survey, old: Old
+def _refuse_intact_catalog(
+    layout: Layout, identity: Identity, keyring: Keyring, scan: Survey, old: Old
 ) -> None:
     """Refuse to replace a catalog that is undamaged and knows every store that exists."""
     path = layout.file(SYSTEM)
-    known = old.records.keys() | old.erased
-    unknown = [store for store in found.stores if store.incarnation not in known]
-    if not unknown and path.exists() and verify_file(path, identity, keys=ring.of(SYSTEM)).ok:
+    incarnations = old.records.keys() | old.erased
+    unknown = [store for store in scan.stores if store.incarnation not in incarnations]
+    if not unknown and path.exists() and verify_file(path, identity, keys=keyring.of(SYSTEM)).ok:
         raise RequestError(f"the catalog, {path}, is intact, so it is not replaced")
 
 
-def _refuse_strange(layout: Layout, marker: Marker, found: Survey, old: Old) -> None:
+def _refuse_empty_rebuild(layout: Layout, marker: Marker, scan: Survey, old: Old) -> None:
     """Refuse when no directory has a store of this database: the new catalog would be empty."""
-    if found.stores or not found.left:
+    if scan.stores or not scan.left:
         return
-    if found.foreign:
-        also = ", and so is the catalog" if old.database in found.foreign else ""
+    if scan.foreign:
+        also = ", and so is the catalog" if old.database in scan.foreign else ""
         raise RequestError(
             f"no store in {layout.stores} belongs to database {marker.database}; they belong to "
-            f"{', '.join(sorted(found.foreign))}{also}: {layout.base / MARKER} belongs to "
+            f"{', '.join(sorted(scan.foreign))}{also}: {layout.base / MARKER} belongs to "
             "another database. Put the original file back"
         )
     raise RequestError(
-        f"no store in {layout.stores} can be read ({found.left[0][1]}): restore backups into a new "
+        f"no store in {layout.stores} can be read ({scan.left[0][1]}): restore backups into a new "
         "directory, or move these stores to another place and keep them, then try again"
     )
 
 
-def _rebuild(layout: Layout, marker: Marker, ring: Keyring) -> Rebuilt:
+def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
     with typed_errors(layout.swap):
         for store_id in replace_directory.unfinished(layout.base):  # else the survey misses a store
             replace_directory.finish(layout.folder(store_id))
     identity: Identity = {"database": marker.database, "store": SYSTEM, "incarnation": 0}
-    seen = survey(layout, marker.database, ring)
-    old = salvage.read(layout.file(SYSTEM), ring.of(SYSTEM), marker.database)
-    _refuse_needless(layout, identity, ring, seen, old)
-    _refuse_strange(layout, marker, seen, old)
-    found = [_as_removed(store, old) for store in seen.stores]
-    first = max([old.position, *(max(f.incarnation, f.revision) for f in found)], default=0)
+    scan = survey(layout, marker.database, keyring)
+    old = salvage.read(layout.file(SYSTEM), keyring.of(SYSTEM), marker.database)
+    _refuse_intact_catalog(layout, identity, keyring, scan, old)
+    _refuse_empty_rebuild(layout, marker, scan, old)
+    stores = [_as_removed(store, old) for store in scan.stores]
+    highest = max(
+        [
+            old.position,
+            *(max(store_file.incarnation, store_file.revision) for store_file in stores),
+        ],
+        default=0,
+    )
     draft = layout.stores / f".{SYSTEM}.0.new"  # after a crash the next open deletes it
     shutil.rmtree(draft, ignore_errors=True)
     draft.mkdir(mode=0o700)
     try:
-        _fill(draft / "store.db", identity, ring, random_beginning(first), _changes(found, old))
-        proof = verify_file(draft / "store.db", identity, keys=ring.of(SYSTEM))
-        if not proof.ok:
-            raise Internal(f"the new catalog is damaged ({proof.problems[0]}): please report this")
+        _write_catalog(
+            draft / "store.db", identity, keyring, random_beginning(highest), _changes(stores, old)
+        )
+        report = verify_file(draft / "store.db", identity, keys=keyring.of(SYSTEM))
+        if not report.ok:
+            raise Internal(f"the new catalog is damaged ({report.problems[0]}): please report this")
         files.sync(draft / "store.db")
         files.sync(draft)
-        kept = _put(layout, draft)
+        old_catalog_path = _install(layout, draft)
     finally:
         shutil.rmtree(draft, ignore_errors=True)
-    in_trash = [f for f in found if f.removed and f.incarnation not in old.erased]
+    in_trash = [
+        store_file
+        for store_file in stores
+        if store_file.removed and store_file.incarnation not in old.erased
+    ]
     return Rebuilt(
-        tuple(f.store_id for f in found if not f.removed),
-        tuple(f"{f.store_id}.{f.incarnation}" for f in in_trash),
+        tuple(store_file.store_id for store_file in stores if not store_file.removed),
+        tuple(f"{store_file.store_id}.{store_file.incarnation}" for store_file in in_trash),
         tuple(sorted(old.templates)),
-        tuple(seen.left),
-        kept,
-        tuple(f.store_id for f in found if not f.removed and _set_up_later(f, old)),
+        tuple(scan.left),
+        old_catalog_path,
+        tuple(
+            store_file.store_id
+            for store_file in stores
+            if not store_file.removed and _has_newer_settings(store_file, old)
+        ),
         old.guarded,
     )
 
 
-def _set_up_later(store: Found, old: Old) -> bool:
+def _has_newer_settings(store: Found, old: Old) -> bool:
     """Whether a store was changed after the newest readable event about its settings."""
-    known = old.records.get(store.incarnation)
-    if known is None:
+    record = old.records.get(store.incarnation)
+    if record is None:
         return True
-    template = old.templates.get(known.template or "")
-    return store.revision > max(known.revision, template.revision if template else 0)
+    template = old.templates.get(record.template or "")
+    return store.revision > max(record.revision, template.revision if template else 0)
 
 
-def _put(layout: Layout, draft: Path) -> str:
+def _install(layout: Layout, draft: Path) -> str:
     """Move the new catalog into place; after a crash in between, a rebuild starts again."""
-    folder, kept = layout.folder(SYSTEM), ""
+    folder, old_catalog_path = layout.folder(SYSTEM), ""
     if folder.exists():
         aside = layout.trash / f"{SYSTEM}.unknown.{uuid7_bytes().hex()}"
         os.rename(folder, aside)
-        kept = str(aside)
+        old_catalog_path = str(aside)
     os.rename(draft, folder)
     files.sync(layout.stores)
     files.sync(layout.trash)
-    return kept
+    return old_catalog_path
 
 
 # -- events of the new catalog
@@ -184,37 +200,37 @@ def _as_removed(store: Found, old: Old) -> Found:
     )
 
 
-def _changes(found: list[Found], old: Old) -> Iterator[list[c.Change]]:
+def _changes(stores: list[Found], old: Old) -> Iterator[list[c.Change]]:
     """The events of each stream. Under one id, removed stores come first."""
-    if old.guarded:  # tokens are not taken over, because the event of a removal may be unreadable
+    if old.guarded:  # tokens are not copied, because the event of a removal may be unreadable
         yield [(tokens.ACCESS_STREAM, -1, tokens.REQUIRED, {})]
     for name, template in sorted(old.templates.items()):
         data = {"settings": template.settings}
         yield [(c.template_stream(name), -1, c.TEMPLATE_SAVED, data)]
     streams: dict[str, list[c.Change]] = {}
-    for store in sorted(found, key=lambda f: (not f.removed, f.incarnation)):
+    for store in sorted(stores, key=lambda f: (not f.removed, f.incarnation)):
         stream = c.store_stream(store.store_id)
         streams.setdefault(stream, []).extend(
             (stream, -1, kind, {"incarnation": store.incarnation, **data})
-            for kind, data in _life(store, old)
+            for kind, data in _lifecycle_events(store, old)
         )
     yield from streams.values()
 
 
-def _life(store: Found, old: Old) -> Iterator[tuple[str, dict[str, Any]]]:
-    """The events that record a store's life in the new catalog."""
-    known = old.records.get(store.incarnation)
-    trashed_as = "" if known is None else known.trashed_as
-    yield c.RECOVERED, {"from": trashed_as, "record": _record(store, known, old)}
+def _lifecycle_events(store: Found, old: Old) -> Iterator[tuple[str, dict[str, Any]]]:
+    """The events that record a store's lifecycle in the new catalog."""
+    record = old.records.get(store.incarnation)
+    trashed_as = "" if record is None else record.trashed_as
+    yield c.RECOVERED, {"from": trashed_as, "record": _record(store, record, old)}
     if not store.removed:
         return
-    until = known.trash_until if known is not None and known.in_trash else 0
+    until = record.trash_until if record is not None and record.in_trash else 0
     yield c.REMOVED, {"purge": False, "trash_until": until or now_us() + _KEEP_US}
     if store.incarnation in old.erased:
         yield c.ERASED, {}  # the next open deletes it
 
 
-def _record(store: Found, known: c.Record | None, old: Old) -> dict[str, Any]:
+def _record(store: Found, record: c.Record | None, old: Old) -> dict[str, Any]:
     """The record of a store for its first event.
 
     The newer source wins: the file may have a change whose event was lost, and the old catalog one
@@ -228,49 +244,49 @@ def _record(store: Found, known: c.Record | None, old: Old) -> dict[str, Any]:
         "frozen": store.frozen,
         "encrypted": store.encrypted,
     }
-    if known is None:
+    if record is None:
         return data
-    template = old.templates.get(known.template or "")
-    data |= {"created": known.created, "server": known.server}
-    data["settings"] = _settings(store, known, template)
+    template = old.templates.get(record.template or "")
+    data |= {"created": record.created, "server": record.server}
+    data["settings"] = _settings(store, record, template)
     if template is not None:
-        data["template"] = known.template
-    if known.revision > store.revision:
-        data["frozen"] = known.frozen
+        data["template"] = record.template
+    if record.revision > store.revision:
+        data["frozen"] = record.frozen
     return data
 
 
-def _settings(store: Found, known: c.Record, template: c.Template | None) -> dict[str, Any]:
-    """The store's own settings: those of its old record, overridden by a newer file."""
-    lost = known.template is not None and template is None
-    settings = store.settings | known.settings if lost else dict(known.settings)
-    if store.revision <= max(known.revision, template.revision if template else 0):
+def _settings(store: Found, record: c.Record, template: c.Template | None) -> dict[str, Any]:
+    """The store's own settings: its old record's settings, overridden by a newer file."""
+    is_template_lost = record.template is not None and template is None
+    settings = store.settings | record.settings if is_template_lost else dict(record.settings)
+    if store.revision <= max(record.revision, template.revision if template else 0):
         return settings
-    below = known.server | (template.settings if template else {})
+    inherited = record.server | (template.settings if template else {})
     for name in table.MACHINE:  # a setting that is not in the file has its default
         default = table.BY_NAME[name].default
         value = store.settings.get(name, default)
         settings.pop(name, None)
-        if table.as_tuple(value) != table.as_tuple(below.get(name, default)):
+        if table.as_tuple(value) != table.as_tuple(inherited.get(name, default)):
             settings[name] = value
     return settings
 
 
-def _fill(
+def _write_catalog(
     path: Path,
     identity: Identity,
-    ring: Keyring,
+    keyring: Keyring,
     position: int,
     changes: Iterator[list[c.Change]],
 ) -> None:
     outcomes: list[Outcome] = []
     with closing(Applier(path, "os")) as applier:
-        connection = files.draft(path, identity, ring.for_new(SYSTEM))
+        connection = files.draft(path, identity, keyring.for_new(SYSTEM))
         begin_after(connection, position, now_us())
         applier.adopt(connection)
         commands = [_command(stream) for stream in changes]
-        for start in range(0, len(commands), _TOGETHER):
-            outcomes += applier.commit(commands[start : start + _TOGETHER])[1]
+        for start in range(0, len(commands), _BATCH_SIZE):
+            outcomes += applier.commit(commands[start : start + _BATCH_SIZE])[1]
         files.finish_draft(connection)
     if refused := commit.refusals(outcomes):
         raise Internal(f"the catalog cannot be rebuilt ({refused[0]}): please report this")

@@ -1,6 +1,6 @@
 """Reads what is readable of a damaged catalog, from both ends towards the damage.
 
-Its content tells how stores were set up, never which stores exist. Invariants: damage raises no
+Its content shows how stores were set up, never which stores exist. Invariants: damage raises no
 error; the file is not changed; a catalog of another database is not trusted.
 """
 
@@ -23,7 +23,7 @@ from pyesdb.store.reading.read import OneConnection, build
 from pyesdb.telemetry.log import logger
 
 _PAGE = 50
-_BROKEN = (PyesdbError, *FAILURES, KeyError, ValueError, TypeError, AttributeError)
+_DAMAGE_ERRORS = (PyesdbError, *FAILURES, KeyError, ValueError, TypeError, AttributeError)
 
 
 class Old(msgspec.Struct, frozen=True):
@@ -34,7 +34,7 @@ class Old(msgspec.Struct, frozen=True):
     erased: set[int]
     position: int
     database: str | None
-    """The database id in the file, which may be another one's; None if it is unreadable."""
+    """The database id in the file, which may be foreign; None if it is unreadable."""
     guarded: bool
     """True if a readable event shows that the database has had an access token."""
 
@@ -49,13 +49,13 @@ def read(path: Path, keys: Keys, database: str) -> Old:
     fold = Fold()
     meta, events = _content(path, keys) if path.exists() else ({}, [])
     position = max((event.position for event in events), default=0)
-    found = meta.get("database")
-    if (found, meta.get("store"), meta.get("incarnation")) != (database, SYSTEM, 0):
+    database_id = meta.get("database")
+    if (database_id, meta.get("store"), meta.get("incarnation")) != (database, SYSTEM, 0):
         events = []
     for event in events:
         try:
             fold.add(event)
-        except _BROKEN as error:
+        except _DAMAGE_ERRORS as error:
             logger.warning("%s: event %d is unusable: %s", path, event.position, error)
     records = [*fold.trash.values(), *fold.records.values()]
     records.sort(key=_exists)  # a store that was recovered under another id has two records
@@ -64,7 +64,7 @@ def read(path: Path, keys: Keys, database: str) -> Old:
         {name: template for name, template in fold.templates.items() if not template.removed},
         fold.erased | {record.incarnation for record in records if record.purge},
         position,
-        None if found is None else str(found),
+        None if database_id is None else str(database_id),
         fold.guarded,
     )
 
@@ -97,27 +97,27 @@ def _content(path: Path, keys: Keys) -> tuple[dict[str, Any], list[RecordedEvent
 def _meta(path: Path, reader: Reader) -> dict[str, Any]:
     try:
         return dict(reader.all("meta"))
-    except _BROKEN as error:
+    except _DAMAGE_ERRORS as error:
         logger.warning("%s has no readable identity: %s", path, error)
         return {}
 
 
 def _pages(reader: Reader, source: OneConnection, name: str, after: int) -> list[RecordedEvent]:
     """Events of a catalog, read from its start or its end up to the first unreadable one."""
-    found: list[RecordedEvent] = []
+    events: list[RecordedEvent] = []
     low, high, size = after, POSITION_MAX, _PAGE
     while True:
         try:
             page = build(reader, source, reader.all(name, low, high, size))
-        except _BROKEN as error:
+        except _DAMAGE_ERRORS as error:
             if size > 1:
                 size = 1  # one by one, up to the damaged event
                 continue
             logger.warning("the catalog cannot be read further (%s): %s", name, error)
-            return found
+            return events
         if not page:
-            return found
-        found += page
+            return events
+        events += page
         if name == "all_forwards":
             low = page[-1].position
         else:

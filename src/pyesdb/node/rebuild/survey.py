@@ -62,10 +62,10 @@ class Survey:
     def add(self, path: Path, store_id: str, keys: Keyring, *, trashed: bool) -> None:
         """Examine one directory; raises AccessDenied, NewerFormat, Unavailable."""
         try:
-            found = self._examine(
+            candidate = self._examine(
                 path / "store.db", check_store_id(store_id), keys, trashed=trashed
             )
-            if any(found.incarnation == store.incarnation for store in self.stores):
+            if any(candidate.incarnation == store.incarnation for store in self.stores):
                 raise RequestError("it is a copy of another store in this directory")
         except TEMPORARY as error:
             add_advice(error, path)
@@ -73,14 +73,14 @@ class Survey:
         except (Fault, RequestError, msgspec.MsgspecError, KeyError) as error:
             self.left.append((str(path), str(error)))
         else:
-            self.stores.append(found)
+            self.stores.append(candidate)
 
-    def _examine(self, path: Path, store_id: str, ring: Keyring, *, trashed: bool) -> Found:
+    def _examine(self, path: Path, store_id: str, keyring: Keyring, *, trashed: bool) -> Found:
         with typed_errors(path):
             if not path.exists():
                 raise RequestError(f"it has no {path.name}")
             repaired(path)
-            with closing(Reader(path, read_only=False, keys=ring.of(store_id))) as reader:
+            with closing(Reader(path, read_only=False, keys=keyring.of(store_id))) as reader:
                 meta: dict[str, Any] = dict(reader.all("meta"))
                 first = reader.all("all_forwards", 0, POSITION_MAX, 1)
         if meta.get("database") != self._database:
@@ -99,22 +99,22 @@ class Survey:
 
 
 def add_advice(error: PyesdbError, path: Path) -> None:
-    """Add to an error that ends the survey what it means for the rebuild, and what to do."""
+    """Extend an error that ends the survey with its effect on the rebuild, and a remedy."""
     what = f"{error}; the catalog cannot be rebuilt without this store, and nothing was changed"
     error.args = (f"{what}: correct the cause, or move {path} to another place, then try again",)
 
 
 def survey(layout: Layout, database: str, ring: Keyring) -> Survey:
-    """Every store whose file belongs to this database; of two copies only the first."""
-    found = Survey(database)
-    places = [(path, path.name, False) for path in _inside(layout.stores)]
-    places += [(path, path.name.partition(".")[0], True) for path in _inside(layout.trash)]
-    for path, store_id, trashed in places:
+    """Find the stores whose files belong to this database. Duplicates are skipped."""
+    result = Survey(database)
+    folders = [(path, path.name, False) for path in _list_directory(layout.stores)]
+    folders += [(path, path.name.partition(".")[0], True) for path in _list_directory(layout.trash)]
+    for path, store_id, trashed in folders:
         if not (path.name.startswith(".") or store_id == SYSTEM or ".unknown." in path.name):
-            found.add(path, store_id, ring, trashed=trashed)
-    return found
+            result.add(path, store_id, ring, trashed=trashed)
+    return result
 
 
-def _inside(folder: Path) -> list[Path]:
+def _list_directory(folder: Path) -> list[Path]:
     with typed_errors(folder):
         return sorted(folder.iterdir())

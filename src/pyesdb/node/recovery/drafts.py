@@ -1,4 +1,4 @@
-"""Drafts: a store with initial content is completed aside, before the catalog records it.
+"""Staging: a store with initial content is completed as a draft before the catalog records it.
 
     drafts/<name>/store.db   being filled; later moved to stores/<id> (reconcile)
     drafts/<name>.lock       held by the process that fills it, until that process ends
@@ -68,13 +68,13 @@ def encrypt(node: Context, draft: Draft, store_id: str, key: Key | None) -> dict
 
     `key` is the draft's present key. Raises AccessDenied rather than decrypt encrypted content.
     """
-    wanted = node.keys.for_new(store_id)
-    if wanted is None and key is None:
+    new_key = node.keys.for_new(store_id)
+    if new_key is None and key is None:
         return {}
-    if wanted is None:
+    if new_key is None:
         raise without_key(store_id)
     if key not in node.keys.offered(store_id):
-        rekeying.rewrite_draft(draft.file, lambda: [key] if key else [], wanted)
+        rekeying.rewrite_draft(draft.file, lambda: [key] if key else [], new_key)
     return {"encrypted": True}
 
 
@@ -129,7 +129,7 @@ def _release(path: Path, lock: LockFile | None) -> None:
 def _end(node: Context, draft: Draft) -> None:
     """Delete what is left of a draft. In a forked child the catalog raises Forked, so it stays."""
     try:
-        if draft.name not in _referenced(node):
+        if draft.name not in _referenced_drafts(node):
             shutil.rmtree(draft.folder, ignore_errors=True)
         draft.lock.path.unlink(missing_ok=True)
     except (PyesdbError, OSError) as error:  # the next sweep does it
@@ -148,7 +148,7 @@ def _forget(_: object) -> None:
 in_child(_forget)
 
 
-def _referenced(node: Context) -> set[str]:
+def _referenced_drafts(node: Context) -> set[str]:
     """Drafts that the catalog refers to."""
     return {record.draft for record in node.catalog.records().values() if record.last == CREATED}
 
@@ -168,7 +168,7 @@ def sweep(node: Context) -> None:
 def _sweep(node: Context, path: Path, name: str) -> None:
     lock = LockFile(path)
     try:
-        if lock.try_acquire(lock) and name not in _referenced(node):
+        if lock.try_acquire(lock) and name not in _referenced_drafts(node):
             shutil.rmtree(node.layout.draft(name), ignore_errors=True)
             path.unlink(missing_ok=True)
     finally:
@@ -179,18 +179,17 @@ def sweep_empty(node: Context) -> None:
     """Delete empty stores whose creation a crash has interrupted, unless it will be finished."""
     with typed_errors(node.layout.stores):
         names = os.listdir(node.layout.stores)
-    for found in filter(None, map(_EMPTY.fullmatch, names)):
-        sweep_one = partial(_sweep_empty, node, node.layout.stores / found[0], *found.groups())
+    for match in filter(None, map(_EMPTY.fullmatch, names)):
+        sweep_one = partial(_sweep_empty, node, node.layout.stores / match[0], *match.groups())
         try:
-            locked(node, found[1], time.monotonic(), sweep_one)
-        except (
-            PyesdbError
-        ) as error:  # another process may be creating it; the next open tries again
-            logger.info("leftover files in %s could not be removed: %s", found[0], error)
+            locked(node, match[1], time.monotonic(), sweep_one)
+        except PyesdbError as error:
+            # another process may be creating it; the next open tries again
+            logger.info("leftover files in %s could not be removed: %s", match[0], error)
 
 
-def _sweep_empty(node: Context, place: Path, store_id: str, incarnation: str) -> None:
+def _sweep_empty(node: Context, folder: Path, store_id: str, incarnation: str) -> None:
     """Under the store's lock, so that no process creates it; keeps it if the catalog needs it."""
     record = node.catalog.get(store_id)
     if record is None or (record.last, record.incarnation) != (CREATED, int(incarnation)):
-        shutil.rmtree(place, ignore_errors=True)
+        shutil.rmtree(folder, ignore_errors=True)

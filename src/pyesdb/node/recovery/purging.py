@@ -1,4 +1,4 @@
-"""Erasing stores in the trash, on request or when their time is over.
+"""Erasing stores in the trash, on request or when they expire.
 
 Stores are identified by incarnation, because the trash may have several of one id.
 
@@ -23,16 +23,16 @@ from pyesdb.telemetry.clock import now_us
 from pyesdb.telemetry.log import logger
 
 _TIMEOUT_S = 15.0
-_DUTY_S = 1.0
+_PERIODIC_TIMEOUT_S = 1.0
 """How long a periodic task waits for a store's lock; the next open deletes what is left."""
 
 
 def find(node: Context, store_id: str, incarnation: int | None = None) -> c.Record | None:
-    """The store in the trash of an id: the last one removed, or the one of an incarnation."""
-    found = node.catalog.trash(store_id)
+    """Find a store in the trash by id: the given incarnation, or else the last one removed."""
+    records = node.catalog.trash(store_id)
     if incarnation is not None:
-        found = [record for record in found if record.incarnation == incarnation]
-    return found[-1] if found else None
+        records = [record for record in records if record.incarnation == incarnation]
+    return records[-1] if records else None
 
 
 def purge(node: Context, store_id: str, up_to: int = POSITION_MAX) -> bool:
@@ -41,13 +41,13 @@ def purge(node: Context, store_id: str, up_to: int = POSITION_MAX) -> bool:
     Stores that were removed after the position `up_to` of the catalog stay. Drafts of ended
     processes are deleted too, because they may be copies of this store.
     """
-    found = [record for record in node.catalog.trash(store_id) if record.removal <= up_to]
-    for record in found:
+    records = [record for record in node.catalog.trash(store_id) if record.removal <= up_to]
+    for record in records:
         _erase(node, record, None, _TIMEOUT_S)
     _delete_set_aside(node, store_id)
     drafts.sweep(node)
     redacting.redact(node)
-    return bool(found)
+    return bool(records)
 
 
 def erase_from_trash(
@@ -73,18 +73,18 @@ def _delete_set_aside(node: Context, store_id: str) -> None:
     """Delete directories of this id that were set aside because the catalog did not know them."""
     with typed_errors(node.layout.trash):
         for name in os.listdir(node.layout.trash):
-            found = reconcile.ASIDE.fullmatch(name)
-            if found is not None and found[1] == store_id:
+            match = reconcile.ASIDE.fullmatch(name)
+            if match is not None and match[1] == store_id:
                 reconcile.delete(node.layout, node.layout.trash / name)
 
 
 def expire(node: Context) -> None:
-    """Erase stores whose time in the trash is over, unless one is recovered first."""
+    """Erase the expired stores in the trash, unless they are recovered first."""
     now = now_us()
     with full_disk.using_reserve(node.layout), first_event.apart():
         for record in node.catalog.trash():
             try:
-                _erase(node, record, now, _DUTY_S)
+                _erase(node, record, now, _PERIODIC_TIMEOUT_S)
             except PyesdbError as error:  # only this store; the next run tries again
                 logger.warning("store %s stays in the trash: %s", record.store_id, error)
         redacting.redact(node)
@@ -95,12 +95,12 @@ def _erase(node: Context, record: c.Record, now: int | None, timeout_s: float) -
 
     Returns False if this call has not erased it.
     """
-    found: c.Record | None = record
-    while found is not None and (now is None or found.trash_until <= now):
+    current: c.Record | None = record
+    while current is not None and (now is None or current.trash_until <= now):
         try:
-            reconcile.erase(node, replace(found, purge=now is None), time.monotonic() + timeout_s)
+            reconcile.erase(node, replace(current, purge=now is None), time.monotonic() + timeout_s)
         except WrongExpectedVersion:  # the id's stream changed: read the catalog again
-            found = find(node, record.store_id, record.incarnation)
+            current = find(node, record.store_id, record.incarnation)
         else:
             return True
     return False

@@ -60,7 +60,7 @@ from pyesdb.telemetry.log import logger
 
 ASIDE = re.compile(r"(.+)\.(unknown|[0-9]+)\.[0-9a-f]{32}")
 """Names in the trash of directories that were set aside. They begin with the id of the store."""
-_OTHERS_US = 600_000_000
+_OTHER_NODE_GRACE_US = 600_000_000
 """How long another node may take to move a draft into place."""
 
 
@@ -69,7 +69,7 @@ def hook(step: str) -> None:
 
 
 def reconcile(node: Context, store_id: str, deadline: float) -> None:
-    """Bring one store id in line; `deadline` (monotonic) bounds the wait for its lock file."""
+    """Reconcile one store id. `deadline` (monotonic) limits the wait for its lock file."""
     for _ in range(4):
         record = node.catalog.get(store_id)
         moving = replace_directory.pending(node.layout.folder(store_id))
@@ -81,12 +81,12 @@ def reconcile(node: Context, store_id: str, deadline: float) -> None:
                 if node.catalog.get(store_id) != record:  # recovered meanwhile, and in use
                     continue
             node.close_removed(record)
-        done = locked(node, store_id, deadline, lambda: _step(node, store_id))
-        if done is not None:
+        event = locked(node, store_id, deadline, lambda: _step(node, store_id))
+        if event is not None:
             try:
                 with first_event.apart():
-                    append_event(node, done[0], done[1], _data(node, *done))
-                hook(f"noted {done[1]}")
+                    append_event(node, event[0], event[1], _data(node, *event))
+                hook(f"noted {event[1]}")
             except WrongExpectedVersion:
                 continue  # another process was faster: read the catalog again
 
@@ -112,8 +112,8 @@ def matches(node: Context, record: c.Record) -> bool:
     if record.last == c.RECOVERED:
         if not node.layout.folder(record.store_id).exists():
             return not trash_folder(node, record).exists()
-        places = (record.store_id, record.trashed_as)  # the folder may hold the store it replaces
-        return not any(node.layout.trashed(id_, record.incarnation).exists() for id_ in places)
+        ids = (record.store_id, record.trashed_as)  # the folder may hold the store it replaces
+        return not any(node.layout.trashed(id_, record.incarnation).exists() for id_ in ids)
     if record.last == c.LEFT and node.replication:
         return not node.layout.folder(record.store_id).exists()
     return record.last != c.CREATED
@@ -122,8 +122,8 @@ def matches(node: Context, record: c.Record) -> bool:
 def trash_folder(node: Context, record: c.Record) -> Path:
     """The trash directory of an incarnation; under an older id if a recovery was interrupted."""
     layout, incarnation = node.layout, record.incarnation
-    place = layout.trashed(record.store_id, incarnation)
-    return place if place.exists() else next(layout.trash.glob(f"*.{incarnation}"), place)
+    folder = layout.trashed(record.store_id, incarnation)
+    return folder if folder.exists() else next(layout.trash.glob(f"*.{incarnation}"), folder)
 
 
 def _step(node: Context, store_id: str) -> tuple[c.Record, str] | None:
@@ -160,20 +160,21 @@ def _make(node: Context, record: c.Record) -> bool:
     folder = layout.folder(store_id)
     key = node.keys.required_key(store_id) if record.encrypted else None
     if folder.exists():
-        found = commit.incarnation_of(layout.file(store_id), node.keys.of(store_id))
-        if found == record.incarnation:
+        incarnation = commit.incarnation_of(layout.file(store_id), node.keys.of(store_id))
+        if incarnation == record.incarnation:
             files.sync(layout.stores)  # a crash may have come between the rename and its sync
             return True
-        _clear(node, store_id, found)
+        _clear(node, store_id, incarnation)
     if record.draft:
         return _place_draft(node, record)
-    if node.replication:  # first: a store whose file is there counts as made
+    # The log comes first, because a store whose file exists counts as created.
+    if node.replication:
         if record.incarnation not in node.catalog.streamless:
             node.system.catch_up(node.system.config.timeout)
             if node.catalog.get(store_id) != record:  # its stream may have been deleted long ago
                 return True
             node.replication.create(store_id, record.incarnation)
-        if not node.replication.keeps(record.incarnation):  # the others make it from its log
+        if not node.replication.keeps(record.incarnation):  # other nodes build it from its log
             return True
     make_empty(node, record, key)
     return True
@@ -205,7 +206,7 @@ def _place_draft(node: Context, record: c.Record) -> bool:
     layout, draft = node.layout, node.layout.draft(record.draft)
     path = draft / "store.db"
     if not path.exists():
-        if node.replication and now_us() - record.created < _OTHERS_US:
+        if node.replication and now_us() - record.created < _OTHER_NODE_GRACE_US:
             raise StoreStarting(f"another node is creating store {record.store_id!r}: try again")
         return False
     keys = node.keys.of(record.store_id)
@@ -225,14 +226,15 @@ def _place_draft(node: Context, record: c.Record) -> bool:
 
 
 def place_copy(node: Context, store_id: str, draft: Path) -> None:
-    """Move the copy of another node's file into place, instead of an older one. Under the lock.
+    """Under the lock: move a file fetched from another node into place, replacing an older one.
 
-    After a crash in between, the copy is missing, and made again.
+    After a crash in between, the replica is missing and is fetched again.
     """
     folder = node.layout.folder(store_id)
     if folder.exists():
         file, keys = node.layout.file(store_id), node.keys.of(store_id)
-        if commit.has_other_history(file, draft / file.name, keys):  # events that no node has
+        # no other node has these events
+        if commit.has_other_history(file, draft / file.name, keys):
             set_aside(node.layout, store_id)
         else:
             discard(node, store_id)
@@ -242,7 +244,7 @@ def place_copy(node: Context, store_id: str, draft: Path) -> None:
 
 
 def discard(node: Context, store_id: str) -> None:
-    """Delete this node's copy of a store that other nodes have."""
+    """Delete this node's replica of a store that other nodes have."""
     old = node.layout.trash / f"{store_id}.replaced.{uuid7_bytes().hex()}"
     os.rename(node.layout.folder(store_id), old)
     shutil.rmtree(old)
@@ -256,13 +258,13 @@ def make_file(
 ) -> None:
     """Create a store's directory with its file, complete and durable. Under the store's lock.
 
-    The file has no entry yet, unless its positions are to begin after `begins`. Everything in it
+    The file has no entry yet, unless its positions must begin after `begins`. Everything in it
     follows from the arguments, so it is the same on all nodes.
     """
     folder = layout.folder(str(identity["store"]))
     draft = layout.stores / f".{folder.name}.{identity['incarnation']}.new"
-    with _given_up_on_error(draft, folder):
-        _fill(draft, identity, key, begins)
+    with _discard_on_error(draft, folder):
+        _write_draft(draft, identity, key, begins)
         hook("file made")
         files.sync(draft / "store.db")
         files.sync(draft)
@@ -271,7 +273,7 @@ def make_file(
     files.sync(layout.stores)
 
 
-def _fill(
+def _write_draft(
     draft: Path, identity: Mapping[str, int | str | bytes], key: Key | None, begins: int
 ) -> None:
     try:
@@ -286,23 +288,23 @@ def _fill(
 
 
 @contextmanager
-def _given_up_on_error(draft: Path, folder: Path) -> Generator[None]:
-    """On an error, delete the draft, and name the store's directory instead of it in the error."""
+def _discard_on_error(draft: Path, folder: Path) -> Generator[None]:
+    """On an error, delete the draft, and make the message name the store's directory instead."""
     try:
         yield
     except BaseException as error:
         shutil.rmtree(draft, ignore_errors=True)  # repeated tries must not fill the disk
-        shown = error
+        reported = error
         if isinstance(error, CommitInDoubtError):  # the file is deleted, so nothing was stored
-            shown = error.error
+            reported = error.error
         elif isinstance(error, FAILURES) and not isinstance(error, PyesdbError):
-            shown = translate(error, folder)
-        if isinstance(shown, PyesdbError):
-            shown.args = (
-                message_of(shown).map(lambda part: part.replace(str(draft), str(folder))),
+            reported = translate(error, folder)
+        if isinstance(reported, PyesdbError):
+            reported.args = (
+                message_of(reported).map(lambda part: part.replace(str(draft), str(folder))),
             )
-        if shown is not error:
-            raise shown from error
+        if reported is not error:
+            raise reported from error
         raise
 
 
@@ -313,9 +315,9 @@ def to_trash(node: Context, record: c.Record) -> None:
     if not folder.exists():
         return
     keys = node.keys.of(store_id)
-    found = commit.incarnation_of(layout.file(store_id), keys)
-    if found not in (record.incarnation, None):
-        _check_unknown(node, store_id, found)
+    incarnation = commit.incarnation_of(layout.file(store_id), keys)
+    if incarnation not in (record.incarnation, None):
+        _check_unknown(node, store_id, incarnation)
         set_aside(layout, store_id)
         return
     try:
@@ -352,11 +354,11 @@ def _from_trash(node: Context, record: c.Record) -> None:
     source = trash_folder(node, record)
     keys = node.keys.of(record.store_id, record.trashed_as)
     if folder.exists():
-        found = commit.incarnation_of(layout.file(record.store_id), keys)
-        if found in (record.incarnation, None):
+        incarnation = commit.incarnation_of(layout.file(record.store_id), keys)
+        if incarnation in (record.incarnation, None):
             files.sync(layout.stores)  # a crash may have come between the rename and its sync
             return
-        _clear(node, record.store_id, found)
+        _clear(node, record.store_id, incarnation)
     if source.exists():
         try:
             if not node.replication:  # else it is unsealed through its log once it is in place
@@ -381,11 +383,12 @@ def erase(node: Context, record: c.Record, deadline: float) -> None:
 
 def _wipe(node: Context, erased: c.Record) -> None:
     """Under the lock: delete an erased store, also if its move to the trash was interrupted."""
-    now = node.catalog.get(erased.store_id)
+    latest = node.catalog.get(erased.store_id)
     with typed_errors(node.layout.trash):
-        if now is not None and now.incarnation == erased.incarnation:
+        if latest is not None and latest.incarnation == erased.incarnation:
             to_trash(node, erased)
-        if node.replication:  # first: while its directory is there, this is tried again
+        # The log goes first, because the erasure is retried only while the directory exists.
+        if node.replication:
             try:
                 node.replication.delete(erased.incarnation)
             except Unavailable:  # with periods, the cluster's upkeep deletes the streams later
@@ -399,7 +402,7 @@ def sweep(node: Context) -> None:
     with typed_errors(node.layout.trash):
         for name in os.listdir(node.layout.trash):
             number = name.rpartition(".")[2]
-            incarnation = int(number) if number.isdecimal() else _set_aside_of(node, name)
+            incarnation = int(number) if number.isdecimal() else _set_aside_incarnation(node, name)
             if incarnation is None or not node.catalog.erased(incarnation):
                 continue
             try:
@@ -411,9 +414,9 @@ def sweep(node: Context) -> None:
             delete(node.layout, node.layout.trash / name)
 
 
-def _set_aside_of(node: Context, name: str) -> int | None:
-    """The incarnation of a copy that this node of a cluster has set aside. A request to erase its
-    store may have come to another node.
+def _set_aside_incarnation(node: Context, name: str) -> int | None:
+    """The incarnation of a replica that this cluster node has set aside. Another node may have
+    received the request to erase its store.
     """
     if not node.replication or ASIDE.fullmatch(name) is None:
         return None
@@ -431,7 +434,7 @@ def delete(layout: Layout, place: Path) -> None:
 
 
 def make_room(node: Context, store_id: str) -> None:
-    """Under the lock: move the directory of an id away, which belongs to another store."""
+    """Under the lock: move away the directory of an id, because it belongs to another store."""
     _clear(
         node, store_id, commit.incarnation_of(node.layout.file(store_id), node.keys.of(store_id))
     )
@@ -442,13 +445,13 @@ def _clear(node: Context, store_id: str, incarnation: int | None) -> None:
     for removed in node.catalog.trash(store_id):
         if removed.incarnation == incarnation:
             return to_trash(node, removed)
-    if incarnation is not None and node.catalog.erased(incarnation):  # while this node was away
+    if incarnation is not None and node.catalog.erased(incarnation):  # while this node was down
         path, keys = node.layout.file(store_id), node.keys.of(store_id)
         if commit.incarnation_of(path, keys, node.database) == incarnation:
-            place = node.layout.trashed(store_id, incarnation)
-            delete(node.layout, place)
-            os.rename(path.parent, place)
-            return delete(node.layout, place)
+            trashed = node.layout.trashed(store_id, incarnation)
+            delete(node.layout, trashed)
+            os.rename(path.parent, trashed)
+            return delete(node.layout, trashed)
     _check_unknown(node, store_id, incarnation)
     return set_aside(node.layout, store_id)
 
@@ -478,8 +481,8 @@ def check_present(node: Context, record: c.Record) -> None:
     """Raise StoreFailed if the file of a ready store is missing. It is never recreated."""
     path = node.layout.file(record.store_id)
     with typed_errors(path):
-        there = path.exists() or replace_directory.wait(path)
-    if not there:
+        exists = path.exists() or replace_directory.wait(path)
+    if not exists:
         advice = "restore it from a backup (the file of an existing store is never recreated)"
         raise StoreFailed(
             f"store {record.store_id!r}: {path} is missing" + advice_for(path, advice)

@@ -25,7 +25,7 @@ from pyesdb.sqlite.errors import typed_errors
 from pyesdb.telemetry.log import logger
 
 _TIMEOUT_S = 15.0
-_EVENTS = 100
+_BATCH_SIZE = 100
 """Events in one command. Descriptions and tags have a few KiB."""
 
 
@@ -36,28 +36,28 @@ def redact(node: Context) -> None:
         return
     try:
         changes = tuple(change for event in events if (change := _without_texts(event)))
-        for start in range(0, len(changes), _EVENTS):  # so that no entry is too large
-            part = changes[start : start + _EVENTS]
-            node.system.submit(with_digest(Redact, uuid7_bytes(), part), _TIMEOUT_S)
-        if _emptied(node):  # otherwise the next call tries again
+        for start in range(0, len(changes), _BATCH_SIZE):  # so that no entry is too large
+            batch = changes[start : start + _BATCH_SIZE]
+            node.system.submit(with_digest(Redact, uuid7_bytes(), batch), _TIMEOUT_S)
+        if _erase_old_bytes(node):  # otherwise the next call tries again
             node.catalog.mark_redacted([event.position for event in events])
     except PyesdbError as error:
         logger.warning("the catalog still has descriptions of erased stores: %s", error)
 
 
 def clean_catalog_copy(node: Context) -> bool:
-    """Erase the texts from this node's copy of a cluster's catalog; returns whether none is left.
+    """Erase the texts from this node's replica of the catalog. Returns True if none is left.
 
     Another node may have redacted the events before this node read them, so `redact` has nothing to
-    do here although the write-ahead log has the texts. A file records up to which erasure the copy
-    was rewritten.
+    do here although the write-ahead log has the texts. A file records up to which erasure the
+    replica was rewritten.
     """
     position, mark = node.catalog.last_text_erasure(), node.system.path.with_name("redacted")
     with typed_errors(mark):
         if not position or (mark.exists() and mark.read_bytes() == b"%d" % position):
             return True
         redact(node)
-        if node.catalog.texts_of_erased() or not _emptied(node, rewrite=True):
+        if node.catalog.texts_of_erased() or not _erase_old_bytes(node, rewrite=True):
             return False
         mark.write_bytes(b"%d" % position)
     return True
@@ -73,7 +73,7 @@ def _without_texts(event: RecordedEvent) -> tuple[int, bytes] | None:
     return None if encoded == event.data else (event.position, encoded)
 
 
-def _emptied(node: Context, *, rewrite: bool = False) -> bool:
+def _erase_old_bytes(node: Context, *, rewrite: bool = False) -> bool:
     """Erase the old texts from the log, and from free pages of a file that was never rewritten.
 
     Returns False if a reader in any process still needs the log.

@@ -17,7 +17,7 @@ def settle(node: Context) -> None:
     if not node.replication:  # else the reconciler does it: it may have to wait for the other nodes
         reconcile.sweep(node)
     purging.expire(node)
-    for store_id in _unsettled(node):
+    for store_id in _unreconciled_ids(node):
         try:
             reconcile.reconcile(node, store_id, time.monotonic() + 1.0)
         except PyesdbError as error:  # only this store; the next open or call tries again
@@ -26,8 +26,8 @@ def settle(node: Context) -> None:
     drafts.sweep_empty(node)
 
 
-def _unsettled(node: Context) -> list[str]:
-    """Store ids whose directories are not in line with the catalog."""
+def _unreconciled_ids(node: Context) -> list[str]:
+    """Store ids whose directories do not match the catalog."""
     moving = replace_directory.unfinished(node.layout.base)
     records = node.catalog.records().items()
-    return [id_ for id_, found in records if id_ in moving or not reconcile.matches(node, found)]
+    return [id_ for id_, record in records if id_ in moving or not reconcile.matches(node, record)]

@@ -33,8 +33,8 @@ def make_system(node: Context, path: Path, begins: int = 0) -> None:
     def make() -> None:
         if path.exists():
             return
-        others = any(not name.startswith(".") for name in os.listdir(node.layout.stores))
-        if others and node.replication is None:  # else its shared log has everything
+        has_stores = any(not name.startswith(".") for name in os.listdir(node.layout.stores))
+        if has_stores and node.replication is None:  # else its shared log has everything
             raise lost(path)
         identity = {"database": node.database, "store": SYSTEM, "incarnation": 0}
         after = random_beginning() if node.replication is None else begins
@@ -52,7 +52,7 @@ def lost(path: Path) -> StoreFailed:
 
 
 def verify_system(node: Context, on_progress: Callable[[int, int], None] | None) -> VerifyResult:
-    """Verify the file of the catalog. Its problems need other advice than those of a store."""
+    """Verify the catalog's file. Its problems get different advice than a store's."""
     system = node.system
     identity = {"database": node.database, "store": SYSTEM, "incarnation": 0}
 
@@ -64,8 +64,8 @@ def verify_system(node: Context, on_progress: Callable[[int, int], None] | None)
 
     try:
         system.check_log()
-        found = system.ask(lambda reader: verify(reader, system.path, identity, progress))
+        result = system.ask(lambda reader: verify(reader, system.path, identity, progress))
     except Corrupt as error:
-        found = unreadable(system.path, error, progress)
-    problems = [msgspec.structs.replace(problem, advice=REBUILD) for problem in found.problems]
-    return msgspec.structs.replace(found, problems=tuple(problems))
+        result = unreadable(system.path, error, progress)
+    problems = [msgspec.structs.replace(problem, advice=REBUILD) for problem in result.problems]
+    return msgspec.structs.replace(result, problems=tuple(problems))

@@ -1,4 +1,4 @@
-"""Unpacks a backup into a new file, and proves that it is whole."""
+"""Unpacks a backup into a new file, and verifies it."""
 
 from contextlib import closing
 from pathlib import Path
@@ -14,7 +14,7 @@ from pyesdb.store.checking.verify import verify_file
 
 
 def unpack(source: Path, target: Path) -> Manifest:
-    """Write the store's file of a backup that is not encrypted into a new file; raises Corrupt."""
+    """Extract the store file of an unencrypted backup to a new file. Raises Corrupt."""
     manifest = archive.read_manifest(source)
 
     def no_keys() -> list[Key]:
@@ -36,15 +36,15 @@ def prove(
 ) -> None:
     """Verify pages, indexes, digests and counters, and that the history matches the manifest.
 
-    `of_cluster`: the machine version of the cluster that the store comes into.
+    `of_cluster`: the machine version of the cluster that receives the store.
     """
-    with closing(FileSnapshot(path, read_only=False, keys=keys)) as moment:
-        if not other_programs.runs_nothing(moment.connection):
+    with closing(FileSnapshot(path, read_only=False, keys=keys)) as snapshot:
+        if not other_programs.runs_nothing(snapshot.connection):
             raise Corrupt(
                 f"{source} has triggers or virtual tables, which a store never has. Use another "
                 "backup"
             )
-        machine, state = moment.identity.get("machine", 0), newest_state(moment.all)
+        machine, state = snapshot.identity.get("machine", 0), newest_state(snapshot.all)
     if int(machine) > MACHINE_VERSION:
         raise NewerFormat(
             f"{source} has machine version {machine}, but this pyesdb supports only up to "
@@ -57,18 +57,18 @@ def prove(
             "release"
         )
 
-    def verified(done: int, total: int) -> None:
+    def on_progress(done: int, total: int) -> None:
         if progress is not None:
             progress(manifest.bytes + manifest.bytes * done // total, 0)
 
     identity = {"database": manifest.database, "incarnation": manifest.incarnation}
-    result = verify_file(path, identity, verified, keys=keys)
+    result = verify_file(path, identity, on_progress, keys=keys)
     if not result.ok:
         first = result.problems[0]
         raise Corrupt(
             f"{source} is damaged ({first.where}: {first.what}; {len(result.problems)} in total): "
             "use another backup"
         )
-    found = (state.position, state.seq, state.chain.hex())
-    if found != (manifest.position, manifest.seq, manifest.chain):
+    history = (state.position, state.seq, state.chain.hex())
+    if history != (manifest.position, manifest.seq, manifest.chain):
         raise Corrupt(f"{source}: its history does not match its manifest: use another backup")

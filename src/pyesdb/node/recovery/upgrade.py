@@ -1,9 +1,9 @@
 """Upgrades a directory that an older release wrote, at the first open for writing.
 
-Under the exclusive lock of the directory: first the file of `$system` gets today's machine version,
-then pyesdb.json today's format. An older release refuses both with NewerFormat. It reads
-pyesdb.json only before it takes the lock, so a process that was stopped in between meets the newer
-`$system`. Every other store gets the new version with its first new command
+Under the exclusive lock of the directory: first the file of `$system` gets the current machine
+version, then pyesdb.json the current format. An older release refuses both with NewerFormat. It
+reads pyesdb.json only before it takes the lock, so a process that was stopped in between meets the
+newer `$system`. Every other store gets the new version with its first new command
 (`store.writing.applier`), so the upgrade takes as long with one store as with ten thousand.
 
 Invariants:
@@ -50,10 +50,10 @@ def lock_and_upgrade(node: Context, shared: LockFile | None, *, exclusive: bool)
         lock = shared or LockFile(path)
         lock.make_writable()
         try:
-            if _acquired(node, lock):
+            if _acquire_for_upgrade(node, lock):
                 try:
                     _upgrade(node, lock)
-                finally:  # what the file says of an upgrade holds as long as the lock is exclusive
+                finally:  # an exclusive lock must not keep its `upgrading` flag
                     if exclusive:
                         lock.write(msgspec.json.encode(this_process()))
                     else:
@@ -69,31 +69,31 @@ def lock_and_upgrade(node: Context, shared: LockFile | None, *, exclusive: bool)
     return lock_database(node.layout, exclusive=exclusive, writable=True)
 
 
-def _acquired(node: Context, lock: LockFile) -> bool:
+def _acquire_for_upgrade(node: Context, lock: LockFile) -> bool:
     """Take the lock exclusively; returns False if another process has upgraded the directory."""
     while not lock.try_acquire(lock):
-        free = wait_for_upgrade(lock)
+        is_released = wait_for_upgrade(lock)
         if format_of(node.base) == FORMAT:
             return False
-        if not free or lock.holder() is not None:
-            raise _in_use(node, lock)
+        if not is_released or lock.holder() is not None:
+            raise _in_use_error(node, lock)
     return True
 
 
-def _in_use(node: Context, lock: LockFile) -> DatabaseLocked:
+def _in_use_error(node: Context, lock: LockFile) -> DatabaseLocked:
     pids = lock.holders()
     if not pids:  # it has ended meanwhile
         return locked_by(node.base, lock)
     names = ", ".join(f"{pid} ({command_of(pid)})" for pid in pids)
-    which = f"process {names} has" if len(pids) == 1 else f"processes {names} have"
-    own = this_process()
+    subject = f"process {names} has" if len(pids) == 1 else f"processes {names} have"
+    process = this_process()
     return DatabaseLocked(
         f"{node.base} was written by an older release and must be upgraded before this release can "
-        f"write to it, but {which} it open. Nothing was changed. Stop all processes that use the "
+        f"write to it, but {subject} it open. Nothing was changed. Stop all processes that use the "
         "directory, then start them with the new release; or open with read_only=True, which needs "
         "no upgrade",
         pid=pids[0],
-        host=own.host,
+        host=process.host,
         command=command_of(pids[0]),
     )
 
@@ -108,8 +108,8 @@ def _upgrade(node: Context, lock: LockFile) -> None:
         keys = node.keys.of(SYSTEM)
         CopyCheck(path, node.lock_file(SYSTEM), keys).check()
         durability = table.effective(node.base, SYSTEM, {}, {}, {}).durability
-        raising = required(RaiseMachine, (node.database, 0), MACHINE_VERSION, MACHINE_VERSION)
-        commit.commit_into(path, [raising], keys, durability=durability)
+        command = required(RaiseMachine, (node.database, 0), MACHINE_VERSION, MACHINE_VERSION)
+        commit.commit_into(path, [command], keys, durability=durability)
         reconcile.hook("catalog upgraded")
     elif any(not name.startswith(".") for name in os.listdir(node.layout.stores)):
         raise lost(path)

@@ -1,4 +1,4 @@
-"""Answers the requests that precede the end of the periods in a stream that has vanished."""
+"""Handles requests to abandon a vanished stream, so that its periods can be ended."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from pyesdb.node.context import Context
 
 ANSWER_US = 10_000_000
-"""How long an answer counts. A node forgets an abandoned stream when it restarts."""
+"""How long an answer is valid. A node forgets an abandoned stream when it restarts."""
 _SYNCING_S = 2.0
 """How long a node syncs files for one request, so that a slow disk does not void its answer."""
 _DELIVERY_S = 0.02
@@ -43,7 +43,7 @@ def abandon_stream(node: Context, request: AbandonStream) -> CopyState | None:
     """
     assert node.periods is not None
     check_store_id(request.store_id)
-    if not request.stream:  # it would stand for the first periods of all stores
+    if not request.stream:  # it would match the first periods of all stores
         raise RequestError("only a stream with a name can be abandoned")
     node.periods.records.abandoned.add(request.stream)
     # the store may have been recovered under another id
@@ -77,21 +77,23 @@ def _state_of(node: Context, store_id: str, incarnation: int) -> CopyState | Non
 
 
 def _last_state(node: Context, record: Record) -> CopyState | None:
-    wanted = ListCopies(durable=True, marks=True, removed=True, store_ids=(record.store_id,))
+    request = ListCopies(durable=True, marks=True, removed=True, store_ids=(record.store_id,))
     runtime, last = node.running(record.store_id), None
     if runtime is not None and runtime.incarnation == record.incarnation:
         is_idle = log_of(runtime).wait_for_delivery(_DELIVERY_S)
         last = log_of(runtime).last_offered()
-        found = running_state(node, runtime, wanted) if is_idle else None
+        state = running_state(node, runtime, request) if is_idle else None
     elif is_here(node, record):
-        found = resting_state(node, record, durable=True)
+        state = resting_state(node, record, durable=True)
     else:
-        in_trash = list_copies(node, wanted)
-        found = next((one for one in in_trash if one.incarnation == record.incarnation), None)
-        if found is None and not _is_anywhere(node, record):
+        in_trash = list_copies(node, request)
+        state = next(
+            (replica for replica in in_trash if replica.incarnation == record.incarnation), None
+        )
+        if state is None and not _is_anywhere(node, record):
             return None
-    if found is not None and found.chain:
-        return found
+    if state is not None and state.chain:
+        return state
     if last is None and (cached := resting_state(node, record)):
         last = cached.entry
     if last is None:

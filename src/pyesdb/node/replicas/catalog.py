@@ -40,7 +40,7 @@ _OUTDATED = "outdated"
 
 
 def mark_outdated(node: Context) -> None:
-    """Make the next start copy the catalog. It could not see a gap in the middle of the log."""
+    """Make the next start fetch the catalog, because a start cannot detect a gap inside the log."""
     with suppress(OSError):
         (node.layout.folder(SYSTEM) / _OUTDATED).touch(0o600)
 
@@ -56,22 +56,22 @@ def renew_catalog(node: Context, timeout_s: float) -> bool:
         return False
     path = node.layout.file(SYSTEM)
     if path.exists():
-        whole = bool(repaired(path))
+        is_intact = bool(repaired(path))
         try:
-            if whole and _copy_if_outdated(node, replication, path):
+            if is_intact and _copy_if_outdated(node, replication, path):
                 return False
-            first = _first_entry(replication, path) if whole else _first_to_replay(replication)
+            first = _first_entry(replication, path) if is_intact else _first_to_replay(replication)
         except Unavailable as error:
-            if not whole:
+            if not is_intact:
                 logger.error("%s is damaged, and cannot be rebuilt yet: %s", path, error)
             return False
-        if whole and commit.last_entry(path, None) + 1 >= first:
+        if is_intact and commit.last_entry(path, None) + 1 >= first:
             return False
-        logger.error("%s is %s, and is being rebuilt", path, "too old" if whole else "damaged")
+        logger.error("%s is %s, and is being rebuilt", path, "too old" if is_intact else "damaged")
         if first == 1:
             reconcile.discard(node, SYSTEM)
     has_stores = not all(is_system_entry(path.name) for path in node.layout.stores.iterdir())
-    has_log = _fetch_unless_whole(node, replication, time.monotonic() + timeout_s)
+    has_log = _fetch_unless_replayable(node, replication, time.monotonic() + timeout_s)
     return has_stores and has_log
 
 
@@ -99,7 +99,7 @@ def _first_to_replay(replication: Replication) -> int:
     return 0 if any(replication.catalog_closes(0)) else replication.first_entry(0)
 
 
-def _fetch_unless_whole(node: Context, replication: Replication, deadline: float) -> bool:
+def _fetch_unless_replayable(node: Context, replication: Replication, deadline: float) -> bool:
     """Copy the catalog from another node, unless its log has everything.
 
     Returns whether the log is available. A lost log is replaced only while all nodes run.
@@ -111,7 +111,7 @@ def _fetch_unless_whole(node: Context, replication: Replication, deadline: float
         except Unavailable:
             first = begins = 0
         if begins:
-            _begin_again(node, begins)
+            _reset_to_first_entry(node, begins)
         elif first == 1 and _has_only_leftovers(node):
             reconcile.discard(node, SYSTEM)
         if begins or first == 1:
@@ -134,7 +134,7 @@ def _has_only_leftovers(node: Context) -> bool:
     return node.layout.folder(SYSTEM).exists() and not node.layout.file(SYSTEM).exists()
 
 
-def _begin_again(node: Context, begins: int) -> None:
+def _reset_to_first_entry(node: Context, begins: int) -> None:
     """Replace the file by one that has only entry 1."""
     if node.layout.folder(SYSTEM).exists():
         reconcile.discard(node, SYSTEM)

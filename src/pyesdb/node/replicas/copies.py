@@ -62,8 +62,8 @@ _MOVED_S = 0.01
 
 def check_here(node: Context, record: c.Record) -> None:
     """Raise StoreElsewhere if only other nodes keep a store, and this one has no replica."""
-    kept = node.replication is None or node.replication.keeps(record.incarnation)
-    if not kept and not is_here(node, record):
+    is_assigned = node.replication is None or node.replication.keeps(record.incarnation)
+    if not is_assigned and not is_here(node, record):
         raise StoreElsewhere(
             f"store {record.store_id!r} is on other nodes. Send the call to one of them",
             incarnation=record.incarnation,
@@ -85,10 +85,11 @@ def make_copy(node: Context, record: c.Record, deadline: float) -> None:
             reconcile.reconcile(node, store_id, deadline)
         if is_here(node, record):
             return
-    if node.periods and is_empty(node, record):  # a catalog that is being replayed would say so
+    # During a replay of the catalog, a store may only seem empty.
+    if node.periods and is_empty(node, record):
         node.periods.catch_up_once(STEP_S)
-    known = record.begins is not None and not record.draft
-    if known and node.replication.first_entry(record.incarnation) == 1:
+    can_replay = record.begins is not None and not record.draft
+    if can_replay and node.replication.first_entry(record.incarnation) == 1:
 
         def make() -> None:
             if _is_missing(node, record):
@@ -112,8 +113,8 @@ def check_copy(node: Context, store_id: str) -> None:
     check_here(node, record)
     if _is_only_misplaced(node, record):
         return
-    known = record.begins is not None and not record.draft
-    if not known or node.replication.first_entry(record.incarnation) > 1:
+    can_replay = record.begins is not None and not record.draft
+    if not can_replay or node.replication.first_entry(record.incarnation) > 1:
         raise StoreStarting(
             f"this node has no copy of store {store_id!r} yet. Send the call to another node"
         )
@@ -132,13 +133,13 @@ def _is_only_misplaced(node: Context, record: c.Record) -> bool:
 def is_under_former_id(node: Context, record: c.Record) -> bool:
     """Whether this node still has a replica under an id that the store had before a recovery."""
     former_ids = node.catalog.former_ids(record)
-    return any(is_here(node, replace(record, store_id=one)) for one in former_ids)
+    return any(is_here(node, replace(record, store_id=store_id)) for store_id in former_ids)
 
 
 def is_here(node: Context, record: c.Record) -> bool:
     """Whether this node has a replica. An unreadable replica also counts."""
-    running = node.running(record.store_id)
-    if running is not None and running.incarnation == record.incarnation:
+    runtime = node.running(record.store_id)
+    if runtime is not None and runtime.incarnation == record.incarnation:
         return True
     path, keys = node.layout.file(record.store_id), node.keys.of(record.store_id)
     if node.file_states.get(record.incarnation, content_stamp(path)):  # saves opening the file
@@ -147,7 +148,7 @@ def is_here(node: Context, record: c.Record) -> bool:
 
 
 def make_room(node: Context, record: c.Record) -> None:
-    """Move away the files of a former store with the same id. The caller holds the store's lock."""
+    """Under the store's lock: move away the files of a previous store with the same id."""
     if _exists(node, record) and not is_here(node, record):
         reconcile.make_room(node, record.store_id)
 
@@ -168,8 +169,8 @@ def _is_missing(node: Context, record: c.Record) -> bool:
 
 def _exists(node: Context, record: c.Record) -> bool:
     """Whether a store exists. It may have been removed, and another one made under its id."""
-    now = node.catalog.get(record.store_id)
-    return now is not None and now.ready and now.incarnation == record.incarnation
+    latest = node.catalog.get(record.store_id)
+    return latest is not None and latest.ready and latest.incarnation == record.incarnation
 
 
 def release(node: Context, record: c.Record, deadline: float) -> bool:
@@ -188,8 +189,8 @@ def release(node: Context, record: c.Record, deadline: float) -> bool:
 
 
 def _release(node: Context, replication: Replication, record: c.Record, deadline: float) -> bool:
-    found = list_copies(node, ListCopies(record.store_id, durable=True, marks=True))
-    if not found or not replication.is_kept(found[0]):
+    replicas = list_copies(node, ListCopies(record.store_id, durable=True, marks=True))
+    if not replicas or not replication.is_kept(replicas[0]):
         return False
     error = StoreStarting(f"store {record.store_id!r} has moved to other nodes: try again")
     node.close_removed(record, error)
@@ -223,7 +224,7 @@ def _fetch(node: Context, record: c.Record, deadline: float, *, again: bool) -> 
         draft.sync()
         error = StoreStarting(f"store {store_id!r} was copied from another node: try again")
         if again:
-            _check_goes_on(node, record, node.replication.first_entry(record.incarnation), draft)
+            _check_no_gap(node, record, node.replication.first_entry(record.incarnation), draft)
             node.close_removed(record, error)
 
         def place() -> None:
@@ -235,7 +236,7 @@ def _fetch(node: Context, record: c.Record, deadline: float, *, again: bool) -> 
             node.close_removed(record, error)
 
 
-def _check_goes_on(node: Context, record: c.Record, first: int, draft: drafts.Draft) -> None:
+def _check_no_gap(node: Context, record: c.Record, first: int, draft: drafts.Draft) -> None:
     """Raise Unavailable if entries are missing between a copy and the log, which begins at `first`.
 
     The replica that the copy would replace may be the only one that has these entries.
@@ -284,12 +285,12 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
     if runtime.peek(answers.sealing) < record.recovered:
         store = node.database, record.incarnation
         command = required(Seal, store, record.recovered, sealed=False, revision=record.recovered)
-        end = time.monotonic() + runtime.config.timeout
+        deadline = time.monotonic() + runtime.config.timeout
         while True:
             try:
                 runtime.submit(command, runtime.config.timeout)
             except StoreStarting:  # another thread moves the file out of the trash now
-                if time.monotonic() >= end or runtime.needs_copy:
+                if time.monotonic() >= deadline or runtime.needs_copy:
                     raise
                 time.sleep(_MOVED_S)
             except (StoreFailed, NewerFormat):
@@ -304,14 +305,16 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
 def list_copies(node: Context, wanted: ListCopies) -> list[CopyState]:
     """List this node's replicas, of some stores or of all. The reconciler fetches missing ones."""
     ids = wanted.store_ids if wanted.store_id is None else (wanted.store_id,)
-    found = [running_state(node, node.system, wanted)] if ids is None or SYSTEM in ids else []
+    states = [running_state(node, node.system, wanted)] if ids is None or SYSTEM in ids else []
     records = node.catalog.records().values() if ids is None else map(node.catalog.get, ids)
-    here = [_copy(node, record, wanted) for record in records if record and record.ready]
-    found += [_checked(node, copy) for copy in here if copy is not None]
+    local_states = [
+        _replica_state(node, record, wanted) for record in records if record and record.ready
+    ]
+    states += [_check_chain(node, copy) for copy in local_states if copy is not None]
     if wanted.removed:
         for id_ in [None] if wanted.store_ids is None else wanted.store_ids:
-            found += _removed_copies(node, id_, durable=wanted.durable)
-    return found
+            states += _trashed_replicas(node, id_, durable=wanted.durable)
+    return states
 
 
 def may_lack_runtime(node: Context, incarnation: int) -> bool:
@@ -322,21 +325,21 @@ def may_lack_runtime(node: Context, incarnation: int) -> bool:
     return period is None or is_shared(period.stream)
 
 
-def _copy(node: Context, record: c.Record, wanted: ListCopies) -> CopyState | None:
+def _replica_state(node: Context, record: c.Record, request: ListCopies) -> CopyState | None:
     """The state of a replica. An intact idle replica gets no runtime, and stays closed."""
     runtime = node.running(record.store_id)
     is_idle = runtime is None or not (runtime.open or runtime.halted or runtime.problem)
     if is_idle and may_lack_runtime(node, record.incarnation):
-        found = resting_state(node, record, durable=wanted.durable)
-        if found is not None:
-            return replace(found, kept=_is_kept(node, record.incarnation))
+        state = resting_state(node, record, durable=request.durable)
+        if state is not None:
+            return replace(state, kept=_is_kept(node, record.incarnation))
     if not node.layout.file(record.store_id).exists():
         node.on_missing_file(record)
     if not is_here(node, record):
         return None
     try:
         with node.opened.visit(record.store_id):
-            return running_state(node, node.runtime(record.store_id, 0), wanted)
+            return running_state(node, node.runtime(record.store_id, 0), request)
     except PyesdbError as error:
         return _unreadable(record.store_id, record.incarnation, error)
 
@@ -354,13 +357,13 @@ def _cached_state(
 ) -> CopyState | None:
     """Unless the state must be `durable`, the file is read only if it has changed."""
     stamp = content_stamp(path)
-    if not durable and (known := node.file_states.get(record.incarnation, stamp)):
-        return known.of(record.store_id, record.incarnation)
-    found = _file_state(record, path, durable=durable) if path.exists() else None
-    if found is not None and content_stamp(path) == stamp:
-        state = FileState(stamp, found.entry, found.marks[found.entry], found.is_clean)
+    if not durable and (cached := node.file_states.get(record.incarnation, stamp)):
+        return cached.of(record.store_id, record.incarnation)
+    replica = _file_state(record, path, durable=durable) if path.exists() else None
+    if replica is not None and content_stamp(path) == stamp:
+        state = FileState(stamp, replica.entry, replica.marks[replica.entry], replica.is_clean)
         node.file_states.put(record.incarnation, state)
-    return found
+    return replica
 
 
 def remember_state(node: Context, runtime: StoreRuntime) -> None:
@@ -399,7 +402,7 @@ def _file_state(record: c.Record, path: Path, *, durable: bool) -> CopyState | N
     return CopyState(*names, last, marks[last].hex(), marks=marks, is_clean=is_clean)
 
 
-def _checked(node: Context, copy: CopyState) -> CopyState:
+def _check_chain(node: Context, copy: CopyState) -> CopyState:
     """Compare a replica with the chains that the catalog has recorded for the ends of periods."""
     log = node.periods.records.of(copy.incarnation) if node.periods else LogRecord()
     if copy.problem or not log.contradicts(copy.entry, bytes.fromhex(copy.chain)):
@@ -408,16 +411,16 @@ def _checked(node: Context, copy: CopyState) -> CopyState:
     return replace(copy, problem=problem, cause=CopyState.MISFIT)
 
 
-def _removed_copies(node: Context, store_id: str | None, *, durable: bool) -> list[CopyState]:
+def _trashed_replicas(node: Context, store_id: str | None, *, durable: bool) -> list[CopyState]:
     """The replicas in the trash that can be recovered."""
-    found: list[CopyState | None] = []
+    states: list[CopyState | None] = []
     for record in node.catalog.trash(store_id):
         path = reconcile.trash_folder(node, record) / "store.db"
         try:
-            found.append(_cached_state(node, record, path, durable=durable))
+            states.append(_cached_state(node, record, path, durable=durable))
         except PyesdbError as error:
-            found.append(CopyState(record.store_id, record.incarnation, 0, "", _problem(error)))
-    return [copy for copy in found if copy is not None]
+            states.append(CopyState(record.store_id, record.incarnation, 0, "", _problem(error)))
+    return [copy for copy in states if copy is not None]
 
 
 def _is_kept(node: Context, incarnation: int) -> bool:

@@ -1,4 +1,4 @@
-"""The thread that keeps this node's replicas in line with the catalog."""
+"""The thread that reconciles this node's replicas with the catalog."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 _AGAIN_S = 5.0
 """The pause before a failed step is retried."""
 _RUNNING_S = 1.0
-"""The least time between two checks of the unsettled replicas."""
+"""The minimum time between two checks of the unsettled replicas."""
 _ABANDONED_S = 30.0
 """After this time another node finishes the creation of a store."""
 
@@ -63,12 +63,12 @@ class Reconciler:
         """The last entry of each settled replica in a shared stream, by incarnation."""
         self._indexed: dict[str, float | None] = {}
         """`Replication.indexed_since` of each shared stream, at the last check."""
-        self._checked = 0.0
+        self._checked_at = 0.0
         """When the unsettled replicas were last checked (monotonic seconds)."""
         self._waiter = SyncWaiter()
         self._stopped = False
         self._thread = threading.Thread(target=self._run, name="pyesdb-reconciler", daemon=True)
-        self._records.listeners.append(self._logs_changed)
+        self._records.listeners.append(self._on_logs_changed)
         node.on_missing_file = self._on_missing
         node.replication.report_entries(self._on_entry)
 
@@ -86,14 +86,14 @@ class Reconciler:
         head = self._node.system.changes.head
         while not self._stopped:
             head.add(self._waiter)
-            left_s = self._checked + min(_RUNNING_S, _AGAIN_S) - time.monotonic()
+            remaining_s = self._checked_at + min(_RUNNING_S, _AGAIN_S) - time.monotonic()
             try:
-                self.reconcile_all(only_changed=left_s > 0)
+                self.reconcile_all(only_changed=remaining_s > 0)
             except DatabaseClosed:
                 return
             except Exception as error:  # noqa: BLE001  (this thread must continue)
                 logger.warning("the replicas could not be reconciled with the catalog: %r", error)
-            self._waiter.wait(left_s if left_s > 0 else _AGAIN_S)
+            self._waiter.wait(remaining_s if remaining_s > 0 else _AGAIN_S)
         head.discard(self._waiter)
 
     def check_again(self, store_id: str) -> None:
@@ -146,7 +146,7 @@ class Reconciler:
         if record.store_id in self._known and self._keeps(record):
             self.check_again(record.store_id)
 
-    def _logs_changed(self, incarnations: set[int]) -> None:
+    def _on_logs_changed(self, incarnations: set[int]) -> None:
         self._node.catalog.count()  # reads the ids of new stores
         for incarnation in incarnations:
             self.check_again(self._node.catalog.id_of(incarnation))
@@ -154,7 +154,7 @@ class Reconciler:
     def reconcile_all(self, *, only_changed: bool = False) -> None:
         """Reconcile the stores that have changed, retry failed steps, and check running stores."""
         if not only_changed:
-            self._checked = time.monotonic()
+            self._checked_at = time.monotonic()
             self._queued |= dict.fromkeys(self._unfinished)
             self._unfinished.clear()
             self._compare_with_streams()
@@ -183,7 +183,7 @@ class Reconciler:
         self._known.pop(store_id, None)
         self._unfinished.add(store_id)
         record = self._node.catalog.get(store_id)
-        if record is not None and _is_being_made(record):
+        if record is not None and _is_being_created(record):
             return
         try:
             if record is not None:
@@ -249,7 +249,7 @@ class Reconciler:
         entry = self._intact_entry(record) if self._keeps(record) else None
         if entry is None or not self._is_current(incarnation, entry):
             return False
-        self._let_go(record.store_id)
+        self._drop_runtime(record.store_id)
         if period:
             self._settled[incarnation] = entry
             self._on_entry(incarnation)  # an entry may have arrived meanwhile
@@ -260,16 +260,16 @@ class Reconciler:
 
         A replica with scavenged data keeps its runtime until `scavenging.clean_copies` rewrites it.
         """
-        running = self._node.running(record.store_id)
-        if running is None:
+        runtime = self._node.running(record.store_id)
+        if runtime is None:
             state = copies.resting_state(self._node, record)
             return state.entry if state is not None and state.is_clean else None
-        if running.incarnation != record.incarnation or running.halted or running.problem:
+        if runtime.incarnation != record.incarnation or runtime.halted or runtime.problem:
             return None
-        entry, cleaned = running.applier.newest, running.applier.cleaned
-        return entry if cleaned == 0 or cleaned == leftovers.cleaned_here(running.path) else None
+        entry, cleaned = runtime.applier.newest, runtime.applier.cleaned
+        return entry if cleaned == 0 or cleaned == leftovers.cleaned_here(runtime.path) else None
 
-    def _let_go(self, store_id: str) -> None:
+    def _drop_runtime(self, store_id: str) -> None:
         """Drop a settled replica. Its runtime ends with its open files and its last handle.
 
         An active store keeps its files open, because it will probably get another entry soon.
@@ -280,10 +280,10 @@ class Reconciler:
 
     def _has_lost_file(self, record: c.Record) -> bool:
         """Whether the file of a store has disappeared while the store has a runtime."""
-        running = self._node.running(record.store_id)
-        if running is None or running.incarnation != record.incarnation or not record.ready:
+        runtime = self._node.running(record.store_id)
+        if runtime is None or runtime.incarnation != record.incarnation or not record.ready:
             return False
-        return not running.path.exists() and not replace_directory.wait(running.path)
+        return not runtime.path.exists() and not replace_directory.wait(runtime.path)
 
     def _keeps(self, record: c.Record) -> bool:
         return self._replication.keeps(record.incarnation)
@@ -293,7 +293,7 @@ class Reconciler:
         if record.exists:
             is_in_place = reconcile.matches(node, record)  # else it is in the trash here
             if is_in_place and not self._keeps(record) and not copies.is_here(node, record):
-                if node.layout.folder(record.store_id).exists():  # of a former store
+                if node.layout.folder(record.store_id).exists():  # of a previous store
                     deadline = time.monotonic() + copies.STEP_S
                     locked(node, record.store_id, deadline, lambda: copies.make_room(node, record))
                 return
@@ -304,17 +304,17 @@ class Reconciler:
                 if is_new:
                     copies.make_copy(node, record, time.monotonic() + copies.STEP_S)
                 if (is_new and copies.is_empty(node, record)) or self._settle(record):
-                    self._let_go(record.store_id)
+                    self._drop_runtime(record.store_id)
                     return
             try:
-                found = node.runtime(record.store_id, copies.STEP_S)
+                runtime = node.runtime(record.store_id, copies.STEP_S)
             except PyesdbError as error:
                 running = node.running(record.store_id)
                 if not isinstance(error, Corrupt) and not (running and running.needs_copy):
                     raise
                 copies.renew(node, record, time.monotonic() + copies.STEP_S)
-                found = node.runtime(record.store_id, copies.STEP_S)
-            self._kept[record.store_id] = found
+                runtime = node.runtime(record.store_id, copies.STEP_S)
+            self._kept[record.store_id] = runtime
             return
         self._kept.pop(record.store_id, None)
         self._settled.pop(record.incarnation, None)
@@ -322,6 +322,6 @@ class Reconciler:
         reconcile.reconcile(node, record.store_id, time.monotonic() + copies.STEP_S)
 
 
-def _is_being_made(record: c.Record) -> bool:
+def _is_being_created(record: c.Record) -> bool:
     """Whether another node, or this one, is creating a store now."""
     return record.last == c.CREATED and now_us() - record.created < _ABANDONED_S * 1e6

@@ -26,7 +26,7 @@ def wait_for_copies(node: Context, store_id: str, incarnation: int) -> None:
     Its log lacks that content, so until then the loss of one node would lose it. The wait ends if
     the store is removed. Raises Unavailable.
     """
-    end = time.monotonic() + _COPIES_S
+    deadline = time.monotonic() + _COPIES_S
     while node.replication is not None:
         record = node.catalog.get(store_id)
         if record is None or record.incarnation != incarnation:
@@ -37,7 +37,7 @@ def wait_for_copies(node: Context, store_id: str, incarnation: int) -> None:
             with suppress(Unavailable):
                 node.replication.wait_for_copies(store_id, incarnation, _ROUND_S)
                 return
-        if time.monotonic() >= end:
+        if time.monotonic() >= deadline:
             raise Unavailable(
                 f"store {store_id!r} exists, but too few nodes have a copy of it yet. The other "
                 "nodes create their copies when they are running. Check `pyesdb cluster status`"

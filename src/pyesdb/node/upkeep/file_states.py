@@ -3,7 +3,7 @@
 A node compares all its replicas after a start and for each status. Opening 10,000 files for that
 would take longer than a request may, and would slow down all calls.
 
-Invariant: this is only a cache. A state counts while the stamp of its file is unchanged, and the
+Invariant: this is only a cache. A state is valid while the stamp of its file is unchanged, and the
 saved states may be lost or damaged at any time.
 """
 
@@ -40,7 +40,7 @@ class FileState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def exists(self) -> bool:
-        """Whether the stamp is that of an existing file."""
+        """Whether the stamp describes an existing file."""
         return self.stamp[0] > 0
 
     @property
@@ -68,8 +68,8 @@ class FileStates:
 
     def get(self, incarnation: int, stamp: Stamp) -> FileState | None:
         """Return the state of a file, unless it is unknown or the file has changed."""
-        found = self._states.get(incarnation)
-        return found if found is not None and found.stamp == stamp else None
+        state = self._states.get(incarnation)
+        return state if state is not None and state.stamp == stamp else None
 
     def put(self, incarnation: int, state: FileState) -> None:
         """Remember a state. The file must have had that state when the stamp was taken."""
@@ -104,7 +104,9 @@ class FileStates:
                 return
             self._has_changed = False
             states = self._states.copy()
-            synced = {one: state for one, state in states.items() if not state.has_log}
+            synced = {
+                incarnation: state for incarnation, state in states.items() if not state.has_log
+            }
             encoded = msgspec.msgpack.encode(synced)
             try:
                 self._path.touch(0o600)

@@ -1,7 +1,7 @@
-"""Notices of Linux that a directory, or a file in it, has changed (inotify).
+"""Notifications from Linux (inotify) that a directory, or a file in it, has changed.
 
-Other systems give none, and Linux limits how many directories a user may watch. So a caller must be
-able to do without them. Only one thread may use an object.
+Other systems send none, and Linux limits how many directories a user may watch. So callers need a
+fallback. An object is not thread-safe.
 """
 
 import os
@@ -16,7 +16,7 @@ _MODIFY, _ATTRIBUTES, _MOVE, _CREATE, _DELETE = 0x2, 0x4, 0xC0, 0x100, 0x200
 _DELETE_SELF, _MOVE_SELF, _ONCE = 0x400, 0x800, 0x80000000
 _CHANGES = _MODIFY | _ATTRIBUTES | _MOVE | _CREATE | _DELETE | _DELETE_SELF | _MOVE_SELF
 _OVERFLOW = -1
-"""Stands for the number of a watch when notices were dropped."""
+"""The watch number that signals dropped notifications."""
 _NOTICE = Struct("iIII")
 """The number of the watch, what happened, a cookie, and the size of the name that follows."""
 
@@ -58,7 +58,7 @@ class Notices(Generic[T]):
         return self._descriptor >= 0
 
     def discard(self, key: T) -> None:
-        """Watch nothing for a key any more."""
+        """Stop watching for a key."""
         number = self._numbers.pop(key, None)
         if number is not None:
             self._keys[number].discard(key)
@@ -67,7 +67,7 @@ class Notices(Generic[T]):
                 self._library.inotify_rm_watch(self._descriptor, number)
 
     def take(self) -> list[T]:
-        """The keys whose directories have changed, which are watched no more. Does not wait."""
+        """Return the keys whose directories have changed, and stop watching them. Never blocks."""
         numbers = self._read()
         if _OVERFLOW in numbers:
             numbers = set(self._keys)
@@ -83,15 +83,15 @@ class Notices(Generic[T]):
                 data = os.read(self._descriptor, 1 << 16)
             except BlockingIOError:
                 break
-            at = 0
-            while at < len(data):
-                number, _, _, size = _NOTICE.unpack_from(data, at)
+            offset = 0
+            while offset < len(data):
+                number, _, _, size = _NOTICE.unpack_from(data, offset)
                 numbers.add(number)
-                at += _NOTICE.size + size
+                offset += _NOTICE.size + size
         return numbers
 
     def close(self) -> None:
-        """Watch nothing any more. The object can be used again."""
+        """Remove all watches. The object can be used again."""
         descriptor, self._descriptor = self._descriptor, -1
         self._keys, self._numbers = {}, {}
         if descriptor >= 0:

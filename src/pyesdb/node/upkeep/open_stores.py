@@ -1,7 +1,7 @@
 """The stores of a node that have files open: which of them close, and which get large caches.
 
-An *idle* store has its files closed, but its runtime stays for those that have a handle of it, and
-opens the files again at the next call. So a call never races with a close.
+An *idle* store has its files closed, but its runtime lives as long as it has handles, and opens the
+files again at the next call. So a call never races with a close.
 
 Invariants: a store in use is not closed; no lock is held while a store opens or closes its files;
 an error of one store is not raised in a call of another one; opening a store takes constant time
@@ -22,13 +22,13 @@ from pyesdb.store.runtime import StoreRuntime
 from pyesdb.telemetry.log import logger
 
 BUSY = 20.0
-"""A store is busy from this many commits and reads between two calls of `resize`, on average."""
+"""A store is busy if it averages this many commits and reads between two calls of `resize`."""
 _WEIGHT = 0.3
 """The weight of the last interval in that average."""
 _HYSTERESIS = 4
-"""A store with large caches counts as this many times as busy, so that sizes rarely change."""
+"""The rate of a store with large caches is multiplied by this, so that sizes rarely change."""
 CROWDED_S = 300.0
-"""How long quiet stores stay small after the large caches last did not suffice for all."""
+"""How long quiet stores stay small after the last shortage of large caches."""
 _QUIET = 1.0
 """Below this average, `resize` no longer examines a small store."""
 IDLE_CHECKS_MAX = 500
@@ -59,9 +59,9 @@ class _Visit:
     """The store, if it was closed before."""
 
 
-def _take(stores: set[StoreRuntime], most: int) -> list[StoreRuntime]:
+def _take(stores: set[StoreRuntime], limit: int) -> list[StoreRuntime]:
     """Remove some stores from a set, to which other threads may add meanwhile."""
-    return [stores.pop() for _ in range(min(most, len(stores)))]
+    return [stores.pop() for _ in range(min(limit, len(stores)))]
 
 
 class OpenStores:
@@ -112,8 +112,8 @@ class OpenStores:
         to make room, and again after, because a concurrent close may have removed the store again.
         """
         with self._mutex:
-            first, visit = runtime not in self._open, self._visits.get(runtime.store_id)
-            if first:
+            is_first, visit = runtime not in self._open, self._visits.get(runtime.store_id)
+            if is_first:
                 has_room = self.budget.used.stores < self.budget.large_stores
                 runtime.set_sizes(LARGE if has_room and not self._is_crowded() else SMALL)
                 self._open[runtime] = _Account(runtime.operations)
@@ -122,11 +122,11 @@ class OpenStores:
             self._open[runtime].has_changed = True
             runtime.counted_in = self._due
             self._due.add(runtime)
-            self._count(runtime)
-        if first and visit is None:
+            self._update_usage(runtime)
+        if is_first and visit is None:
             self.budget.on_opened(runtime.incarnation)
         self.trim(runtime)
-        return first
+        return is_first
 
     def _is_crowded(self) -> bool:
         return time.monotonic() < self._crowded_until
@@ -136,7 +136,7 @@ class OpenStores:
         visit = self._visits.get(runtime.store_id)
         return visit is not None and visit.opened is runtime
 
-    def _count(self, runtime: StoreRuntime) -> None:
+    def _update_usage(self, runtime: StoreRuntime) -> None:
         """Under the mutex: update what a store uses of the budget."""
         account = self._open.get(runtime)
         if account is not None and not self._is_visited(runtime):
@@ -157,7 +157,7 @@ class OpenStores:
         is_sorted = False
         while (limit := self.budget.exceeded()) is not None:
             try:
-                runtime, used = self._candidates.popitem()
+                runtime, last_active = self._candidates.popitem()
             except KeyError:
                 if is_sorted:
                     return
@@ -166,7 +166,7 @@ class OpenStores:
                 continue
             if self._is_visited(runtime):  # closing it would free none of the budget
                 continue
-            if runtime is not but and runtime.last_active == used and self.close(runtime):
+            if runtime is not but and runtime.last_active == last_active and self.close(runtime):
                 with self._mutex:
                     self.budget.on_evicted(runtime.incarnation, limit)
 
@@ -189,7 +189,7 @@ class OpenStores:
                 is_active = was_used or runtime.written >= visit.began
                 if (keep_if_used and is_active) or not self.close(runtime, was_used=was_used):
                     with self._mutex:
-                        self._count(runtime)
+                        self._update_usage(runtime)
                         self._due.add(runtime)
                     self.trim(runtime)
 
@@ -256,7 +256,7 @@ class OpenStores:
                 if was_open and not runtime.open:
                     self.close(runtime)
                 with self._mutex:
-                    self._count(runtime)
+                    self._update_usage(runtime)
                     if runtime in self._open:
                         self._unmeasured.add(runtime)
             if runtime.open and (account.has_changed or sizes is LARGE or account.rate >= _QUIET):
@@ -264,7 +264,7 @@ class OpenStores:
         self.trim()
 
     def _take_due(self) -> list[tuple[StoreRuntime, _Account]]:
-        """Return the stores whose size may change. Without a crowd, all stores become large."""
+        """Return the stores whose size may change. If few are open, all become large."""
         with self._mutex:
             if self.budget.used.stores > self.budget.large_stores:
                 self._crowded_until = time.monotonic() + CROWDED_S
@@ -276,15 +276,15 @@ class OpenStores:
             ]
 
     def _choose_large(self, accounts: list[tuple[StoreRuntime, _Account]]) -> set[StoreRuntime]:
-        places, memory = self.budget.large_stores, self.budget.memory // 2
-        least = BUSY if self._is_crowded() else 0.0
+        large_max, memory = self.budget.large_stores, self.budget.memory // 2
+        min_score = BUSY if self._is_crowded() else 0.0
         scores = {
             runtime: score
             for runtime, account in accounts
-            if (score := account.rate * (_HYSTERESIS if runtime.sizes is LARGE else 1)) >= least
+            if (score := account.rate * (_HYSTERESIS if runtime.sizes is LARGE else 1)) >= min_score
         }
         large: set[StoreRuntime] = set()
-        for runtime in sorted(scores, key=scores.__getitem__, reverse=True)[:places]:
+        for runtime in sorted(scores, key=scores.__getitem__, reverse=True)[:large_max]:
             if (needed := max(runtime.memory, LARGE_BYTES)) <= memory:
                 memory -= needed
                 large.add(runtime)
@@ -330,7 +330,7 @@ class OpenStores:
     def _measure(self, runtime: StoreRuntime) -> None:
         if runtime.apply_sizes():
             with self._mutex:
-                self._count(runtime)
+                self._update_usage(runtime)
 
     def expire(self) -> None:
         """Apply max_age in the stores that were open since the last run.

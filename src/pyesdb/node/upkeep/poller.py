@@ -24,7 +24,7 @@ BUSY_POLL_S = 0.02
 POLL_ALL_S = 60.0
 """How often all watched stores are polled, because some file systems omit notices."""
 LINGER_S = 10.0
-"""How long the thread stays without work: a follower of a busy store soon waits again."""
+"""How long the idle thread lingers, because a follower of a busy store soon waits again."""
 
 Visit = Callable[[str], AbstractContextManager[object]]
 """See `OpenStores.visit`."""
@@ -39,7 +39,7 @@ class Poller:
         self._watched: set[StoreRuntime] = set()
         self._added: set[StoreRuntime] = set()
         """The stores that the next poll passes to the detector."""
-        self._unwanted: set[StoreRuntime] = set()
+        self._without_waiters: set[StoreRuntime] = set()
         """The stores that no call waited for at the last sweep."""
         self._detector = Detector[StoreRuntime](BUSY_S, notices_above=ROTATION_MAX)
         self._polled_at = self._polled_all_at = self._swept_at = -math.inf
@@ -86,7 +86,7 @@ class Poller:
         for runtime in added:
             if detector.add(runtime, runtime.path, lambda own=runtime: own.may_be_written, now):
                 self.query(runtime)
-        if now >= self._due():
+        if now >= self._next_poll_at():
             self._polled_at = now
             for runtime in detector.changed(now):
                 self.query(runtime)
@@ -94,9 +94,9 @@ class Poller:
         if now >= self._swept_at + (BUSY_S if detector.busy else idle_s):
             self._swept_at = now
             self._sweep()
-        return self._due() - now if self._watched else LINGER_S
+        return self._next_poll_at() - now if self._watched else LINGER_S
 
-    def _due(self) -> float:
+    def _next_poll_at(self) -> float:
         return self._polled_at + (BUSY_POLL_S if self._detector.busy else ROTATION_S)
 
     def query(self, runtime: StoreRuntime) -> None:
@@ -114,15 +114,17 @@ class Poller:
 
     def _sweep(self) -> None:
         """Forget the stores that no call has waited for at two consecutive sweeps."""
-        unwanted = {each for each in list(self._watched) if each.ended or not each.changes.watched}
-        for runtime in unwanted & self._unwanted:
+        unwatched = {
+            store for store in list(self._watched) if store.ended or not store.changes.watched
+        }
+        for runtime in unwatched & self._without_waiters:
             self._detector.discard(runtime)
             with self._mutex:
                 self._watched.discard(runtime)
                 self._added.discard(runtime)
             if runtime.changes.watched:  # a call began to wait meanwhile, and found it watched
                 self.watch(runtime)
-        self._unwanted = unwanted - self._unwanted
+        self._without_waiters = unwatched - self._without_waiters
 
     def _run(self) -> None:
         with self._mutex:  # several threads may have been started: the first one polls
@@ -139,17 +141,17 @@ class Poller:
             raise
 
     def _poll_and_wait(self) -> bool:
-        wait = self.poll(time.monotonic())
+        wait_s = self.poll(time.monotonic())
         with self._mutex:
             if not self._stopped and not self._added:
-                self._changed.wait(max(0.0, wait))
+                self._changed.wait(max(0.0, wait_s))
             # after the main thread has ended, no new thread may be startable for a later call
-            wanted = self._watched or not threading.main_thread().is_alive()
-            goes_on = bool(wanted) and not self._stopped
-            if not goes_on:
+            is_needed = self._watched or not threading.main_thread().is_alive()
+            keeps_running = bool(is_needed) and not self._stopped
+            if not keeps_running:
                 self._detector.close()
-            self._running = goes_on
-            return goes_on
+            self._running = keeps_running
+            return keeps_running
 
     def stop(self) -> None:
         """End the thread; a poll in progress has five seconds to finish."""

@@ -25,8 +25,8 @@ def raise_descriptor_limit() -> int:
     Only commands do this. The library leaves the limits of its host program as they are.
     """
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for wanted in _DESCRIPTORS_WANTED:
-        soft = wanted if hard == resource.RLIM_INFINITY else min(hard, wanted)
+    for target in _DESCRIPTORS_WANTED:
+        soft = target if hard == resource.RLIM_INFINITY else min(hard, target)
         if descriptor_limit() < soft:
             with suppress(OSError, ValueError):
                 resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))

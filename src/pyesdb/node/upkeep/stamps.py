@@ -6,12 +6,12 @@ from pathlib import Path
 
 def content_stamp(path: Path | str) -> tuple[int, ...]:
     """Size and time of the last change, of the file and of its log."""
-    found: list[int] = []
+    stamp: list[int] = []
     for name in (path, f"{path}-wal"):
         try:
             status = os.stat(name)
         except OSError:
-            found += [0, 0]
+            stamp += [0, 0]
         else:  # closing a store deletes its empty log, which does not count as a change
-            found += [status.st_size, status.st_mtime_ns if status.st_size else 0]
-    return tuple(found)
+            stamp += [status.st_size, status.st_mtime_ns if status.st_size else 0]
+    return tuple(stamp)

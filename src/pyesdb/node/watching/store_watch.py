@@ -50,7 +50,7 @@ class StoreWatch:
         """The number of each store's last change, in ascending order."""
         self._last = 0
         self._catalog_changed = False
-        self._checking = new_lock()
+        self._check_lock = new_lock()
         """Guards the attributes below. It is held while files are read."""
         self._records: dict[str, Record] = {}
         self._ids: dict[int, str] = {}
@@ -64,7 +64,7 @@ class StoreWatch:
     def report(self, request: ChangedStores, visible: Callable[[str], bool]) -> StoreReport:
         """Describe the visible stores that changed after the request's cursor."""
         tags = set(check_tags(request.tags))
-        with self._checking:
+        with self._check_lock:
             self._start()
             self._follow_catalog()
             records = self._records
@@ -73,16 +73,16 @@ class StoreWatch:
             with self._mutex:
                 numbers, last = self._numbers, self._next_number()
                 ids = list(takewhile(lambda id_: numbers[id_] > after, reversed(numbers)))
-        found = [
-            self._described(records[id_], tags)
+        stores = [
+            self._describe(records[id_], tags)
             for id_ in reversed(ids)
             if id_ in records and id_.startswith(request.prefix) and visible(id_)
         ]
         if complete:
-            found = [store for store in found if store.state != "gone"]
-        return StoreReport(self._epoch + last.to_bytes(8), complete, found)
+            stores = [store for store in stores if store.state != "gone"]
+        return StoreReport(self._epoch + last.to_bytes(8), complete, stores)
 
-    def _described(self, record: Record, tags: set[str]) -> WatchedStore:
+    def _describe(self, record: Record, tags: set[str]) -> WatchedStore:
         node = self._node
         if not record.ready or (tags and not tags.issubset(node.config_of(record).tags)):
             return WatchedStore(record.store_id, record.incarnation, "gone")
@@ -95,7 +95,7 @@ class StoreWatch:
         self._last = max(self._last + 1, time.monotonic_ns())
         return self._last
 
-    def _note(self, store_id: str) -> None:
+    def _record_change(self, store_id: str) -> None:
         if store_id == SYSTEM:
             self._catalog_changed = True
             return
@@ -106,23 +106,23 @@ class StoreWatch:
         for listener in list(self.listeners):
             listener(store_id)
 
-    def _note_entry(self, incarnation: int) -> None:
+    def _on_entry(self, incarnation: int) -> None:
         if store_id := self._ids.get(incarnation):
-            self._note(store_id)
+            self._record_change(store_id)
 
     def _follow_catalog(self) -> None:
-        """Note the stores whose records have changed. A changed template may change any tags."""
+        """Record the stores whose records have changed. A changed template may change any tags."""
         catalog = self._node.catalog
         _, position = catalog.count()
         if position == self._position:
             return
         records, templates = catalog.records(), catalog.templates()
-        before = self._records if templates == self._templates else {}
-        self._ids = {one.incarnation: id_ for id_, one in records.items() if one.ready}
+        previous = self._records if templates == self._templates else {}
+        self._ids = {store.incarnation: id_ for id_, store in records.items() if store.ready}
         for store_id, record in records.items():
-            if record is not before.get(store_id):
+            if record is not previous.get(store_id):
                 (self._watch_files if record.ready else self._detector.discard)(store_id)
-                self._note(store_id)
+                self._record_change(store_id)
         self._records, self._templates, self._position = records, templates, position
 
     def _watch_files(self, store_id: str) -> None:
@@ -142,9 +142,9 @@ class StoreWatch:
     def _start(self) -> None:
         if self._thread is not None or self._stopped.is_set():
             return
-        self.on_commit[:] = [self._note]
+        self.on_commit[:] = [self._record_change]
         if self._node.replication is not None:
-            self._node.replication.report_entries(self._note_entry)
+            self._node.replication.report_entries(self._on_entry)
         self._watch_files(SYSTEM)
         thread = threading.Thread(target=self._run, name="pyesdb-watch", daemon=True)
         try:
@@ -160,19 +160,19 @@ class StoreWatch:
         pause = CHECK_S
         while not self._stopped.wait(pause):
             try:
-                with self._checking:
+                with self._check_lock:
                     self._check()
                 pause = CHECK_S
             except Exception as error:  # noqa: BLE001  (readers get the error if it persists)
                 logger.debug("watching the stores failed: %s", error)
                 self._catalog_changed, pause = True, RETRY_S
                 self.changed.notify()
-        with self._checking:
+        with self._check_lock:
             self._detector.close()
 
     def _check(self) -> None:
         for store_id in list(self._detector.changed(time.monotonic())):
-            self._note(store_id)
+            self._record_change(store_id)
         if self._catalog_changed:
             self._catalog_changed = False
             self._follow_catalog()
