@@ -65,13 +65,13 @@ class App:
             case "websocket":
                 await session.connect(self.service, scope, receive, send)
             case "http":
-                await Exchange(scope, receive, send, self._health).run(self._http)
+                await Exchange(scope, receive, send, self._health).run(self._serve_http)
             case "lifespan":
                 await _lifespan(receive, send)
             case _:
                 raise RuntimeError(f"Unsupported ASGI scope type: {scope['type']}")
 
-    async def _http(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _serve_http(self, scope: Scope, receive: Receive, send: Send) -> None:
         path = scope["path"].removeprefix(scope.get("root_path", ""))
         if path == "/health/live":
             await _reply(send, 200, b"ok\n")
@@ -83,7 +83,7 @@ class App:
             problem = await self._health.problem(local=local)
             await _reply(send, 503 if problem else 200, f"{problem or 'ok'}\n".encode())
         elif path == "/metrics":
-            await self._metrics(scope, send)
+            await self._serve_metrics(scope, send)
         elif path == "/connect" or (path.endswith("/connect") and _wants_websocket(scope)):
             await _reply(send, 400, _NO_UPGRADE)
         elif site := self._site or await self._load_site():
@@ -104,18 +104,18 @@ class App:
         self._site = self._site or Site(self.handles, self._origins)
         return self._site
 
-    async def _metrics(self, scope: Scope, send: Send) -> None:
+    async def _serve_metrics(self, scope: Scope, send: Send) -> None:
         try:
             identity = await self.service.identify(scope)
         except PyesdbError as error:
             advice = ": this needs the header Authorization: Bearer TOKEN"
-            why = f"{error}{advice if isinstance(error, AccessDenied) else ''}\n"
-            await _reply(send, status_of(error), why.encode())
+            message = f"{error}{advice if isinstance(error, AccessDenied) else ''}\n"
+            await _reply(send, status_of(error), message.encode())
             return
         accept = dict(scope["headers"]).get(b"accept", b"").decode("latin-1")
         source = self.service.shared.database, self.service.shared.meter
-        found = await asyncio.to_thread(metrics.answer, *source, identity, accept)
-        await _reply(send, 200, *found)
+        response = await asyncio.to_thread(metrics.answer, *source, identity, accept)
+        await _reply(send, 200, *response)
 
     def close(self) -> None:
         """Stop the threads, and write pending refusals to the audit."""

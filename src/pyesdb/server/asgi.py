@@ -17,8 +17,8 @@ _PREFIX = re.compile(rb"(/[\w~-][\w.~-]*)+")
 
 def forwarded_prefix(scope: Scope) -> str:
     """Return the prefix that a proxy has removed from the path, or "" if it is not a plain path."""
-    sent = dict(scope["headers"]).get(b"x-forwarded-prefix", b"").removesuffix(b"/")
-    return sent.decode() if _PREFIX.fullmatch(sent) else ""
+    prefix = dict(scope["headers"]).get(b"x-forwarded-prefix", b"").removesuffix(b"/")
+    return prefix.decode() if _PREFIX.fullmatch(prefix) else ""
 
 
 def address_of(scope: Scope) -> str:

@@ -31,7 +31,7 @@ slows down a client that keeps reconnecting to this node."""
 
 
 class Health:
-    """Holds the node's record, and checks the thread pool (`submit`), directory and catalog.
+    """Holds the `NodeHealth`, and checks the thread pool (`submit`), directory and catalog.
 
     A failed store or a full disk does not fail the check: other stores and reads still work. A
     halted catalog fails it, whatever the cause, because the node then refuses access tokens.
@@ -45,8 +45,8 @@ class Health:
         self._outage_began = 0.0
         self._listeners: dict[Callable[[], None], asyncio.AbstractEventLoop] = {}
         self._check: asyncio.Future[str] | None = None
-        self._began = 0.0
-        self._reported = ""
+        self._check_began = 0.0
+        self._logged_problem = ""
 
     def update(self, record: NodeHealth) -> None:
         """From any thread: replace the node's record."""
@@ -82,22 +82,22 @@ class Health:
             text = f"The call was refused, because {outage}. Use another node."
             raise LeaderUnavailable(text, retry_after=1.0)
         call_began = time.monotonic() if began is None else began
-        loop, limit, outage = asyncio.get_running_loop(), asyncio.timeout(None), ""
+        loop, timeout, outage = asyncio.get_running_loop(), asyncio.timeout(None), ""
 
         def reschedule() -> None:
             nonlocal outage
-            if not limit.expired():
+            if not timeout.expired():
                 outage = self.record.outage
-                left_s = max(call_began, self._outage_began) + GRACE_S - time.monotonic()
-                limit.reschedule(loop.time() + left_s if outage else None)
+                remaining_s = max(call_began, self._outage_began) + GRACE_S - time.monotonic()
+                timeout.reschedule(loop.time() + remaining_s if outage else None)
 
         stop_listening = self.listen(reschedule)
         try:
-            async with limit:
+            async with timeout:
                 reschedule()
                 yield
         except TimeoutError:
-            if not limit.expired():
+            if not timeout.expired():
                 raise
             text = f"The call was interrupted, because {outage}. Repeat it on another node."
             raise LeaderUnavailable(text, retry_after=1.0) from None
@@ -112,18 +112,22 @@ class Health:
 
     async def _local_problem(self) -> str:
         loop = asyncio.get_running_loop()
-        if self._check is None or (self._check.done() and loop.time() > self._began + FRESH_S):
-            self._began = loop.time()
-            self._check = asyncio.wrap_future(self._begin())
+        if self._check is None or (
+            self._check.done() and loop.time() > self._check_began + FRESH_S
+        ):
+            self._check_began = loop.time()
+            self._check = asyncio.wrap_future(self._start_check())
         done, _ = await asyncio.wait([self._check], timeout=PATIENCE_S)
         # Another request may have begun the next check meanwhile.
-        found = done.pop().result() if done else f"no query was answered for {PATIENCE_S:.0f} s"
-        if found != self._reported:
-            logger.warning("the server is %s", f"not ready: {found}" if found else "ready again")
-            self._reported = found
-        return found
+        problem = done.pop().result() if done else f"no query was answered for {PATIENCE_S:.0f} s"
+        if problem != self._logged_problem:
+            logger.warning(
+                "the server is %s", f"not ready: {problem}" if problem else "ready again"
+            )
+            self._logged_problem = problem
+        return problem
 
-    def _begin(self) -> Future[str]:
+    def _start_check(self) -> Future[str]:
         check: Future[str] = Future()
 
         def work() -> None:

@@ -30,7 +30,7 @@ class Listener(socket.socket):
     def __init__(self, family: int) -> None:
         # asyncio sets TCP_NODELAY only if the protocol is named; else answers may wait for 40 ms
         super().__init__(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
-        self._strangers: dict[int, tuple[socket.socket, float]] = {}
+        self._unauthenticated: dict[int, tuple[socket.socket, float]] = {}
         """The unauthenticated connections by descriptor, the oldest first."""
         self.strangers_max = STRANGERS_MAX
         self._accepted = 0
@@ -42,40 +42,40 @@ class Listener(socket.socket):
             raise BlockingIOError  # the event loop serves the clients, then calls again
         connection, address = super().accept()
         now = time.monotonic()
-        self._strangers.pop(connection.fileno(), None)  # the descriptor may be reused
-        self._strangers[connection.fileno()] = connection, now
-        while self._strangers:
-            number, (oldest, since) = next(iter(self._strangers.items()))
-            if oldest.fileno() == number:
-                if len(self._strangers) <= self.strangers_max and now < since + STRANGER_S:
+        self._unauthenticated.pop(connection.fileno(), None)  # the descriptor may be reused
+        self._unauthenticated[connection.fileno()] = connection, now
+        while self._unauthenticated:
+            descriptor, (oldest, since) = next(iter(self._unauthenticated.items()))
+            if oldest.fileno() == descriptor:
+                if len(self._unauthenticated) <= self.strangers_max and now < since + STRANGER_S:
                     break
                 with contextlib.suppress(OSError):  # the connection has just closed
                     oldest.shutdown(socket.SHUT_RDWR)
-            del self._strangers[number]
+            del self._unauthenticated[descriptor]
         return connection, address
 
     def admit(self, transport: BaseTransport) -> None:
         """Mark a connection as authenticated, so that new connections cannot displace it."""
         connection = transport.get_extra_info("socket")
         if connection is not None:
-            self._strangers.pop(connection.fileno(), None)
+            self._unauthenticated.pop(connection.fileno(), None)
 
 
 def listen(host: str, port: int) -> Listener:
     """Open a listening socket. Port 0 selects a free port. Raises RequestError."""
-    found = Listener(socket.AF_INET6 if ":" in host else socket.AF_INET)
+    listener = Listener(socket.AF_INET6 if ":" in host else socket.AF_INET)
     try:
-        found.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        found.bind((host, port))
-        found.listen(1024)
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.bind((host, port))
+        listener.listen(1024)
     except (OSError, OverflowError) as error:
-        found.close()
+        listener.close()
         raise RequestError(
             f"the server cannot listen on {host}, port {port}: "
             f"{getattr(error, 'strerror', None) or error}. Specify another --host or --port, or "
             "stop the process that uses this port"
         ) from None
-    return found
+    return listener
 
 
 def raise_descriptors() -> int:

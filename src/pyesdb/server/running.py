@@ -106,7 +106,7 @@ class _Uvicorn(uvicorn.Server):
         self._application = application
         self._on_ready = on_ready
         self._certificate = certificate
-        self._for_main: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._main_work: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         """Work for the main thread. None means that the server has stopped."""
 
     def run_beside(self, listener: Listener) -> None:
@@ -118,25 +118,25 @@ class _Uvicorn(uvicorn.Server):
         handlers: dict[signal.Signals, Callable[[int, FrameType | None], None]]
         handlers = {signal.SIGTERM: self.handle_exit, signal.SIGINT: self.handle_exit}
         if self._certificate is not None or not sys.stdin.isatty():  # else SIGHUP is a hangup
-            handlers[signal.SIGHUP] = lambda _number, _frame: self._for_main.put(self._reload)
+            handlers[signal.SIGHUP] = lambda _number, _frame: self._main_work.put(self._reload)
         with ThreadPoolExecutor(1, thread_name_prefix="pyesdb-serve") as thread:
-            before = {
+            previous_handlers = {
                 number: signal.signal(number, handler) for number, handler in handlers.items()
             }
             try:
-                served = thread.submit(self.run, [listener])
-                served.add_done_callback(lambda _: self._for_main.put(None))
+                server_future = thread.submit(self.run, [listener])
+                server_future.add_done_callback(lambda _: self._main_work.put(None))
                 self._work_until_stopped()
             finally:
                 self.should_exit = True
-                for number, handler in before.items():
+                for number, handler in previous_handlers.items():
                     signal.signal(number, handler)
-        served.result()
+        server_future.result()
 
     def _work_until_stopped(self) -> None:
         while True:
             try:
-                work = self._for_main.get(timeout=SIGNAL_CHECK_S)
+                work = self._main_work.get(timeout=SIGNAL_CHECK_S)
             except Empty:
                 continue
             if work is None:
@@ -152,7 +152,7 @@ class _Uvicorn(uvicorn.Server):
             cast(ServerLoop, asyncio.get_running_loop()).first_protocol = self._kurrent.protocol
         await super().startup(sockets)
         if self.started:
-            self._for_main.put(self._on_ready)
+            self._main_work.put(self._on_ready)
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
         """Answer the calls in flight, then close all connections."""
@@ -163,7 +163,7 @@ class _Uvicorn(uvicorn.Server):
             cast(ServerLoop, asyncio.get_running_loop()).first_protocol = None
             await self._kurrent.close()
         await super().shutdown(sockets)
-        self._for_main.put(None)  # a stalled commit may remain: the next signal ends the process
+        self._main_work.put(None)  # a stalled commit may remain: the next signal ends the process
 
     def _warn(self, certificate: Certificate) -> None:
         certificate.warn()

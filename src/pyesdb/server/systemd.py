@@ -13,7 +13,7 @@ def notify(state: str) -> None:
         return
     address = f"\0{path[1:]}" if path.startswith("@") else path
     try:
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as found:
-            found.sendto(state.encode(), address)
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
+            sock.sendto(state.encode(), address)
     except OSError as error:
         logger.warning("systemd was not notified of %s: %s", state, error)

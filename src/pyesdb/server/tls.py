@@ -36,7 +36,7 @@ class Certificate:
     def __init__(self, load: Callable[[], Checked]) -> None:
         self._load = load
         self._checked = load()
-        self._refused = ""
+        self._reload_error = ""
         self.context = _Switch(ssl.PROTOCOL_TLS_SERVER)
         self.context.current = self._checked.context
 
@@ -46,17 +46,17 @@ class Certificate:
 
     def state(self) -> CertificateState:
         """Return the expiry, and the error of the last reload."""
-        return CertificateState(self._checked.expires, self._refused)
+        return CertificateState(self._checked.expires, self._reload_error)
 
     def reload(self) -> None:
         """Reread the files. If they fail the check, keep the current certificate."""
         try:
             self._checked = self._load()
         except RequestError as error:
-            self._refused = str(error)
+            self._reload_error = str(error)
             logger.error("the former certificate stays in use: %s", error)
             return
-        self._refused = ""
+        self._reload_error = ""
         self.context.current = self._checked.context
         logger.info("the certificate was read again")
         self.warn()

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 REFUSED = "AccessRefused"
 PREFIX = "$refused-"
 FIRST_S, LONGEST_S = 1.0, 3600.0
-_DETAILS = 20
+_DETAILS_MAX = 20
 """The maximum number of distinct hosts, and of distinct reasons, in one event."""
 _OTHERS = "others"
 
@@ -120,4 +120,4 @@ def record_for(
 
 
 def _count(counter: Counter[str], key: str) -> None:
-    counter[key if key in counter or len(counter) < _DETAILS else _OTHERS] += 1
+    counter[key if key in counter or len(counter) < _DETAILS_MAX else _OTHERS] += 1

@@ -27,23 +27,23 @@ class SharedBarriers:
 
     def __init__(self, catalog: StoreRuntime) -> None:
         self._catalog = catalog
-        self._sending = asyncio.Lock()
-        self._next: asyncio.Task[bool] | None = None
+        self._send_lock = asyncio.Lock()
+        self._next_barrier: asyncio.Task[bool] | None = None
         self._not_before = 0.0
 
     async def catch_up(self) -> bool:
         """Wait until this node has every earlier change of the catalog. False if that fails."""
-        if self._next is None:
-            self._next = asyncio.create_task(self._send())
-        barrier = self._next
+        if self._next_barrier is None:
+            self._next_barrier = asyncio.create_task(self._send())
+        barrier = self._next_barrier
         await asyncio.wait([barrier], timeout=WAIT_S)
         return barrier.done() and barrier.result()
 
     async def _send(self) -> bool:
         loop = asyncio.get_running_loop()
-        async with self._sending:
+        async with self._send_lock:
             await asyncio.sleep(self._not_before - loop.time())
-            self._next = None  # a later request needs a new barrier
+            self._next_barrier = None  # a later request needs a new barrier
             try:
                 await self._catalog.catch_up_async(WAIT_S, loop)
             except PyesdbError as error:

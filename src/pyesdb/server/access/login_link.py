@@ -18,7 +18,7 @@ class LoginLink:
         self._digest, self._expires = b"", 0.0
 
     def issue(self, console: str) -> str:
-        """Return a new link for the console at an address, which ends with a slash."""
+        """Return a new login link. `console` is the console's URL, which ends with a slash."""
         code = secrets.token_urlsafe(18)
         self._digest, self._expires = digest_of(code), time.monotonic() + VALID_S
         return f"{console}login?code={code}"

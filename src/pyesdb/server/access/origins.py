@@ -11,7 +11,7 @@ _DEFAULT_PORTS = {"http": "80", "https": "443"}
 
 def checked_origins(origins: Collection[str]) -> frozenset[str]:
     """Return origins in the form that a browser sends. Raises RequestError."""
-    found: set[str] = set()
+    normalized: set[str] = set()
     for origin in [origins] if isinstance(origins, str) else origins:
         parts = _ORIGIN.fullmatch(origin.lower())
         if parts is None:
@@ -21,5 +21,5 @@ def checked_origins(origins: Collection[str]) -> frozenset[str]:
             )
         scheme, host, port = parts.groups()
         is_default = port in (None, _DEFAULT_PORTS[scheme])
-        found.add(f"{scheme}://{host}" if is_default else f"{scheme}://{host}:{port}")
-    return frozenset(found)
+        normalized.add(f"{scheme}://{host}" if is_default else f"{scheme}://{host}:{port}")
+    return frozenset(normalized)

@@ -1,8 +1,8 @@
 """Removes paths and private values from errors and answers, unless the client is an administrator.
 
 The library's messages name files, processes and other stores, because a local user can act on them.
-Paths are recognized by their directories, since the errors of the system and of SQLite have them
-too. Any other private value is marked where its error is raised.
+Paths are recognized by their directories, since the errors of the system and of SQLite contain
+paths too. Any other private value is marked where its error is raised.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from pyesdb.node.node import Node
     from pyesdb.server.access.rights import Identity
 
-_REST = r"(?:/[^\s'\",:;()`]*)?(?![\w/])"
+_PATH_SUFFIX = r"(?:/[^\s'\",:;()`]*)?(?![\w/])"
 _STORE = re.compile(r"/stores/([a-z][a-z0-9_-]*)(?:/|$)")
 _COMMAND_LINE = re.compile(r"(?<=\d) \(.*\)")
 """Matches the private part of `error_text.process`, in a text that was stored without marks."""
-_OTHER = "a file of the server"
+_PATH_PLACEHOLDER = "a file of the server"
 _LOGGED_MAX = 1000
 
 
@@ -45,16 +45,16 @@ class Paths:
         self._logged: set[str] = set()
 
     def _pattern(self) -> re.Pattern[str]:
-        places = {self._base, sys.prefix, *self._keys.places()}
-        longest_first = sorted(places - {"", "/"}, key=len, reverse=True)
-        return re.compile(f"({'|'.join(map(re.escape, longest_first))}){_REST}")
+        directories = {self._base, sys.prefix, *self._keys.places()}
+        longest_first = sorted(directories - {"", "/"}, key=len, reverse=True)
+        return re.compile(f"({'|'.join(map(re.escape, longest_first))}){_PATH_SUFFIX}")
 
     def text(self, text: str, identity: Identity | None) -> str:
         """Clean a recorded reason. `identity` is None for an unauthenticated client."""
         # paths first, because a directory like "data 2 (copy)" has the form of a process
         return _COMMAND_LINE.sub("", self._without_paths(text, identity))
 
-    def _public(self, part: Part, identity: Identity | None) -> Part:
+    def _redact_part(self, part: Part, identity: Identity | None) -> Part:
         if part.name == RECORDED:
             return Part(self.text(part.text, identity))
         if part.public is None or (part.store and identity and identity.sees(part.store)):
@@ -67,32 +67,32 @@ class Paths:
         while (cause := causes[-1].__cause__ or causes[-1].__context__) and cause not in causes:
             causes.append(cause)
             for part in message_of(cause).parts:
-                public = self._public(part, identity)
+                public = self._redact_part(part, identity)
                 message = message.map(methodcaller("replace", part.text, public.text))
         return message
 
-    def _message(self, message: Message, identity: Identity | None) -> Message:
-        public = Message(self._public(part, identity) for part in message.parts)
+    def _redact_message(self, message: Message, identity: Identity | None) -> Message:
+        public = Message(self._redact_part(part, identity) for part in message.parts)
         return public.map(lambda text: self._without_paths(text, identity))
 
     def _without_paths(self, text: str, identity: Identity | None) -> str:
-        def named(found: re.Match[str]) -> str:
-            store = _STORE.match(found[0], len(self._base)) if found[1] == self._base else None
+        def describe_path(match: re.Match[str]) -> str:
+            store = _STORE.match(match[0], len(self._base)) if match[1] == self._base else None
             if store is None or identity is None or not identity.sees(store[1]):
-                return _OTHER
+                return _PATH_PLACEHOLDER
             return f"the file of store {store[1]!r}"
 
         if "/" not in text:
             return text
         if sys.executable:
             text = text.replace(sys.executable, os.path.basename(sys.executable))
-        return self._pattern().sub(named, text)
+        return self._pattern().sub(describe_path, text)
 
     def error(self, error: BaseException, identity: Identity | None) -> BaseException:
         """Return the error without the server's paths and without private values."""
-        if _may_know(identity) or not isinstance(error, PyesdbError):
+        if _is_admin(identity) or not isinstance(error, PyesdbError):
             return error
-        text = self._message(self._without_quotes(error, identity), identity)
+        text = self._redact_message(self._without_quotes(error, identity), identity)
         if text == str(error):
             return error
         self._log(str(error))
@@ -113,7 +113,7 @@ class Paths:
 
     def answer(self, answer: Any, identity: Identity) -> Any:
         """Remove the server's paths from the answer to a request or a job."""
-        if _may_know(identity):
+        if _is_admin(identity):
             return answer
         match answer:
             case str():
@@ -136,15 +136,15 @@ class Paths:
                 return replace(answer, problems=tuple(problems))
             case Page():
                 return replace(
-                    answer, events=[self._event(event, identity) for event in answer.events]
+                    answer, events=[self._redact_event(event, identity) for event in answer.events]
                 )
             case dict():
-                found = cast("dict[str, Any]", answer)
-                return {name: self.answer(value, identity) for name, value in found.items()}
+                answers = cast("dict[str, Any]", answer)
+                return {name: self.answer(value, identity) for name, value in answers.items()}
             case _:
                 return answer
 
-    def _event(self, event: RecordedEvent, identity: Identity) -> RecordedEvent:
+    def _redact_event(self, event: RecordedEvent, identity: Identity) -> RecordedEvent:
         """Remove paths from an audit event's reason, which may quote a store creation error."""
         if b'"reason"' not in event.data:
             return event
@@ -154,5 +154,5 @@ class Paths:
         return replace(event, data=encode(data))
 
 
-def _may_know(identity: Identity | None) -> bool:
+def _is_admin(identity: Identity | None) -> bool:
     return identity is not None and "admin" in identity.rights

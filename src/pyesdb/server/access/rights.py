@@ -51,15 +51,17 @@ class Identity(NamedTuple):
         """
         for right, store_id in needs:
             if not self.may(right, store_id):
-                whole = store_id == SYSTEM or right == "admin"
-                what = "administer the database" if whole else f"{right} store {store_id!r:.80}"
+                needs_admin = store_id == SYSTEM or right == "admin"
+                action = (
+                    "administer the database" if needs_admin else f"{right} store {store_id!r:.80}"
+                )
                 raise AccessDenied(
-                    f"the token {self.name!r} may not {what}: ask an administrator for a token "
+                    f"the token {self.name!r} may not {action}: ask an administrator for a token "
                     "with this right (`pyesdb access add`)"
                 )
 
 
-_OF_WRITERS = (q.CommandOutcome, q.TrackedPosition)
+_WRITER_QUERIES = (q.CommandOutcome, q.TrackedPosition)
 """The queries that a writer must run to resume after a crash."""
 
 
@@ -74,7 +76,7 @@ def needs(what: object, store_id: str) -> list[Need]:
         case q.Sql():  # it can occupy a CPU for seconds
             return [("manage", store_id)]
         case q.Query():
-            return [("write" if isinstance(what, _OF_WRITERS) else "read", store_id)]
+            return [("write" if isinstance(what, _WRITER_QUERIES) else "read", store_id)]
         case c.DeleteStream(tombstone=True) | c.SetStreamMetadata() | c.TruncateStream():
             return [("manage", store_id)]
         case a.Job():

@@ -13,11 +13,11 @@ if TYPE_CHECKING:
 
 def hidden_templates(node: Node, identity: Identity) -> set[str | None]:
     """Return the templates that are used only by stores that the client cannot see."""
-    seen: set[str | None] = set()
-    others: set[str | None] = set()
-    for found in node.catalog.records().values():
-        (seen if identity.sees(found.store_id) else others).add(found.template)
-    return others - seen
+    visible: set[str | None] = set()
+    hidden: set[str | None] = set()
+    for record in node.catalog.records().values():
+        (visible if identity.sees(record.store_id) else hidden).add(record.template)
+    return hidden - visible
 
 
 def check_template(node: Node, identity: Identity, name: str) -> None:
@@ -27,6 +27,6 @@ def check_template(node: Node, identity: Identity, name: str) -> None:
     """
     if "admin" in identity.rights:
         return
-    found = node.catalog.template(name)
-    if found is None or found.removed or name in hidden_templates(node, identity):
+    template = node.catalog.template(name)
+    if template is None or template.removed or name in hidden_templates(node, identity):
         raise InvalidConfig(f"there is no template {name!r:.80}: ask an administrator to save it")

@@ -58,13 +58,13 @@ class Tokens:
         cluster = access.get("cluster")
         self._cluster = digest_of(cluster) if cluster else b""
         self._in_clear = access.get("cluster_in_clear", False)
-        self._open = access.get("open_to_all", False) and _may_open(node)
+        self._is_open_to_all = access.get("open_to_all", False) and _may_admit_without_token(node)
         self._names = access.get("names")
         self._thread = ShrinkingPool(1, "pyesdb-access")
         """Separate from the query pool, so that slow queries do not delay new connections."""
-        self._known: dict[bytes, TokenRecord] = {}
-        self._reading = asyncio.Lock()
-        self._next: asyncio.Task[None] | None = None
+        self._by_digest: dict[bytes, TokenRecord] = {}
+        self._read_lock = asyncio.Lock()
+        self._next_read: asyncio.Task[None] | None = None
         self._barriers = SharedBarriers(node.system)
 
     async def identify(
@@ -94,15 +94,15 @@ class Tokens:
             raise catalog_is_stuck()
         if digest and digest == self._local:
             return Identity(LOCAL, host=host, digest=digest)
-        if not (is_current and (digest in self._known if digest else self._open)):
+        if not (is_current and (digest in self._by_digest if digest else self._is_open_to_all)):
             await self.refresh()  # another process may have added the token a moment ago
-        if digest and digest not in self._known and self._node.replication is not None:
+        if digest and digest not in self._by_digest and self._node.replication is not None:
             await self._catch_up(digest)
-        found = self._known.get(digest)
-        if found is not None:
-            rights = all_rights(found.may)
-            return Identity(found.name, found.stores, rights, host, digest, found.calls_per_second)
-        if self._open and not digest:
+        token = self._by_digest.get(digest)
+        if token is not None:
+            rights = all_rights(token.may)
+            return Identity(token.name, token.stores, rights, host, digest, token.calls_per_second)
+        if self._is_open_to_all and not digest:
             return Identity(ANYBODY, host=host)
         raise Unauthenticated(
             "the token is not known, or was removed" if digest else "a token is needed"
@@ -112,7 +112,7 @@ class Tokens:
         """Read the tokens that other nodes have added. Raises Unavailable if in doubt."""
         is_confirmed = await self._barriers.catch_up()
         await self.refresh()
-        if not is_confirmed and digest not in self._known:
+        if not is_confirmed and digest not in self._by_digest:
             raise Unavailable(
                 "This node does not know the token, and cannot confirm that its list of tokens is "
                 "current. Try again, or use another node."
@@ -121,35 +121,41 @@ class Tokens:
     def accepts(self, identity: Identity) -> bool:
         """True if an authenticated client is still valid, as of the last `refresh`."""
         if not identity.digest:
-            return self._open
-        own = identity.digest in (self._local, self._peer, self._cluster)
-        return own or identity.digest in self._known
+            return self._is_open_to_all
+        is_built_in = identity.digest in (self._local, self._peer, self._cluster)
+        return is_built_in or identity.digest in self._by_digest
 
     async def refresh(self) -> None:
         """Read the tokens from the catalog. Never reuses a read that began before this call."""
-        if self._next is None:
-            self._next = asyncio.create_task(self._read())
-        await asyncio.shield(self._next)
+        if self._next_read is None:
+            self._next_read = asyncio.create_task(self._read())
+        await asyncio.shield(self._next_read)
 
     async def _read(self) -> None:
-        async with self._reading:
-            self._next = None  # a later request needs a new read
+        async with self._read_lock:
+            self._next_read = None  # a later request needs a new read
             loop = asyncio.get_running_loop()
-            found, self._open = await loop.run_in_executor(self._thread, self._read_catalog)
-            self._known = {token.digest: token for token in found}
+            tokens, self._is_open_to_all = await loop.run_in_executor(
+                self._thread, self._read_catalog
+            )
+            self._by_digest = {token.digest: token for token in tokens}
 
     def _read_catalog(self) -> tuple[list[TokenRecord], bool]:
         """Return the tokens, and whether clients may still connect without a token."""
         catalog = self._node.catalog
-        return catalog.tokens(), self._open and not catalog.is_guarded()
+        return catalog.tokens(), self._is_open_to_all and not catalog.is_guarded()
 
     def close(self) -> None:
         """Stop the thread that reads the catalog."""
         self._thread.shutdown(wait=False)
 
 
-def _may_open(node: Node) -> bool:
-    """Decide at startup whether to admit clients without a token, and log any warning."""
+def _may_admit_without_token(node: Node) -> bool:
+    """Decide at startup whether to admit clients without a token, and log any warning.
+
+    The database must never have had a token. Otherwise removing a leaked last token would open the
+    database at the next restart.
+    """
     if not node.catalog.is_guarded():
         logger.warning(
             "This server lets everybody in as an administrator, because the database has no access "
@@ -200,7 +206,7 @@ def check_browser(headers: dict[bytes, bytes], names: Collection[str] | None, sc
     """
     host = headers.get(b"host", b"").decode("latin-1").lower()
     origin = headers.get(b"origin")
-    if origin is not None and _place(origin.decode("latin-1").lower()) != host:
+    if origin is not None and _origin_host(origin.decode("latin-1").lower()) != host:
         raise AccessDenied("a page of another site may not connect to this server")
     if origin and uses_tls(headers, scheme) and not origin.lower().startswith(b"https:"):
         raise AccessDenied("A page without TLS may not connect to this server. Use https://.")
@@ -211,7 +217,7 @@ def check_browser(headers: dict[bytes, bytes], names: Collection[str] | None, sc
         )
 
 
-def _place(origin: str) -> str:
+def _origin_host(origin: str) -> str:
     try:
         return urlsplit(origin).netloc
     except ValueError:
@@ -225,7 +231,7 @@ def _name(host: str) -> str:
         return ""
 
 
-@lru_cache(maxsize=16)  # each HTTP request asks, and parsing is slow
+@lru_cache(maxsize=16)  # called for each HTTP request, and parsing is slow
 def _is_address(host: str) -> bool:
     name = _name(host)
     if name == "localhost":

@@ -117,10 +117,12 @@ class ClientState:
 
     def begin(self, sent: Sequence[m.Call], reply: Reply) -> list[ClientCall]:
         """Account for calls that arrived together, and return their states."""
-        calls = [ClientCall(self, what, reply) for what in sent]
+        calls = [ClientCall(self, message, reply) for message in sent]
         self.count += len(calls)
-        written = {call.sent.store if call.sent.kind == "command" else None for call in calls}
-        store = written.pop() if len(written) == 1 else None
+        written_stores = {
+            call.sent.store if call.sent.kind == "command" else None for call in calls
+        }
+        store = written_stores.pop() if len(written_stores) == 1 else None
         self.share.begun(*[call.size for call in calls], written=store)
         return calls
 
@@ -154,7 +156,7 @@ class ClientState:
             self.unflushed.pop().flush()
 
     def free_loop(self) -> StandbyLoop | None:
-        """Return the event loop if its thread has nothing to do but to work for this client."""
+        """Return the event loop if this client is a lone caller and the loop's thread is free."""
         loop = self.loop
         if self.share.is_lone() and isinstance(loop, StandbyLoop) and self._is_on_loop():
             return loop if loop.can_run_outside() else None
@@ -170,8 +172,8 @@ class ClientState:
     def resume(self) -> None:
         """Start the work that was deferred until the client had read its answers."""
         with self._mutex:  # even if nothing seems held: a thread may be about to add work
-            held, self._held = self._held, []
-        for work in held:
+            deferred, self._held = self._held, []
+        for work in deferred:
             work()
 
     def guard(self, needs: list[Need]) -> None:
@@ -190,10 +192,12 @@ class ClientState:
 
     def shown(self, error: BaseException) -> e.PyesdbError:
         """Return an error as the client may see it. Unexpected errors are logged and hidden."""
-        found = self.shared.paths.error(visible.without_others(error, self.identity), self.identity)
-        if isinstance(found, e.PyesdbError):
-            return found
-        logger.error("a call of a client failed", exc_info=found)
+        redacted = self.shared.paths.error(
+            visible.without_others(error, self.identity), self.identity
+        )
+        if isinstance(redacted, e.PyesdbError):
+            return redacted
+        logger.error("a call of a client failed", exc_info=redacted)
         return e.Internal("The server failed to answer. Its log says why.")
 
     def close(self) -> None:
@@ -269,12 +273,12 @@ class ClientCall:
         """Run a step on a thread, once the token's share has a free thread.
 
         The step also waits while the client has too many unread answers. If a lone caller makes
-        one call at a time, the thread of the event loop runs a step that only computes.
+        one call at a time, the thread of the event loop runs a CPU-bound step itself.
         """
         client, sent = self.client, self.sent
-        share, computes = client.share, sent.kind == "query" or self.is_large
-        put = share.queries.put if computes else share.waiting.put
-        loop = client.free_loop() if computes and share.is_sequential else None
+        share, is_cpu_bound = client.share, sent.kind == "query" or self.is_large
+        put = share.queries.put if is_cpu_bound else share.waiting.put
+        loop = client.free_loop() if is_cpu_bound and share.is_sequential else None
         if loop and client.shared.known(sent.store, sent.incarnation):  # a look-up may block
             put = loop.run_outside
 
@@ -285,7 +289,7 @@ class ClientCall:
         def work() -> None:
             if client.hold_if_slow(self.reply, partial(self.on_thread, step, *arguments)):
                 return
-            if computes:
+            if is_cpu_bound:
                 share.step(partial(self.attempt, begin))
             else:
                 self.attempt(begin)
@@ -294,9 +298,9 @@ class ClientCall:
 
     def report_progress(self, done: int, total: int) -> None:
         """From any thread: report progress, unless the client is slow."""
-        self.client.post(self._progress, done, total)
+        self.client.post(self._deliver_progress, done, total)
 
-    def _progress(self, done: int, total: int) -> None:
+    def _deliver_progress(self, done: int, total: int) -> None:
         if self in self.client.calls and not self.reply.is_slow:
             self.reply.progress(self, done, total)
             self.client.unflushed.add(self.reply)
@@ -316,9 +320,9 @@ class ClientCall:
 
     def refuse(self, error: BaseException) -> None:
         """From any thread: fail the call without forwarding it."""
-        self.client.post(self._refused, self.client.shown(error))
+        self.client.post(self._deliver_error, self.client.shown(error))
 
-    def _refused(self, error: e.PyesdbError) -> None:
+    def _deliver_error(self, error: e.PyesdbError) -> None:
         if self._end(error.code, 0):
             self.reply.error(self, error)
 
@@ -349,7 +353,7 @@ class ClientCall:
 
 
 def halted() -> e.StoreStarting:
-    """The error for a call that another node must answer, because this one applies no entries."""
+    """Return the error for a call that this node cannot answer, because it applies no entries."""
     return e.StoreStarting(
         "This node cannot apply entries at the moment. Nothing was stored. Use another node.",
         begun=False,

@@ -73,7 +73,7 @@ class Caller:
 
         The protocol must then call `close`.
         """
-        self._address, self._connected = address, to_datetime(now_us())
+        self._address, self._connected_at = address, to_datetime(now_us())
         self._commands = ClientCommands(client)
         self._queries = ClientQueries(handlers.quick)
         self._requests = handlers.requests
@@ -83,7 +83,7 @@ class Caller:
         forwarding = None if identity.speaks_for_others else handlers.forwarding
         self._watches = ClientWatches(client, forwarding and self.start)
         if forwarding is not None:
-            self._router = Router(forwarding, client, self._begin_here, self._watches.start)
+            self._router = Router(forwarding, client, self._begin_locally, self._watches.start)
         self._callers = callers
         callers.add(self)
         shared.meter.connect(self)
@@ -117,14 +117,14 @@ class Caller:
             call.fail(error)
             return False
         if wait_s:
-            self.client.loop.call_later(wait_s, call.attempt, self._begin_late)
+            self.client.loop.call_later(wait_s, call.attempt, self._begin_delayed)
         return not wait_s
 
-    def _begin_late(self, call: ClientCall) -> None:
+    def _begin_delayed(self, call: ClientCall) -> None:
         self._begin([call])
 
     def _begin(self, calls: list[ClientCall]) -> None:
-        router, holds = self._router, self._history.holds
+        router, waits_for_history = self._router, self._history.holds
         commands: list[ClientCall] = []
         halted_stores: set[str] = set()
         for call in calls:
@@ -140,7 +140,9 @@ class Caller:
                 if router is None and is_halted:
                     call.refuse(halted())
                     continue
-                if (router and router.forwards_at_once(call, is_halted=is_halted)) or holds(call):
+                if (
+                    router and router.forwards_at_once(call, is_halted=is_halted)
+                ) or waits_for_history(call):
                     continue
                 if call.sent.kind == "command":
                     commands.append(call)
@@ -164,7 +166,7 @@ class Caller:
         # The client would not see this node's `stale_since`.
         return shared.needs_halted_catalog(call.sent) or shared.reads_halted_replica(call.sent)
 
-    def _begin_here(self, call: ClientCall) -> None:
+    def _begin_locally(self, call: ClientCall) -> None:
         if not self._history.holds(call):
             self._dispatch(call)
 
@@ -241,7 +243,7 @@ class Caller:
     def figures(self) -> ClientFigures:
         """Return this client's row in the list of clients."""
         name, version = self.client.identity.name, self.client.version
-        return ClientFigures(name, self._address, version, self._connected, self.client.count)
+        return ClientFigures(name, self._address, version, self._connected_at, self.client.count)
 
     def check(self) -> None:
         """End the connection if it is stuck, or if this node's tokens may be out of date."""
@@ -249,8 +251,8 @@ class Caller:
             return
         self.observer.check_progress()
         identity = self.client.identity
-        is_of_cluster = identity.is_forwarded or identity.name in (PEER, CLUSTER)
-        if not is_of_cluster and not self.client.shared.database.node.follows_catalog:
+        is_cluster_client = identity.is_forwarded or identity.name in (PEER, CLUSTER)
+        if not is_cluster_client and not self.client.shared.database.node.follows_catalog:
             self.end(catalog_is_stuck())
         self._commands.forward_halted()
 
@@ -279,6 +281,6 @@ class Caller:
 
 
 def _check_size(sent: m.Call) -> None:
-    most = limits.CONTROL_CALL_BYTES_MAX
-    if sent.kind in ("watch", "job", "find") and len(sent.body) > most:
-        raise RequestError(f"A {sent.kind} call may have at most {most:,} bytes.")
+    limit = limits.CONTROL_CALL_BYTES_MAX
+    if sent.kind in ("watch", "job", "find") and len(sent.body) > limit:
+        raise RequestError(f"A {sent.kind} call may have at most {limit:,} bytes.")

@@ -58,7 +58,7 @@ class ClientCommands:
 
         Consecutive appends to one store share the checks of the rights and of the store.
         """
-        ready: EmbeddedStore | None = None
+        checked_store: EmbeddedStore | None = None
         for call in calls:
             sent = call.sent
             try:
@@ -69,16 +69,16 @@ class ClientCommands:
                 is_append = command.__class__ is AppendEvents
                 if (
                     is_append
-                    and ready is not None
-                    and sent.store == ready.store_id
-                    and sent.incarnation == ready.incarnation
+                    and checked_store is not None
+                    and sent.store == checked_store.store_id
+                    and sent.incarnation == checked_store.incarnation
                 ):
                     admit(command)
                     call.operation = "append"
-                    self._queue(call, command, ready)
+                    self._queue(call, command, checked_store)
                 else:
                     store = self._route(call, _admitted(call, command))
-                    ready = store if is_append else None
+                    checked_store = store if is_append else None
             except Exception as error:  # noqa: BLE001  (every call is answered)
                 call.fail(error)
 
@@ -96,13 +96,13 @@ class ClientCommands:
         elif store is None:  # no thread waits while a store wakes, and the call can be forwarded
             call.on_thread(self._look_up, command)
         else:
-            return self._pass_to(call, command, store)
+            return self._queue_when_open(call, command, store)
         return None
 
     def _look_up(self, call: ClientCall, command: Command) -> None:
-        call.on_loop(self._pass_to, command, call.store())
+        call.on_loop(self._queue_when_open, command, call.store())
 
-    def _pass_to(
+    def _queue_when_open(
         self, call: ClientCall, command: Command, store: EmbeddedStore
     ) -> EmbeddedStore | None:
         """Queue a command once its store is open. Returns the store if that was done at once."""
@@ -139,16 +139,16 @@ class ClientCommands:
         if call.cancelled:
             raise too_late()
         client, queue = self._client, store.runtime.queue
-        call.pending = queued = _Queued(call, store, command, self._settled)
-        left = min(call.sent.left_ms / 1000, limits.TIMEOUT_MAX_S)
-        client.deadlines.add(call, client.loop.time() + left)
+        call.pending = queued = _Queued(call, store, command, self._on_settled)
+        remaining_s = min(call.sent.left_ms / 1000, limits.TIMEOUT_MAX_S)
+        client.deadlines.add(call, client.loop.time() + remaining_s)
         if isinstance(queue, WriteQueue) and queue.is_idle and (loop := client.free_loop()):
             queue.pace = client.share.pace
             queue.post_alone(queued, loop.run_outside)
         else:
             queue.post_on(client.loop, queued, client.share.pace)
 
-    def _settled(self, commands: list[_Queued]) -> None:
+    def _on_settled(self, commands: list[_Queued]) -> None:
         """On the leader's thread: deliver a commit's results, except for forwarded commands."""
         for queued in commands:
             if queued.error is not None:
@@ -158,7 +158,7 @@ class ClientCommands:
         self._client.post(_answer_all, commands)
 
     def forward_halted(self) -> None:
-        """Pass on the commands that this node cannot apply, in the order of their arrival.
+        """Forward the commands that this node cannot apply, in the order of their arrival.
 
         A command that another node has forwarded goes back to that node.
         """
@@ -170,9 +170,13 @@ class ClientCommands:
             and (call.forward or is_forwarded)
             and (queued.store.runtime.halted or shared.needs_halted_catalog(call.sent))
         ]
-        waiting.sort(key=lambda one: one.call.sent.n)
+        waiting.sort(key=lambda command: command.call.sent.n)
         # Newest first, because another thread may take commands from the queue meanwhile.
-        withdrawn = {one for one in reversed(waiting) if one.store.runtime.queue.withdraw(one)}
+        withdrawn = {
+            command
+            for command in reversed(waiting)
+            if command.store.runtime.queue.withdraw(command)
+        }
         for queued in waiting:
             call, error = queued.call, halted() if queued in withdrawn else outcome_unknown(queued)
             if call.forward:

@@ -135,7 +135,7 @@ class Router:
     ) -> None:
         self.forwarder = Forwarder(forwarding, client.identity)
         self._forwarding, self._client = forwarding, client
-        self._begin_here, self._watch = begin_here, watch
+        self._begin_locally, self._watch = begin_here, watch
 
     def forwards_at_once(self, call: ClientCall, *, is_halted: bool) -> bool:
         """Forward a call if this node is known to lack a working replica. True if forwarded."""
@@ -154,7 +154,7 @@ class Router:
         if elsewhere is not None:
             self._forwarding.is_elsewhere(elsewhere)
             error = None  # nothing was done here
-        if _left_s(call) <= 0:
+        if _remaining_s(call) <= 0:
             call.refuse(error or too_late())
         elif self._client.shared.health.is_stopping and error is None:
             call.refuse(stopping())  # the client tries the next node
@@ -176,8 +176,8 @@ class Router:
             self.forwarder,
             self.forwarder.nodes_for(sent, incarnation),
             sent,
-            _left_s(call),
-            partial(call.attempt, partial(self._answered, tried=tried)),
+            _remaining_s(call),
+            partial(call.attempt, partial(self._on_node_answer, tried=tried)),
             call.report_progress,
             patient=elsewhere is not None,
         )
@@ -185,7 +185,7 @@ class Router:
             error if isinstance(error, PyesdbError) else None, lambda: call.reply.is_slow
         )
 
-    def _answered(
+    def _on_node_answer(
         self,
         call: ClientCall,
         value: bytes,
@@ -201,21 +201,23 @@ class Router:
         forwarded, call.pending = call.pending, None
         if not isinstance(forwarded, Forwarded):
             return
-        left = _left_s(call)
-        is_open = isinstance(error, ERRORS_OF_ONE_NODE) and not isinstance(error, OutcomeUnknown)
-        if is_open and not tried and left > 0:
-            call.sent = replace(call.sent, left_ms=max(1, int(left * 1000)), again=True)
-            self._begin_here(call)
+        remaining_s = _remaining_s(call)
+        is_retryable = isinstance(error, ERRORS_OF_ONE_NODE) and not isinstance(
+            error, OutcomeUnknown
+        )
+        if is_retryable and not tried and remaining_s > 0:
+            call.sent = replace(call.sent, left_ms=max(1, int(remaining_s * 1000)), again=True)
+            self._begin_locally(call)
         elif error is not None:
             call.refuse(error)
         elif call.sent.kind == "watch" and forwarded.connection is not None:
-            known = forwarded.connection.known(call.sent.store, _found.decode(value))
-            self._watch(call, RemoteStore(forwarded.connection, known, None))
+            known_store = forwarded.connection.known(call.sent.store, _found_decoder.decode(value))
+            self._watch(call, RemoteStore(forwarded.connection, known_store, None))
         else:
             self._client.post(call.finish, value, applied)
 
 
-def _left_s(call: ClientCall) -> float:
+def _remaining_s(call: ClientCall) -> float:
     """Return the seconds until the client's deadline."""
     return call.sent.left_ms / 1000 - (time.perf_counter() - call.began)
 
@@ -226,8 +228,8 @@ class _Identified(msgspec.Struct):
     id: bytes
 
 
-_identified = msgspec.msgpack.Decoder(_Identified)
-_found = msgspec.msgpack.Decoder(m.Found)
+_command_id_decoder = msgspec.msgpack.Decoder(_Identified)
+_found_decoder = msgspec.msgpack.Decoder(m.Found)
 
 
 class Forwarding:
@@ -235,7 +237,7 @@ class Forwarding:
 
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
-        self._silent: dict[Address, float] = {}
+        self._unreachable_until: dict[Address, float] = {}
         """For each unreachable node, the loop time until which it is tried after all others."""
         self._elsewhere: dict[int, tuple[float, StoreElsewhere]] = {}
         """The stores that have no replica on this node, by incarnation, with expiry times."""
@@ -243,7 +245,10 @@ class Forwarding:
     def nodes(self, incarnation: int | None) -> list[Address]:
         """Return the nodes to try, in order."""
         now = asyncio.get_running_loop().time()
-        return sorted(self._nodes(incarnation), key=lambda one: self._silent.get(one, 0.0) > now)
+        return sorted(
+            self._nodes(incarnation),
+            key=lambda address: self._unreachable_until.get(address, 0.0) > now,
+        )
 
     def elsewhere(self, incarnation: int | None) -> StoreElsewhere | None:
         """Return the cached error if this node recently had no replica of the store."""
@@ -259,7 +264,7 @@ class Forwarding:
 
     def is_silent(self, address: Address) -> None:
         """Remember that a node could not be reached."""
-        self._silent[address] = asyncio.get_running_loop().time() + SILENT_S
+        self._unreachable_until[address] = asyncio.get_running_loop().time() + SILENT_S
 
 
 class Forwarder:
@@ -270,7 +275,7 @@ class Forwarder:
         self._caller = m.ForwardedClient(
             client.name, client.stores, tuple(client.rights), client.host, client.calls_per_second
         )
-        self._open: dict[Address, asyncio.Task[RemoteConnection]] = {}
+        self._connections: dict[Address, asyncio.Task[RemoteConnection]] = {}
         self._transfers: dict[bytes, Address] = {}
         """The node that holds each transfer's file, by transfer id."""
         self._closing: set[asyncio.Task[None]] = set()
@@ -329,10 +334,10 @@ class Forwarder:
 
     def connection(self, address: Address) -> asyncio.Task[RemoteConnection]:
         """Return the task that connects, or has connected, to a node."""
-        found = self._open.get(address)
-        if found is None or (found.done() and not _is_usable(found)):
-            found = self._open[address] = asyncio.create_task(self._connect(address))
-        return found
+        task = self._connections.get(address)
+        if task is None or (task.done() and not _is_usable(task)):
+            task = self._connections[address] = asyncio.create_task(self._connect(address))
+        return task
 
     async def _connect(self, address: Address) -> RemoteConnection:
         """Connect to a node. Raises if it is unreachable or too old to accept forwarded calls."""
@@ -356,18 +361,18 @@ class Forwarder:
         """Close the connections, because the client has disconnected."""
         self.closed = True
         self._queries.clear()
-        for task in self._open.values():
+        for task in self._connections.values():
             if task.done() and _is_usable(task):
                 closing = asyncio.create_task(task.result().link.close())
                 self._closing.add(closing)  # loops keep no reference to their tasks
                 closing.add_done_callback(self._closing.discard)
 
 
-def _is_usable(made: asyncio.Task[RemoteConnection]) -> bool:
+def _is_usable(task: asyncio.Task[RemoteConnection]) -> bool:
     """True if a connection was established and is still open."""
-    if made.cancelled() or made.exception() is not None:
+    if task.cancelled() or task.exception() is not None:
         return False
-    return made.result().link.ended is None
+    return task.result().link.ended is None
 
 
 class Forwarded:
@@ -390,13 +395,13 @@ class Forwarded:
     ) -> None:
         self._forwarder = forwarder
         self._nodes = nodes
-        self._left = list(nodes)
+        self._untried_nodes = list(nodes)
         """The nodes still to try in this round. A round tries each node once."""
         self._postponed: set[Address] = set()
         """The nodes that were moved to the end of this round, because they report an outage."""
-        self._answers = 0
+        self._permanent_errors = 0
         """The number of nodes in this round whose error a retry will not fix."""
-        self._doubtful = False
+        self._is_outcome_unknown = False
         """True if a node may have stored the command, but its answer was lost."""
         self._pause_s = PAUSE_S
         self._call = call
@@ -410,12 +415,12 @@ class Forwarded:
             call.applied,
             mark=call.mark,
         )
-        self._again = call.again
+        self._is_repeat = call.again
         """True if a node may have run the call, but its answer was lost."""
         self._loop = asyncio.get_running_loop()
-        self._end = self._loop.time() + timeout_s
+        self._deadline = self._loop.time() + timeout_s
         self._patient = patient
-        self._last_round: float | None = None
+        self._retry_until: float | None = None
         """No new round begins after this time."""
         self._on_answer = on_answer
         self._on_step = on_step
@@ -450,44 +455,46 @@ class Forwarded:
 
     def ask_next(self) -> None:
         """Send the call to the next node, unless the call was withdrawn."""
-        is_gone = self._cancelled or self._forwarder.closed
-        is_late = is_gone or self._loop.time() >= self._end
-        if self._left and not is_late:
-            self.node = self._left.pop(0)
-            self._forwarder.connection(self.node).add_done_callback(self._connected)
-        elif not is_late and self._asks_again():
-            self._left, self._answers = list(self._nodes), 0
+        is_abandoned = self._cancelled or self._forwarder.closed
+        must_stop = is_abandoned or self._loop.time() >= self._deadline
+        if self._untried_nodes and not must_stop:
+            self.node = self._untried_nodes.pop(0)
+            self._forwarder.connection(self.node).add_done_callback(self._on_connected)
+        elif not must_stop and self._should_retry():
+            self._untried_nodes, self._permanent_errors = list(self._nodes), 0
             self._postponed.clear()
             self._loop.call_later(self._pause_s, self.ask_next)
             self._pause_s = min(PAUSE_MAX_S, 2 * self._pause_s)
         else:
-            self._end_with(b"", 0, self._error or _none_answers(self._sent.store))
+            self._end_with(b"", 0, self._error or _no_replica_error(self._sent.store))
 
-    def _asks_again(self) -> bool:
+    def _should_retry(self) -> bool:
         """True if trying all nodes again may produce an answer."""
         now = self._loop.time()
-        self._last_round = self._last_round or now + PATIENCE_S
-        return now < self._last_round and (self._doubtful or (self._patient and not self._answers))
+        self._retry_until = self._retry_until or now + PATIENCE_S
+        return now < self._retry_until and (
+            self._is_outcome_unknown or (self._patient and not self._permanent_errors)
+        )
 
-    def _connected(self, made: asyncio.Task[RemoteConnection]) -> None:
-        if self._cancelled or not _is_usable(made):
+    def _on_connected(self, task: asyncio.Task[RemoteConnection]) -> None:
+        if self._cancelled or not _is_usable(task):
             self.ask_next()
             return
-        if made.result().link.moving.outage and self.node and self.node not in self._postponed:
+        if task.result().link.moving.outage and self.node and self.node not in self._postponed:
             self._postponed.add(self.node)
-            self._left.append(self.node)
+            self._untried_nodes.append(self.node)
             self.ask_next()
             return
-        self.connection = made.result()
-        sent = self._sent.within(max(0.001, self._end - self._loop.time()))
+        self.connection = task.result()
+        sent = self._sent.within(max(0.001, self._deadline - self._loop.time()))
         try:
             self._withdraw = self.connection.call(
-                sent, self._answered, self._on_step, again=self._again
+                sent, self._on_node_answer, self._on_step, again=self._is_repeat
             )
         except PyesdbError as error:  # the connection has just ended
-            self._answered(b"", 0, error)
+            self._on_node_answer(b"", 0, error)
 
-    def _answered(self, value: bytes, applied: int, error: PyesdbError | None) -> None:
+    def _on_node_answer(self, value: bytes, applied: int, error: PyesdbError | None) -> None:
         self._withdraw = None
         if error is None and self.node is not None:
             self._forwarder.answered(self._call, self.node)
@@ -495,10 +502,10 @@ class Forwarded:
             self._end_with(value, applied, error)
             return
         if isinstance(error, OutcomeUnknown):  # only a later answer can settle the outcome
-            self._again = self._doubtful = True
+            self._is_repeat = self._is_outcome_unknown = True
             self._error = error
-        self._answers += not isinstance(error, (ConnectionLost, StoreStarting))
-        if not _says_elsewhere(error):
+        self._permanent_errors += not isinstance(error, (ConnectionLost, StoreStarting))
+        if not _is_store_elsewhere(error):
             self._error = self._error or error
         self.ask_next()
 
@@ -508,17 +515,17 @@ def _id_of(call: m.Call) -> bytes:
     if call.kind != "command":
         return call.id
     try:
-        return _identified.decode(call.body).id
+        return _command_id_decoder.decode(call.body).id
     except (msgspec.MsgspecError, ValueError, RecursionError):
         return b""  # the other node refuses it
 
 
-def _says_elsewhere(error: PyesdbError) -> bool:
+def _is_store_elsewhere(error: PyesdbError) -> bool:
     """True if another node raised StoreElsewhere, which arrives as its base class."""
     return isinstance(error, StoreStarting) and hasattr(error, "incarnation")
 
 
-def _none_answers(store_id: str) -> LeaderUnavailable:
+def _no_replica_error(store_id: str) -> LeaderUnavailable:
     """Return the error for a store with no reachable replica.
 
     This error does not end followers; they keep waiting.

@@ -56,20 +56,20 @@ class HistoryCheck:
 
     def _check(self, call: ClientCall, key: _Key, mark: m.Mark) -> None:
         """On a thread: check a mark, then resume or fail the calls that waited for the check."""
-        identity, loop, changed = call.client.identity, call.client.loop, None
+        identity, loop, history_error = call.client.identity, call.client.loop, None
         try:
             if identity.may("read", key[0]) or identity.may("write", key[0]):
                 check_mark(call.store(), mark)
                 self._confirmed.add(key)
         except HistoryChanged as error:
-            changed = error
+            history_error = error
         except PyesdbError as error:  # each call reports it, or is forwarded to another node
             logger.debug("the history of store %s cannot be checked now: %s", key[0], error)
         finally:
             if not loop.is_closed():
-                loop.call_soon_threadsafe(self._checked, key, changed)
+                loop.call_soon_threadsafe(self._on_checked, key, history_error)
 
-    def _checked(self, key: _Key, error: HistoryChanged | None) -> None:
+    def _on_checked(self, key: _Key, error: HistoryChanged | None) -> None:
         for call in self._waiting.pop(key):
             call.attempt(self._release, error if call.sent.mark else None)
 
@@ -87,14 +87,16 @@ def check_mark(store: EmbeddedStore, mark: m.Mark) -> None:
         store.runtime.catch_up(CATCH_UP_S)
         head = store.ask(q.Head())
     if head < mark.head:
-        raise _went_back(store, f"it ends at position {head}, and this client saw {mark.head}")
+        raise _history_changed_error(
+            store, f"it ends at position {head}, and this client saw {mark.head}"
+        )
     if 0 < mark.position <= head:  # an event that a scavenge has removed cannot be compared
-        found = store.ask(q.EventsAt([mark.position]))
-        if found and found[0].id.bytes != mark.event_id:
-            raise _went_back(store, f"position {mark.position} has another event now")
+        events = store.ask(q.EventsAt([mark.position]))
+        if events and events[0].id.bytes != mark.event_id:
+            raise _history_changed_error(store, f"position {mark.position} has another event now")
 
 
-def _went_back(store: EmbeddedStore, evidence: str) -> HistoryChanged:
+def _history_changed_error(store: EmbeddedStore, evidence: str) -> HistoryChanged:
     return HistoryChanged(
         f"Store {store.store_id!r} was replaced by an older copy: {evidence}. This handle cannot "
         "be used any more. Get a new handle with store(), and read the store again."

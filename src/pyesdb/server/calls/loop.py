@@ -5,7 +5,7 @@ loop until the work has ended, so a stalled disk delays other clients by `AWAY_S
 
 Invariants:
 - At most one thread runs the loop at a time, but it is not always the same thread.
-- Callbacks never run inside the work, so they cannot see that it is half done on their own thread.
+- Callbacks never run inside the work, so they never see half-done work on their own thread.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import Any
 from pyesdb.telemetry.log import logger
 
 AWAY_S = 0.01
-"""How long the loop may stand still. The standby thread wakes this often while there is work."""
+"""The longest pause of the loop. The standby thread wakes this often while there is work."""
 
 
 class StandbyLoop(asyncio.SelectorEventLoop):
@@ -33,16 +33,16 @@ class StandbyLoop(asyncio.SelectorEventLoop):
         self._must_return = False
         """True once `stop` was called. The loop also stops for each piece of work."""
         self._mutex = threading.RLock()  # a signal handler may schedule a callback
-        self._absent: int | None = None
+        self._absent_thread_id: int | None = None
         """The id of the loop's thread, while it works and no thread runs the loop."""
         self._left_at = 0.0
         self._standby: threading.Thread | None = None
-        self._is_needed = threading.Event()
+        self._standby_needed = threading.Event()
         """Set while the standby thread must check the loop."""
-        self._given_back = threading.Semaphore(0)
+        self._loop_released = threading.Semaphore(0)
         self._is_recalled = False
         self._failure: BaseException | None = None
-        """What a callback has raised through the loop on the standby thread."""
+        """An exception that escaped from the loop while the standby thread ran it."""
 
     def can_run_outside(self) -> bool:
         """On the loop: return True if `run_outside` may be called now."""
@@ -79,9 +79,9 @@ class StandbyLoop(asyncio.SelectorEventLoop):
 
     def _leave_for(self, work: Callable[[], None]) -> None:
         self._left_at = time.monotonic()
-        self._absent = threading.get_ident()
-        if not self._is_needed.is_set():
-            self._is_needed.set()
+        self._absent_thread_id = threading.get_ident()
+        if not self._standby_needed.is_set():
+            self._standby_needed.set()
         try:
             work()
         except Exception:  # noqa: BLE001  (the loop has other work, too)
@@ -92,10 +92,10 @@ class StandbyLoop(asyncio.SelectorEventLoop):
     def _take_back(self) -> None:
         """Wait until the standby thread has left the loop, if it has taken over."""
         with self._mutex:
-            is_replaced, self._absent = self._absent is None, None
+            is_replaced, self._absent_thread_id = self._absent_thread_id is None, None
         if is_replaced:
             super().call_soon_threadsafe(self._recall)
-            self._given_back.acquire()
+            self._loop_released.acquire()
         failure, self._failure, self._work = self._failure, None, None
         if failure is not None:
             raise failure
@@ -107,30 +107,30 @@ class StandbyLoop(asyncio.SelectorEventLoop):
     def call_soon_threadsafe(  # pyright: ignore[reportIncompatibleMethodOverride]
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> asyncio.Handle:
-        """Schedule a callback from any thread. The work need not wake a loop that is stopped."""
-        if self._absent == threading.get_ident():
+        """Schedule a callback from any thread. A call from the work skips waking a stopped loop."""
+        if self._absent_thread_id == threading.get_ident():
             with self._mutex:
-                if self._absent is not None:
+                if self._absent_thread_id is not None:
                     return self.call_soon(callback, *args, context=context)
         return super().call_soon_threadsafe(callback, *args, context=context)
 
     def _stand_by(self) -> None:
-        while self._is_needed.wait() and not self.is_closed():
+        while self._standby_needed.wait() and not self.is_closed():
             left_at = self._left_at
             time.sleep(max(0.0, left_at + AWAY_S - time.monotonic()))
             if self._left_at != left_at:
                 continue
-            self._is_needed.clear()  # first: work that begins from now on sets it again
+            self._standby_needed.clear()  # before the check, so that new work sets it again
             with self._mutex:
-                is_late = self._absent is not None and self._left_at == left_at
+                is_late = self._absent_thread_id is not None and self._left_at == left_at
                 if is_late:
-                    self._absent = None
+                    self._absent_thread_id = None
             if is_late:
-                self._replace()
+                self._take_over()
             elif self._left_at != left_at or self.is_closed():
-                self._is_needed.set()
+                self._standby_needed.set()
 
-    def _replace(self) -> None:
+    def _take_over(self) -> None:
         """Run the loop until its own thread has finished the work."""
         self._is_recalled = False
         while not self._is_recalled:
@@ -138,9 +138,9 @@ class StandbyLoop(asyncio.SelectorEventLoop):
                 super().run_forever()
             except BaseException as error:  # noqa: BLE001  (the loop's own thread raises it)
                 self._failure = error
-        self._given_back.release()
+        self._loop_released.release()
 
     def close(self) -> None:
         """Close the loop, and end the standby thread."""
         super().close()
-        self._is_needed.set()
+        self._standby_needed.set()

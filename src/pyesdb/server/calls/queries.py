@@ -37,7 +37,10 @@ if TYPE_CHECKING:
     from pyesdb.store.runtime import StoreRuntime
 
 VALUE_BYTES = 8 << 10
-"""The largest event data, snapshot or other value that a quick query reads."""
+"""The largest event data, snapshot or other value that a quick query reads.
+
+SQLite fails the query at a larger value or at a lock, and a thread then repeats it.
+"""
 SLOW_S, PAUSE_FACTOR = 0.001, 20
 """If a quick query takes longer than SLOW_S, quick queries are suspended.
 
@@ -48,8 +51,8 @@ TURN_S = 0.002
 QUICK_CALLS = 8
 """If a client has more calls in flight than this, all its queries run on threads."""
 
-_find = msgspec.msgpack.Decoder(m.Find)
-_OF_ONE_ROW = q.LastVersion, q.Head, q.Progress, q.TrackedPosition, q.SnapshotToLoad
+_find_decoder = msgspec.msgpack.Decoder(m.Find)
+_SINGLE_ROW_QUERIES = q.LastVersion, q.Head, q.Progress, q.TrackedPosition, q.SnapshotToLoad
 
 
 class ClientQueries:
@@ -90,8 +93,8 @@ class ClientQueries:
     ) -> None:
         async def wait() -> None:
             try:
-                left = min(call.sent.left_ms / 1000, limits.TIMEOUT_MAX_S)
-                await store.runtime.catch_up_async(left, call.client.loop)
+                remaining_s = min(call.sent.left_ms / 1000, limits.TIMEOUT_MAX_S)
+                await store.runtime.catch_up_async(remaining_s, call.client.loop)
                 call.on_thread(_ask, store, query)
             except Exception as error:  # noqa: BLE001  (every call is answered)
                 call.fail(error)
@@ -114,19 +117,22 @@ def _ask(call: ClientCall, store: EmbeddedStore, query: q.Query[Any]) -> None:
 
 
 def _queue_sql(call: ClientCall, store: EmbeddedStore, query: q.Sql) -> None:
-    """Queue a statement. It waits for its child process on a thread outside the pool."""
+    """Queue a statement. It waits for its child process on a thread outside the pool.
+
+    Cancelling the call or closing the connection kills the child.
+    """
     client = call.client
     check_statement(query.sql, query.parameters)
 
-    def going() -> None:
+    def check_cancelled() -> None:
         if client.closed or client.shared.closed:
             raise stopping()
         call.check_wanted()
 
     def run(_: ClientCall) -> None:
         limit_s = min(call.sent.left_ms / 1000, limits.TIMEOUT_MAX_S)
-        left_s = limit_s - (perf_counter() - call.began)
-        call.succeed(store.sql(query, left_s, going), store.runtime)
+        remaining_s = limit_s - (perf_counter() - call.began)
+        call.succeed(store.sql(query, remaining_s, check_cancelled), store.runtime)
 
     def work() -> None:
         if not client.hold_if_slow(call.reply, partial(client.share.sql.put, work)):
@@ -137,12 +143,12 @@ def _queue_sql(call: ClientCall, store: EmbeddedStore, query: q.Sql) -> None:
 
 def find(call: ClientCall) -> None:
     """On a thread: look up a store, and choose its home node from the client's list of hosts."""
-    client, sent, left = call.client, call.sent, call.sent.left_ms / 1000
+    client, sent, remaining_s = call.client, call.sent, call.sent.left_ms / 1000
     client.guard([("write" if client.identity.may("write", sent.store) else "read", sent.store)])
-    client.shared.reach(sent.applied, left)
-    store = client.shared.find_newest(sent.store, left, copying=call.waits_for_replica)
+    client.shared.reach(sent.applied, remaining_s)
+    store = client.shared.find_newest(sent.store, remaining_s, copying=call.waits_for_replica)
     try:
-        hosts = _find.decode(sent.body).hosts if sent.body else ()
+        hosts = _find_decoder.decode(sent.body).hosts if sent.body else ()
     except (msgspec.MsgspecError, ValueError) as error:
         raise RequestError(f"Invalid list of hosts: {error}") from None
     places_of = client.shared.options.places
@@ -158,7 +164,7 @@ def is_quick(query: q.Query[Any]) -> bool:
     """
     if isinstance(query, q.ReadStream):  # only its first page
         return query.until is None and query.until_time is None
-    return isinstance(query, _OF_ONE_ROW)
+    return isinstance(query, _SINGLE_ROW_QUERIES)
 
 
 class QuickQueries:
@@ -166,7 +172,7 @@ class QuickQueries:
 
     def __init__(self) -> None:
         self._not_before = 0.0
-        self._spent: float | None = None
+        self._spent_s: float | None = None
         """Seconds spent in this turn of the loop; None before its first query."""
 
     def answer(
@@ -179,25 +185,25 @@ class QuickQueries:
         began = perf_counter()
         if began < self._not_before or not is_quick(query):
             return False
-        if self._spent is None:
-            self._spent = 0.0
+        if self._spent_s is None:
+            self._spent_s = 0.0
             asyncio.get_running_loop().call_soon(self._end_turn)
-        elif self._spent > TURN_S:
+        elif self._spent_s > TURN_S:
             return False
-        question = partial(answer, runtime, runtime.clock, query)
+        run_query = partial(answer, runtime, runtime.clock, query)
         try:
-            deliver(runtime.ask_at_once(question, VALUE_BYTES), runtime)
+            deliver(runtime.ask_at_once(run_query, VALUE_BYTES), runtime)
             return True
         except NotAtOnceError:
             return False
         finally:
-            took = perf_counter() - began
-            self._spent += took
-            if took > SLOW_S:
-                self._not_before = began + PAUSE_FACTOR * took
+            duration_s = perf_counter() - began
+            self._spent_s += duration_s
+            if duration_s > SLOW_S:
+                self._not_before = began + PAUSE_FACTOR * duration_s
 
     def _end_turn(self) -> None:
-        self._spent = None
+        self._spent_s = None
 
 
 def bounded(answer: Any) -> Any:
@@ -214,6 +220,6 @@ def bounded(answer: Any) -> Any:
             return events[: fitting(events)]
         case [ParkedEvent(), *_]:
             parked = cast("list[ParkedEvent]", answer)
-            return parked[: fitting([found.event for found in parked])]
+            return parked[: fitting([entry.event for entry in parked])]
         case _:
             return answer

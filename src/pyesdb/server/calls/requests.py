@@ -55,7 +55,7 @@ class RequestRunner:
         """From any thread: run a request, or wait for the answer to its first attempt."""
         client, request = call.client, codec.decode_request(call.sent.body)
         client.guard(needs(request, call.sent.store))
-        if _is_for_others(call, request, router) and router is not None:
+        if _needs_other_node(call, request, router) and router is not None:
             client.post(router.forward, call, None)
             return
         if call.sent.id and request.CHANGES:
@@ -67,8 +67,8 @@ class RequestRunner:
         if not is_new:
             return
         if request.LONG or request.CHANGES:
-            line = client.share.long if request.LONG else client.share.waiting
-            line.put(partial(self._run, call, request, running))
+            queue = client.share.long if request.LONG else client.share.waiting
+            queue.put(partial(self._run, call, request, running))
         else:
             call.on_thread(self._run, request, running)
 
@@ -80,20 +80,20 @@ class RequestRunner:
         sent, shared, identity = call.sent, call.client.shared, call.client.identity
 
         def on_step(done: int, total: int) -> None:
-            _check_wanted(call, cancelled=running.cancelled)
+            _check_cancelled(call, cancelled=running.cancelled)
             running.report_progress(done, total)
 
         try:
-            _check_wanted(call, cancelled=running.cancelled)
+            _check_cancelled(call, cancelled=running.cancelled)
             shared.reach(sent.applied, sent.left_ms / 1000)
             is_current = not identity.speaks_for_others and catch_up_for(
                 shared.database, request, is_last=call.waits_for_replica
             )
-            carry_out = partial(_administer, call, request, on_step, is_stale=not is_current)
+            execute = partial(_administer, call, request, on_step, is_stale=not is_current)
             if sent.id:
-                answer = self._recorded.answer_once(request, sent.id, carry_out, again=sent.again)
+                answer = self._recorded.answer_once(request, sent.id, execute, again=sent.again)
             else:
-                answer = carry_out()
+                answer = execute()
             answer = shared.paths.answer(answer, identity)
         except BaseException as error:  # noqa: BLE001  (every call is answered)
             running.answer(None, error)
@@ -101,10 +101,10 @@ class RequestRunner:
             running.answer(answer)
 
 
-def _is_for_others(call: ClientCall, request: a.Request[Any], router: Router | None) -> bool:
+def _needs_other_node(call: ClientCall, request: a.Request[Any], router: Router | None) -> bool:
     """True if another node has the file, or the newest events, that a request needs."""
-    is_late = needs_newer_copy(call.client.shared.database, request)
-    if is_late and call.client.identity.is_forwarded:
+    is_stale = needs_newer_copy(call.client.shared.database, request)
+    if is_stale and call.client.identity.is_forwarded:
         raise StoreStarting("This node does not have the newest events. Try another node.")
     if router is None or call.forward is None:
         return False
@@ -113,7 +113,7 @@ def _is_for_others(call: ClientCall, request: a.Request[Any], router: Router | N
     if not request.may_be_forwarded():
         call.forward = None
         return False
-    return is_late
+    return is_stale
 
 
 def _administer(
@@ -150,17 +150,17 @@ def start_job(call: ClientCall) -> None:
     client.guard(needs(job, call.sent.store))
 
     def on_step(done: int, total: int) -> None:
-        _check_wanted(call, cancelled=call.cancelled or client.closed)
+        _check_cancelled(call, cancelled=call.cancelled or client.closed)
         call.report_progress(done, total)
 
     def run(_: ClientCall) -> None:
-        _check_wanted(call, cancelled=call.cancelled)
+        _check_cancelled(call, cancelled=call.cancelled)
         call.succeed(client.shared.paths.answer(call.store().run(job, on_step), client.identity))
 
     client.share.long.put(partial(call.attempt, run))
 
 
-def _check_wanted(call: ClientCall, *, cancelled: bool) -> None:
+def _check_cancelled(call: ClientCall, *, cancelled: bool) -> None:
     """Abort long work that was cancelled, or that would delay the server's shutdown."""
     if cancelled:
         raise Unavailable("The call was cancelled. Try again.")
@@ -191,51 +191,56 @@ class RecordedRequests:
 
         `again` is True if the client has sent the request before.
         """
-        node, known = self._database.node, RequestEvent()
+        node, previous_event = self._database.node, RequestEvent()
         is_keyed = keyed.is_keyed(id_)
         if again or is_keyed:
             if is_keyed or (request.needs_newest_catalog() and request.may_be_forwarded()):
                 node.system.catch_up(FINISH_S)
-            known = self._last_event(id_)
-            if known.position and finish_request(node, known):
-                return _answer(self._database, request, known)
+            previous_event = self._last_event(id_)
+            if previous_event.position and finish_request(node, previous_event):
+                return _answer(self._database, request, previous_event)
 
         def check() -> None:
             """Abort the request if another attempt has already written an event to the catalog.
 
-            `known` comes from an attempt that failed.
+            `previous_event` comes from an attempt that failed.
             """
-            if self._last_event(id_).position > known.position:
+            if self._last_event(id_).position > previous_event.position:
                 raise _RecordedElsewhere
 
         with suppress(_RecordedElsewhere), first_event.checked_by(check):
             return carry_out()
-        found = self._last_event(id_)
-        if not finish_request(node, found):
+        last_event = self._last_event(id_)
+        if not finish_request(node, last_event):
             raise Unavailable("This request failed on another node. Try again.")
-        return _answer(self._database, request, found)
+        return _answer(self._database, request, last_event)
 
     def _last_event(self, id_: bytes) -> RequestEvent:
-        """Raises CommandMismatch if another request has succeeded with the same key."""
-        system, last = self._database.node.system, self._events
+        """Return the last event that a request wrote to the catalog.
+
+        Raises CommandMismatch if another request has succeeded with the same key.
+        """
+        system, last_events = self._database.node.system, self._events
         with self._mutex:
             after = max(self._read_to, system.ask(answers.head) - KEPT_MAX)
             read = AllRead(system, q.ReadAll(after=after, system=True))
             events = read.open()
             while events:
                 for event in events:
-                    if found := event.metadata.get("request"):
-                        last.pop(found, None)
+                    if request_id := event.metadata.get("request"):
+                        last_events.pop(request_id, None)
                         store_id = event.stream.removeprefix(PREFIX)
                         refusal = event.json()["refusal"] if event.type == keyed.ANSWERED else ""
-                        last[found] = RequestEvent(event.position, event.type, store_id, refusal)
+                        last_events[request_id] = RequestEvent(
+                            event.position, event.type, store_id, refusal
+                        )
                 self._read_to = events[-1].position
                 events = read.next_page()
-            while len(last) > KEPT_MAX:
-                del last[next(iter(last))]
-            if keyed.is_keyed(id_) and id_.hex() not in last:
+            while len(last_events) > KEPT_MAX:
+                del last_events[next(iter(last_events))]
+            if keyed.is_keyed(id_) and id_.hex() not in last_events:
                 self._check_unused(id_[: keyed.KEY_BYTES].hex())
-            return last.get(id_.hex(), RequestEvent())
+            return last_events.get(id_.hex(), RequestEvent())
 
     def _check_unused(self, key: str) -> None:
         for other_id, event in self._events.items():
@@ -306,7 +311,8 @@ class Requests:
         """Return the request with this id, and whether it is new. The caller runs a new request.
 
         A postponed request counts as new, because a forwarding node repeats it under the same id.
-        So does an answered keyed request: the catalog has its result, unless its error may pass.
+        An answered keyed request also counts as new: the catalog has its result, unless its error
+        was temporary.
         """
         with self._mutex:
             earlier = self._known.get((client, id_))
@@ -315,19 +321,19 @@ class Requests:
             if earlier is not None and not earlier.is_postponed:
                 return earlier, False
             self._known.pop((client, id_), None)  # it moves to the end
-            self._forget()
-            made = self._known[client, id_] = RunningRequest()
-            return made, True
+            self._evict_answered()
+            request = self._known[client, id_] = RunningRequest()
+            return request, True
 
-    def _forget(self) -> None:
+    def _evict_answered(self) -> None:
         """Forget expired answers, and the oldest ones beyond KEPT_MAX. Running requests stay."""
-        before = time.monotonic() - KEPT_S
-        old: list[tuple[str, bytes]] = []
+        cutoff = time.monotonic() - KEPT_S
+        evicted: list[tuple[str, bytes]] = []
         for key, request in self._known.items():
-            has_room = len(self._known) - len(old) < KEPT_MAX
-            if has_room and (request.answered > before or not request.answered):
+            has_room = len(self._known) - len(evicted) < KEPT_MAX
+            if has_room and (request.answered > cutoff or not request.answered):
                 break
             if request.answered:
-                old.append(key)
-        for key in old:
+                evicted.append(key)
+        for key in evicted:
             del self._known[key]

@@ -37,7 +37,7 @@ _DRAIN_CHECK_S = 0.02
 _RETRY_S, _CHECK_S = 1.0, 5.0
 """The delay after a failed read of the tokens, and the interval between connection checks."""
 _CHECK_IN_CLUSTER_S = 1.0
-"""Calls on a node that has just halted wait for a check, and may then wait for an election."""
+"""A cluster's shorter interval: calls on a halted node wait for a check, then for any election."""
 
 
 class Service:
@@ -50,7 +50,7 @@ class Service:
         self._authenticate = options.authenticate
         forwarding = options.nodes and Forwarding(options.nodes)
         self._handlers = CommonHandlers(QuickQueries(), RequestRunner(database), forwarding)
-        self._watching: asyncio.Task[None] | None = None
+        self._watch_task: asyncio.Task[None] | None = None
         self._refreshed: AsyncWaiter | None = None
         """The waiter of `_watch`, once it has read the tokens. A change unregisters it."""
 
@@ -83,8 +83,8 @@ class Service:
         except PyesdbError as error:
             if isinstance(error, AccessDenied):
                 self.shared.refusals.add(asyncio.get_running_loop(), UNKNOWN, host, str(error))
-            shown = self.shared.paths.error(error, None)
-            raise shown from (None if shown is error else error)
+            redacted = self.shared.paths.error(error, None)
+            raise redacted from (None if redacted is error else error)
         # The application may have passed lists, but an identity must be hashable.
         stores, rights = tuple(identity.stores), frozenset(identity.rights)
         return identity._replace(stores=stores, rights=rights, host=identity.host or host)
@@ -101,8 +101,8 @@ class Service:
             raise Unavailable("the server is stopping")
         observer = observer or Observer()
         caller = Caller(self.shared, self._handlers, identity, address, observer, self.callers)
-        if self._watching is None or self._watching.done():
-            self._watching = asyncio.create_task(self._watch())
+        if self._watch_task is None or self._watch_task.done():
+            self._watch_task = asyncio.create_task(self._watch())
         self._check_token(caller)
         return caller
 
@@ -116,7 +116,7 @@ class Service:
         """End the connections that are stuck, or whose token was removed by any process."""
         node = self.shared.database.node
         changes = node.system.changes
-        every_s = _CHECK_S if node.replication is None else min(_CHECK_S, _CHECK_IN_CLUSTER_S)
+        interval_s = _CHECK_S if node.replication is None else min(_CHECK_S, _CHECK_IN_CLUSTER_S)
         waiter = AsyncWaiter(asyncio.get_running_loop())
         try:
             while self.callers:
@@ -134,12 +134,15 @@ class Service:
                 for caller in list(self.callers):
                     self._check_token(caller)
                     caller.check()
-                await waiter.wait(every_s)
+                await waiter.wait(interval_s)
         finally:
             changes.head.discard(waiter)
 
     def report_health(self, record: NodeHealth) -> None:
-        """From any thread: record the node's health, and notify clients of a change."""
+        """From any thread: record the node's health, and notify clients of a change.
+
+        A new outage ends the connections of forwarding nodes once. They then try this node last.
+        """
         previous = self.shared.health.record
         self.shared.health.update(record)
         self.shared.meter.unreachable = record.penalty
@@ -157,9 +160,9 @@ class Service:
         self.shared.health.is_stopping = True
         for caller in self.callers:
             caller.observer.leave()
-        end = time.monotonic() + DRAIN_S
+        deadline = time.monotonic() + DRAIN_S
         while any(caller.busy for caller in self.callers) and not is_forced():
-            if time.monotonic() > end:
+            if time.monotonic() > deadline:
                 logger.warning("the server is stopping before all calls were answered")
                 return
             await asyncio.sleep(_DRAIN_CHECK_S)

@@ -102,10 +102,10 @@ class Shared:
 
     def known(self, store_id: str, incarnation: int | None) -> EmbeddedStore | None:
         """Return a cached store that is still running, or None if it must be looked up."""
-        found = self._stores.get(store_id)
-        if found is None or found.ended is not None or found.incarnation != incarnation:
+        store = self._stores.get(store_id)
+        if store is None or store.ended is not None or store.incarnation != incarnation:
             return None
-        return found
+        return store
 
     def is_halted(self, call: Call) -> bool:
         """Whether a call needs entries that this node cannot apply."""
@@ -114,10 +114,10 @@ class Shared:
 
     def reads_halted_replica(self, call: Call) -> bool:
         """Whether a query would read a halted replica, although other nodes keep the store."""
-        logs = self.database.node.replication
-        if logs is None or call.kind != "query" or not self.is_halted(call):
+        replication = self.database.node.replication
+        if replication is None or call.kind != "query" or not self.is_halted(call):
             return False
-        return not logs.keeps_alone(call.incarnation or 0)
+        return not replication.keeps_alone(call.incarnation or 0)
 
     def needs_halted_catalog(self, call: Call) -> bool:
         """Whether the catalog is halted, and a call may need it to find its store's period.
@@ -137,14 +137,14 @@ class Shared:
         If the store is still being copied from another node, wait if `copying` is True, and
         otherwise raise StoreStarting.
         """
-        found = self._stores.get(store_id)
-        if found is None or found.ended is not None:
+        store = self._stores.get(store_id)
+        if store is None or store.ended is not None:
             if not copying:
                 copies.check_copy(self.database.node, store_id)
-            found = self._stores[store_id] = self.database.find(store_id, None, timeout_s)
+            store = self._stores[store_id] = self.database.find(store_id, None, timeout_s)
             if len(self._stores) > self._forget_at:
-                self._forget()
-        return found
+                self._prune_cache()
+        return store
 
     def find_newest(self, store_id: str, timeout_s: float, *, copying: bool) -> EmbeddedStore:
         """Like `find`, but check the catalog first. Used when a client creates a new handle.
@@ -165,7 +165,7 @@ class Shared:
         if entry > system.applier.newest:
             system.catch_up(timeout_s)
 
-    def _forget(self) -> None:
+    def _prune_cache(self) -> None:
         """Drop removed stores and idle replicas from the cache, at a constant amortized cost."""
         node = self.database.node
         for store_id, store in self._stores.copy().items():
@@ -179,17 +179,17 @@ class Shared:
     ) -> EmbeddedStore:
         """Return the store of a call. Raises StoreRemoved if another store has its id now."""
         try:
-            found = self.find(store_id, copying=copying)
+            store = self.find(store_id, copying=copying)
         except StoreNotFound as error:
             if incarnation is None:
                 raise
             raise StoreRemoved(message_of(error)) from None
-        if incarnation is not None and found.incarnation != incarnation:
+        if incarnation is not None and store.incarnation != incarnation:
             raise StoreRemoved(
                 f"Store {store_id!r} was removed, and another store has its id now"
                 + advice(". Get a new handle with store().", "new_handle")
             )
-        return found
+        return store
 
     def administer(
         self, request: a.Request[Any], on_progress: OnProgress | None, visible: Visible
@@ -203,7 +203,7 @@ class Shared:
         return self.database.administer(request, on_progress, visible)
 
     def handlers(self) -> tuple[Handler[Any], ...]:
-        """The requests about this server."""
+        """Return the handlers of the requests about this server."""
         return (
             Handler(a.ListClients, lambda _, __: self.meter.clients()),
             Handler(MeasureServer, lambda _, request: measure(self.sampler, request)),
@@ -215,8 +215,8 @@ class Shared:
 
     def figures(self, visible: Callable[[str], bool]) -> list[StoreFigures]:
         """Return statistics from all nodes for the stores that `visible` accepts."""
-        own, overview = self.database.figures(visible), self.options.overview
-        return own if overview is None else overview.figures(own, visible)
+        local, overview = self.database.figures(visible), self.options.overview
+        return local if overview is None else overview.figures(local, visible)
 
     def close(self) -> None:
         """Stop the threads once their queries finish, and delete the transfers' files."""

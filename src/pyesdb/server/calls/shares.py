@@ -85,7 +85,7 @@ class _Line:
     """A queue of work with limited concurrency."""
 
     def __init__(self, most: Callable[[], int], start: Callable[[Work], object]) -> None:
-        self._most = most
+        self._max_running = most
         self._start = start
         self._mutex = threading.Lock()
         self._running = 0
@@ -94,7 +94,7 @@ class _Line:
     def put(self, work: Work) -> None:
         """From any thread: start work now, or queue it if the limit is reached."""
         with self._mutex:
-            if self._running >= self._most():
+            if self._running >= self._max_running():
                 self._waiting.append(work)
                 return
             self._running += 1
@@ -118,30 +118,30 @@ class _Line:
                 raise
 
     def _run(self, work: Work) -> None:
-        following: Work | None = work
-        while following is not None:
+        next_work: Work | None = work
+        while next_work is not None:
             try:
-                following()
+                next_work()
             except Exception:  # noqa: BLE001  (an executor would hide it)
                 logger.exception("work on a thread of the server")
             finally:
-                following = self._next()
+                next_work = self._start_next()
 
-    def _next(self) -> Work | None:
+    def _start_next(self) -> Work | None:
         """Start the oldest queued work on a thread.
 
         If no thread can be started, return that work so that the caller runs it.
         """
         with self._mutex:
-            goes_on = self._waiting and self._running <= self._most()
-            following = self._waiting.popleft() if goes_on else None
-            if following is None:
+            can_continue = self._waiting and self._running <= self._max_running()
+            next_work = self._waiting.popleft() if can_continue else None
+            if next_work is None:
                 self._running -= 1
                 return None
         try:
-            self._start_once(following)  # after the work of other tokens
+            self._start_once(next_work)  # after the work of other tokens
         except RuntimeError:
-            return following
+            return next_work
         return None
 
 
@@ -150,8 +150,8 @@ class Recent:
 
     def __init__(self) -> None:
         self._last: Share | None = None
-        self._before: Share | None = None
-        self._last_at = self._before_at = -ALONE_S
+        self._previous: Share | None = None
+        self._last_at = self._previous_at = -ALONE_S
         self.leader = threading.Lock()
         """Held by the leader of a write queue while it waits for other tokens.
 
@@ -161,14 +161,14 @@ class Recent:
     def called(self, share: Share, now: float) -> None:
         """Record a call of a token."""
         if self._last is not share:
-            self._before, self._before_at = self._last, self._last_at
+            self._previous, self._previous_at = self._last, self._last_at
             self._last = share
         self._last_at = now
 
     def other(self, share: Share) -> tuple[Share | None, float]:
         """Return the most recently active token other than `share`, and its last call's time."""
         if self._last is share:
-            return self._before, self._before_at
+            return self._previous, self._previous_at
         return self._last, self._last_at
 
     def is_alone(self, share: Share) -> bool:
@@ -183,10 +183,10 @@ class Share:
         self, pool: Executor, recent: Recent, start_sql: Callable[[Work], object] | None = None
     ) -> None:
         self._recent = recent
-        self.queries = _Line(self._queries_at_once, pool.submit)
+        self.queries = _Line(self._max_concurrent_queries, pool.submit)
         self.waiting = _Line(lambda: WAITING_OF_ONE, pool.submit)
-        self.long = _Line(lambda: LONG_OF_ONE, _on_thread)
-        self.sql = _Line(lambda: 1, start_sql or _on_thread)
+        self.long = _Line(lambda: LONG_OF_ONE, _start_thread)
+        self.sql = _Line(lambda: 1, start_sql or _start_thread)
         """One statement of the token at a time joins the server's queue, so tokens take turns."""
         self.connections = 0
         self.owed = 0
@@ -195,33 +195,36 @@ class Share:
         """Bytes of the token's calls in flight."""
         self.small = 0
         """The number of the token's small calls in flight."""
-        self._in_flight = self._in_turn = 0
-        """The number of calls in flight, and of consecutive calls that were the only one."""
-        self._written: str | None = None
-        self._writes = 0
+        self._in_flight = self._sequential_calls = 0
+        """The number of calls in flight, and of consecutive calls that overlapped no other."""
+        self._written_store: str | None = None
+        self._write_count = 0
         """The store of the last call, if it was a command, and its number of commands in a row."""
-        self._cost = self._cost_before = self._window = 0.0
+        self._cost = self._previous_cost = self._window_start = 0.0
         """The token's cost in the current and previous windows, and the current window's start."""
         self._step_s = STEP_S
         """How long the last step of large work took."""
         self.calls_per_second: int | None = None
-        self._left = 0.0
-        self._counted = 0.0
+        self._rate_allowance = 0.0
+        self._allowance_updated_at = 0.0
 
-    def _queries_at_once(self) -> int:
+    def _max_concurrent_queries(self) -> int:
         return QUERIES_ALONE if self._recent.is_alone(self) else QUERIES_OF_ONE
 
     @property
     def is_sequential(self) -> bool:
         """True if the token has lately made one call at a time."""
-        return self._in_turn > LONE_CALLS
+        return self._sequential_calls > LONE_CALLS
 
     def is_lone(self) -> bool:
         """True if no other token is active, and this one's latest calls cannot run in parallel.
 
-        They came one at a time, or they were all commands for one store.
+        They came one at a time, or they were all commands for one store. Such commands wait
+        for each other's commits anyway.
         """
-        return max(self._in_turn, self._writes) > LONE_CALLS and self._recent.is_alone(self)
+        return max(
+            self._sequential_calls, self._write_count
+        ) > LONE_CALLS and self._recent.is_alone(self)
 
     # -- yielding
 
@@ -234,9 +237,12 @@ class Share:
         self._recent.called(self, now)
         self.add_cost(now, len(sizes) * CALL_S + total * BYTE_S)
         self._in_flight += len(sizes)
-        self._in_turn = self._in_turn + 1 if self._in_flight == 1 else 0
-        is_same = written is not None and written == self._written
-        self._written, self._writes = written, self._writes + len(sizes) if is_same else 0
+        self._sequential_calls = self._sequential_calls + 1 if self._in_flight == 1 else 0
+        is_same = written is not None and written == self._written_store
+        self._written_store, self._write_count = (
+            written,
+            self._write_count + len(sizes) if is_same else 0,
+        )
         self.taken += total
         self.small += len(sizes) if total <= SMALL_BYTES else sum(n <= SMALL_BYTES for n in sizes)
 
@@ -250,21 +256,21 @@ class Share:
 
     def add_cost(self, now: float, cost: float) -> None:
         """Account for `cost` seconds of work."""
-        if now >= self._window + WINDOW_S:
-            self._cost_before = self._cost if now < self._window + 2 * WINDOW_S else 0.0
-            self._cost, self._window = 0.0, now
+        if now >= self._window_start + WINDOW_S:
+            self._previous_cost = self._cost if now < self._window_start + 2 * WINDOW_S else 0.0
+            self._cost, self._window_start = 0.0, now
         self._cost += cost
 
     def _cost_at(self, now: float) -> float:
-        if now < self._window + WINDOW_S:
-            return self._cost + self._cost_before
-        return self._cost if now < self._window + 2 * WINDOW_S else 0.0
+        if now < self._window_start + WINDOW_S:
+            return self._cost + self._previous_cost
+        return self._cost if now < self._window_start + 2 * WINDOW_S else 0.0
 
     def is_expensive(self) -> bool:
         """True if the token costs much more than another token that has just made a call."""
-        other, called = self._recent.other(self)
+        other, last_call_at = self._recent.other(self)
         now = time.monotonic()
-        if other is None or now > called + RECENT_S:
+        if other is None or now > last_call_at + RECENT_S:
             return False
         return self._cost_at(now) > MUCH_S + MUCH_MORE * other._cost_at(now)
 
@@ -282,15 +288,15 @@ class Share:
 
     def give_way(self, step_s: float | None = None) -> None:
         """On a thread: yield to other tokens before a step. `step_s` is the duration of a step."""
-        end = time.monotonic() + PATIENCE * (self._step_s if step_s is None else step_s)
-        while self.gives_way() and time.monotonic() < end:
+        deadline = time.monotonic() + PATIENCE * (self._step_s if step_s is None else step_s)
+        while self.gives_way() and time.monotonic() < deadline:
             time.sleep(PAUSE_S)
 
     async def give_way_on_loop(self) -> None:
         """Yield to other tokens on the event loop, for at least one turn."""
         await asyncio.sleep(0)
-        end = time.monotonic() + PATIENCE * self._step_s
-        while self.gives_way() and time.monotonic() < end:  # noqa: ASYNC110  (see PAUSE_S)
+        deadline = time.monotonic() + PATIENCE * self._step_s
+        while self.gives_way() and time.monotonic() < deadline:  # noqa: ASYNC110  (see PAUSE_S)
             await asyncio.sleep(PAUSE_S)
 
     def pace(self) -> int:
@@ -315,19 +321,19 @@ class Share:
         now, rate = time.monotonic(), self.calls_per_second
         if rate is None:
             return 0.0
-        left = min(rate, self._left + (now - self._counted) * rate)
-        self._left, self._counted = left, now
-        if left < 1 - rate:
+        allowance = min(rate, self._rate_allowance + (now - self._allowance_updated_at) * rate)
+        self._rate_allowance, self._allowance_updated_at = allowance, now
+        if allowance < 1 - rate:
             raise RateLimited(
                 f"This token may make {rate:,} calls per second. Try again after retry_after "
                 "seconds, or ask an administrator for a higher limit.",
-                retry_after=(1 - left) / rate,
+                retry_after=(1 - allowance) / rate,
             )
-        self._left -= 1
-        return max(0.0, (1 - left) / rate)
+        self._rate_allowance -= 1
+        return max(0.0, (1 - allowance) / rate)
 
 
-def _on_thread(work: Work) -> None:
+def _start_thread(work: Work) -> None:
     threading.Thread(target=work, name="pyesdb-job", daemon=True).start()
 
 
@@ -337,7 +343,7 @@ class Shares:
     def __init__(self, pool: Executor, connections_max: int) -> None:
         self._pool = pool
         self._recent = Recent()
-        self._sql = _Line(lambda: limits.SQL_PROCESSES_MAX, _on_thread)
+        self._sql = _Line(lambda: limits.SQL_PROCESSES_MAX, _start_thread)
         self._by_name: dict[str, Share] = {}
         self._connections = 0
         self.connections_max = connections_max

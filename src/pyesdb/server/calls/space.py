@@ -45,36 +45,36 @@ class Space:
         self._mutex = threading.Lock()
         self._claims: set[SpaceClaim] = set()
 
-    def _room(self) -> int:
+    def _available_bytes(self) -> int:
         """Return the number of bytes that may still be written."""
         with typed_errors(self._folder):
             disk = disk_usage(self._folder)
-        kept = min(RESERVE_BYTES, disk.total // RESERVE_PART) if self.kept is None else self.kept
-        return disk.free - kept
+        reserve = min(RESERVE_BYTES, disk.total // RESERVE_PART) if self.kept is None else self.kept
+        return disk.free - reserve
 
     def claim(self, claim: SpaceClaim, size: int, needed: int) -> None:
         """Reserve `needed` bytes for a backup of `size` bytes. Raises LimitExceeded or DiskFull."""
         with self._mutex:
             others = self._claims - {claim}
-            own = [other for other in others if other.owner == claim.owner]
+            owner_claims = [other for other in others if other.owner == claim.owner]
             if claim.is_limited and self.most_of_one is not None:
-                wanted = size + sum(other.size for other in own)
-                if wanted > self.most_of_one:
-                    raise _too_much(claim, self.most_of_one, wanted)
-            room = self._room() + claim.used
-            room -= sum(max(0, other.needed - other.used) for other in others)
+                total_size = size + sum(other.size for other in owner_claims)
+                if total_size > self.most_of_one:
+                    raise _limit_error(claim, self.most_of_one, total_size)
+            available = self._available_bytes() + claim.used
+            available -= sum(max(0, other.needed - other.used) for other in others)
             if claim.is_limited and self.most_of_one is None:
-                owned = sum(other.needed for other in own)
-                room = min(room, (room + owned) // 2 - owned)
-            if needed > room:
-                raise _full(f"a backup of {size:,} bytes")
+                owner_bytes = sum(other.needed for other in owner_claims)
+                available = min(available, (available + owner_bytes) // 2 - owner_bytes)
+            if needed > available:
+                raise _disk_full_error(f"a backup of {size:,} bytes")
             claim.size, claim.needed = size, needed
             self._claims.add(claim)
 
     def check(self, size: int = 0) -> None:
         """Raise DiskFull if the next bytes of a backup would use the reserve."""
-        if size > self._room():
-            raise _full("this backup any more")
+        if size > self._available_bytes():
+            raise _disk_full_error("this backup any more")
 
     def release(self, claim: SpaceClaim) -> None:
         """Release the space of a backup that was deleted or restored."""
@@ -82,18 +82,18 @@ class Space:
             self._claims.discard(claim)
 
 
-def _too_much(claim: SpaceClaim, most: int, wanted: int) -> LimitExceeded:
+def _limit_error(claim: SpaceClaim, limit: int, total_size: int) -> LimitExceeded:
     return LimitExceeded(
-        f"The concurrent backup transfers of {claim.owner!r} would have {wanted:,} "
-        f"bytes, but the limit is {most:,}. Wait until the other transfers have ended,"
+        f"The concurrent backup transfers of {claim.owner!r} would have {total_size:,} "
+        f"bytes, but the limit is {limit:,}. Wait until the other transfers have ended,"
         " or ask an administrator to raise max_transfer_bytes.",
-        limit=most,
-        value=wanted,
+        limit=limit,
+        value=total_size,
         setting="max_transfer_bytes",
     )
 
 
-def _full(what: str) -> DiskFull:
+def _disk_full_error(what: str) -> DiskFull:
     return DiskFull(
         f"The server has no disk space for {what}. Nothing was stored. Wait until "
         "other backups have ended, or ask an administrator to free disk space."

@@ -1,6 +1,6 @@
 """Manages backup downloads and uploads, which are kept in temporary files on the server.
 
-A client never specifies a path on the server. Each transfer has a draft directory
+A client never specifies a path on the server. Each transfer has a staging directory
 (`node.recovery.drafts`). The directory is deleted when the transfer completes or fails, when its
 client is gone, and after a crash.
 """
@@ -44,7 +44,10 @@ MOST, MOST_OF_ONE = 32, 8
 UNUSED_S = 600.0
 """A transfer is abandoned after this time without a call from its client."""
 AWAY_S = 60.0
-"""How long a client may take to resume after a lost connection."""
+"""How long a client may take to resume after a lost connection.
+
+This is longer than most calls wait to reconnect.
+"""
 CHECK_S = 10.0
 """The interval between checks for abandoned transfers."""
 PARTS_AHEAD = 16
@@ -90,7 +93,7 @@ class Transfer:
         """The backup in the file, once it is complete."""
         self.size = 0
         """The number of contiguous bytes received from the start of the file."""
-        self._later: dict[int, int] = {}
+        self._out_of_order: dict[int, int] = {}
         """The end offsets of parts that arrived out of order, by start offset."""
 
     def is_unused(self, now: float) -> bool:
@@ -116,14 +119,14 @@ class Transfer:
         """
         data = files.check_part(part)
         end = part.offset + len(data)
-        if part.offset > self.size and len(self._later) >= PARTS_AHEAD:
+        if part.offset > self.size and len(self._out_of_order) >= PARTS_AHEAD:
             raise RequestError(
                 f"a part of the file arrived too early: it begins at byte {part.offset:,}, but "
                 f"only {self.size:,} bytes were received in order"
             )
-        if part.offset >= self.size and part.offset not in self._later:
-            if (least := max(total, end)) > self.claim.size:
-                space.claim(self.claim, least, COPIES * least)
+        if part.offset >= self.size and part.offset not in self._out_of_order:
+            if (min_size := max(total, end)) > self.claim.size:
+                space.claim(self.claim, min_size, COPIES * min_size)
             space.check(len(data))
             with (
                 typed_errors(self.path),
@@ -132,9 +135,9 @@ class Transfer:
                 file.seek(part.offset)
                 file.write(data)
             self.claim.used += len(data)
-            self._later[part.offset] = end
-        while self.size in self._later:
-            self.size = self._later.pop(self.size)
+            self._out_of_order[part.offset] = end
+        while self.size in self._out_of_order:
+            self.size = self._out_of_order.pop(self.size)
         return self.size
 
     def close(self) -> None:
@@ -150,10 +153,10 @@ class Transfers:
         self.space = space
         self._mutex = threading.Lock()
         self._known: dict[tuple[str, bytes], Transfer] = {}
-        self._failed: dict[tuple[str, bytes], PyesdbError] = {}
+        self._failures: dict[tuple[str, bytes], PyesdbError] = {}
         """Why recent transfers failed. Parts that are still in flight get the same error."""
-        self._timed = False
-        """Whether the timer will call `_on_time`."""
+        self._is_timer_set = False
+        """Whether the timer will call `_on_timer`."""
 
     def answer(
         self,
@@ -165,7 +168,7 @@ class Transfers:
     ) -> Any:
         """Run one step of a transfer. After an error, its file is deleted.
 
-        `is_stale`: a backup that is written now may lack acknowledged events.
+        If `is_stale`, a backup that is written now may lack acknowledged events.
         """
         key = client.identity.name, request.transfer
         try:
@@ -173,26 +176,26 @@ class Transfers:
                 case files.WriteBackup() | files.WriteTrashBackup():
                     return self._write_backup(client, request, on_step, is_stale=is_stale)
                 case files.FetchPart():
-                    with self._using(client, request) as transfer:
+                    with self._lock_transfer(client, request) as transfer:
                         return transfer.read(request.offset)
                 case files.SendPart():
-                    return self._send(client, request)
+                    return self._receive_part(client, request)
                 case files.RestoreSent():
                     return self._restore(client, request, on_step)
                 case files.EndTransfer():
                     return self._end(key)
         except BaseException as error:
             if isinstance(error, PyesdbError):
-                self._note_failure(key, error)
+                self._record_failure(key, error)
             self._end(key)
             raise
 
-    def _note_failure(self, key: tuple[str, bytes], error: PyesdbError) -> None:
+    def _record_failure(self, key: tuple[str, bytes], error: PyesdbError) -> None:
         with self._mutex:
             if key in self._known:
-                self._failed.setdefault(key, _copy_of(error))
-            if len(self._failed) > MOST:
-                del self._failed[next(iter(self._failed))]
+                self._failures.setdefault(key, _copy_of(error))
+            if len(self._failures) > MOST:
+                del self._failures[next(iter(self._failures))]
 
     def _write_backup(
         self,
@@ -204,11 +207,14 @@ class Transfers:
     ) -> BackupInfo:
         self._begin(client, request)
         node = self._database.node
-        with self._using(client, request) as transfer, _named(transfer.path, request.name):
+        with (
+            self._lock_transfer(client, request) as transfer,
+            _with_client_file_name(transfer.path, request.name),
+        ):
 
             def step(done: int, total: int) -> None:
                 if transfer.over:
-                    raise _given_up()
+                    raise _abandoned_error()
                 transfer.claim.used = done
                 self.space.check()
                 on_step(done, total)
@@ -227,19 +233,22 @@ class Transfers:
                 transfer.claim.size = transfer.claim.needed = transfer.claim.used = size
             return replace(transfer.written, path=request.name)
 
-    def _send(self, client: TransferClient, request: files.SendPart) -> int:
+    def _receive_part(self, client: TransferClient, request: files.SendPart) -> int:
         if "manage" not in client.identity.rights:
             raise AccessDenied(f"{client.identity.name} may not restore backups")
         if not request.part.offset:
             self._begin(client, request)
-        with self._using(client, request) as transfer:
+        with self._lock_transfer(client, request) as transfer:
             return transfer.write(request.part, request.total, self.space)
 
     def _restore(
         self, client: TransferClient, request: files.RestoreSent, on_step: OnProgress
     ) -> str:
         node = self._database.node
-        with self._using(client, request) as transfer, _named(transfer.path, request.name):
+        with (
+            self._lock_transfer(client, request) as transfer,
+            _with_client_file_name(transfer.path, request.name),
+        ):
             transfer.restoring = True
             manifest = read_manifest(transfer.path)
             store_id = request.as_ or manifest.store_id
@@ -255,10 +264,10 @@ class Transfers:
                 self.space.check()
                 on_step(done, total)
 
-            wanted = a.RestoreBackup(str(transfer.path), request.as_)
-            restored = self._database.administer(wanted, step)
+            restore_request = a.RestoreBackup(str(transfer.path), request.as_)
+            restored_id = self._database.administer(restore_request, step)
         self._end((client.identity.name, request.transfer))
-        return restored
+        return restored_id
 
     # -- lifecycle
 
@@ -268,44 +277,46 @@ class Transfers:
         with self._mutex:
             if key in self._known:
                 return
-            own = sum(name == key[0] for name, _ in self._known)
-            if len(self._known) >= MOST or own >= MOST_OF_ONE:
+            token_transfers = sum(name == key[0] for name, _ in self._known)
+            if len(self._known) >= MOST or token_transfers >= MOST_OF_ONE:
                 raise Unavailable("The server is transferring too many backups. Try again later.")
-            self._failed.pop(key, None)
+            self._failures.pop(key, None)
             self._known[key] = Transfer(self._database.node, client)
-            if not self._timed:
-                self._timed = timer().at(time.monotonic() + CHECK_S, self._on_time)
+            if not self._is_timer_set:
+                self._is_timer_set = timer().at(time.monotonic() + CHECK_S, self._on_timer)
 
     @contextmanager
-    def _using(self, client: TransferClient, request: files.TransferRequest) -> Generator[Transfer]:
+    def _lock_transfer(
+        self, client: TransferClient, request: files.TransferRequest
+    ) -> Generator[Transfer]:
         key = client.identity.name, request.transfer
-        found = self._known.get(key)
-        if found is None:
-            raise self._why_over(key)
-        found.client, found.used = client, time.monotonic()
-        with found.mutex:
-            if found.over:
-                raise self._why_over(key)
+        transfer = self._known.get(key)
+        if transfer is None:
+            raise self._ended_error(key)
+        transfer.client, transfer.used = client, time.monotonic()
+        with transfer.mutex:
+            if transfer.over:
+                raise self._ended_error(key)
             try:
-                yield found
+                yield transfer
             finally:
-                found.used = time.monotonic()
+                transfer.used = time.monotonic()
 
-    def _why_over(self, key: tuple[str, bytes]) -> PyesdbError:
-        failed = self._failed.get(key)
-        return _given_up() if failed is None else _copy_of(failed)
+    def _ended_error(self, key: tuple[str, bytes]) -> PyesdbError:
+        error = self._failures.get(key)
+        return _abandoned_error() if error is None else _copy_of(error)
 
     def _end(self, key: tuple[str, bytes]) -> None:
         """Delete the file of a transfer, once it is no longer in use."""
-        found = self._known.get(key)
-        if found is None:
+        transfer = self._known.get(key)
+        if transfer is None:
             return
-        found.over = True
-        with found.mutex:
-            found.close()
-        self.space.release(found.claim)
+        transfer.over = True
+        with transfer.mutex:
+            transfer.close()
+        self.space.release(transfer.claim)
         with self._mutex:
-            if self._known.get(key) is found:
+            if self._known.get(key) is transfer:
                 del self._known[key]
 
     def left(self, client: TransferClient) -> None:
@@ -319,26 +330,26 @@ class Transfers:
 
     def _end_unused(self) -> None:
         now = time.monotonic()
-        old = [key for key, found in self._known.copy().items() if found.is_unused(now)]
-        if old:
-            with suppress(RuntimeError):  # without a thread now, the timer tries again
-                threading.Thread(target=self._end_all, args=(old,), daemon=True).start()
+        unused = [key for key, transfer in self._known.copy().items() if transfer.is_unused(now)]
+        if unused:
+            with suppress(RuntimeError):  # if no thread can be started, the timer retries
+                threading.Thread(target=self._end_all, args=(unused,), daemon=True).start()
 
     def _end_all(self, keys: Iterable[tuple[str, bytes]]) -> None:
         """On a thread: end transfers. Deleting a large file can be slow."""
         for key in keys:
             self._end(key)
 
-    def _on_time(self) -> float | None:
+    def _on_timer(self) -> float | None:
         """On the timer's thread: end abandoned transfers. Returns the time of the next check."""
         self._end_unused()
         with self._mutex:
-            self._timed = bool(self._known)
-            return time.monotonic() + CHECK_S if self._timed else None
+            self._is_timer_set = bool(self._known)
+            return time.monotonic() + CHECK_S if self._is_timer_set else None
 
     def close(self) -> None:
         """Delete all files."""
-        timer().drop(self._on_time)
+        timer().drop(self._on_timer)
         self._end_all(list(self._known))
 
 
@@ -347,12 +358,12 @@ def _copy_of(error: PyesdbError) -> PyesdbError:
     return error_for(error.code, message_of(error), error.__dict__)
 
 
-def _given_up() -> Unavailable:
+def _abandoned_error() -> Unavailable:
     return Unavailable("The server has abandoned this transfer, or was restarted. Try again.")
 
 
 @contextmanager
-def _named(path: Path, name: str) -> Generator[None]:
+def _with_client_file_name(path: Path, name: str) -> Generator[None]:
     """Replace the server's path in errors with the name of the client's file."""
     try:
         yield

@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 
 DEFAULT = "default"
 """The default store that is reported to a client that may not see the server's default store."""
-_OTHER_ID = ("as", "from")
-"""The fields of StoreRecovered that hold the store's new id and its former id."""
+_STORE_ID_FIELDS = ("as", "from")
+"""The fields of StoreRecovered that hold the store's new id and its previous id."""
 
 
 def administer(
@@ -57,7 +57,7 @@ def administer(
         case a.SummarizeCatalog():
             return _summary(node, identity)
         case a.ListClients():
-            return [found for found in shared.meter.clients() if found.name == identity.name]
+            return [client for client in shared.meter.clients() if client.name == identity.name]
         case a.Audit():
             return _audit(node, identity, request)
         case a.CreateStore(template=str(name)) | a.UpdateStore(settings={"template": str(name)}):
@@ -78,14 +78,14 @@ def default_store(database: EmbeddedDatabase, identity: Identity) -> str:
 
 def _templates(node: Node, identity: Identity) -> dict[str, dict[str, Any]]:
     hidden = hidden_templates(node, identity)
-    found = listing.templates(node)
-    return {name: dict(settings) for name, settings in found.items() if name not in hidden}
+    templates = listing.templates(node)
+    return {name: dict(settings) for name, settings in templates.items() if name not in hidden}
 
 
 def _summary(node: Node, identity: Identity) -> CatalogSummary:
     """Return the catalog summary without tokens and without stores that the client may not see."""
     erased = {
-        id_: found for id_, found in node.catalog.purged_by_id().items() if identity.sees(id_)
+        id_: purged for id_, purged in node.catalog.purged_by_id().items() if identity.sees(id_)
     }
     return CatalogSummary(node.catalog.is_guarded(), None, _templates(node, identity), erased)
 
@@ -93,22 +93,26 @@ def _summary(node: Node, identity: Identity) -> CatalogSummary:
 def _audit(node: Node, identity: Identity, request: a.Audit) -> Page:
     """Return the next audit events of the stores that the client may see."""
     page = listing.audit(node, request)
-    events = [_without_others(event, identity) for event in page.events if _sees(identity, event)]
+    events = [
+        _without_hidden_ids(event, identity)
+        for event in page.events
+        if _may_see_event(identity, event)
+    ]
     return msgspec.structs.replace(page, events=events)
 
 
-def _sees(identity: Identity, event: RecordedEvent) -> bool:
-    is_of_store = event.stream.startswith((PREFIX, ACTION_PREFIX))
-    return is_of_store and identity.sees(event.stream.partition("-")[2])
+def _may_see_event(identity: Identity, event: RecordedEvent) -> bool:
+    is_store_event = event.stream.startswith((PREFIX, ACTION_PREFIX))
+    return is_store_event and identity.sees(event.stream.partition("-")[2])
 
 
-def _without_others(event: RecordedEvent, identity: Identity) -> RecordedEvent:
+def _without_hidden_ids(event: RecordedEvent, identity: Identity) -> RecordedEvent:
     data: dict[str, Any] = event.json()
-    hidden = [key for key in _OTHER_ID if key in data and not identity.sees(data[key])]
+    hidden = [key for key in _STORE_ID_FIELDS if key in data and not identity.sees(data[key])]
     if not hidden:
         return event
-    kept = {key: value for key, value in data.items() if key not in hidden}
-    return msgspec.structs.replace(event, data=msgspec.json.encode(kept))
+    visible_data = {key: value for key, value in data.items() if key not in hidden}
+    return msgspec.structs.replace(event, data=msgspec.json.encode(visible_data))
 
 
 def without_others(error: BaseException, identity: Identity) -> BaseException:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 RETRY_S, SEARCH_MS = 1.0, 15_000
 """The pause between searches for another replica to watch, and the deadline of one search."""
 
-_watch = msgspec.msgpack.Decoder(m.Watch)
+_watch_decoder = msgspec.msgpack.Decoder(m.Watch)
 
 
 class ClientWatches:
@@ -40,7 +40,7 @@ class ClientWatches:
         self._watchers: dict[tuple[str, int], tuple[Watcher, int]] = {}
         """The watcher of each store, and the number of the call that created the watcher."""
         self._subscriptions = self._restarts = 0
-        self._of_all = _AllStoresWatcher(client)
+        self._all_stores = _AllStoresWatcher(client)
 
     def start(self, call: ClientCall, store: EmbeddedStore | RemoteStore | None = None) -> None:
         """Begin, replace or end the watch on a store.
@@ -51,11 +51,11 @@ class ClientWatches:
         if sent.store != m.ALL_STORES:
             self._client.guard([("read", sent.store)])
         try:
-            wanted = _watch.decode(sent.body)
+            watch = _watch_decoder.decode(sent.body)
         except msgspec.MsgspecError as error:
             raise RequestError(f"Invalid watch: {error}") from None
         if sent.store == m.ALL_STORES:
-            self._of_all.switch(call.reply if wanted.on else None)
+            self._all_stores.switch(call.reply if watch.on else None)
             call.succeed(None)
             return
         store = store or self._client.shared.known(sent.store, sent.incarnation)
@@ -66,19 +66,19 @@ class ClientWatches:
             raise StoreRemoved(
                 f"Store {sent.store!r} was removed, and another store has its id now."
             )
-        key, most = (store.store_id, store.incarnation), limits.CLIENT_SUBSCRIPTIONS_MAX
+        key, limit = (store.store_id, store.incarnation), limits.CLIENT_SUBSCRIPTIONS_MAX
         if key not in self._watchers or self._watchers[key][1] <= sent.n:  # else a newer call won
             self._stop(key)
-            if self._subscriptions + len(wanted.subscriptions) > most:
-                raise RequestError(f"A client may watch at most {most:,} subscriptions.")
-            if wanted.on:
-                self._add(call, store, wanted)
+            if self._subscriptions + len(watch.subscriptions) > limit:
+                raise RequestError(f"A client may watch at most {limit:,} subscriptions.")
+            if watch.on:
+                self._add(call, store, watch)
         call.succeed(None, store.runtime if isinstance(store, EmbeddedStore) else None)
 
     def _look_up(self, call: ClientCall) -> None:
         call.on_loop(self.start, call.store())
 
-    def _add(self, call: ClientCall, store: EmbeddedStore | RemoteStore, wanted: m.Watch) -> None:
+    def _add(self, call: ClientCall, store: EmbeddedStore | RemoteStore, watch: m.Watch) -> None:
         client, key = self._client, (store.store_id, store.incarnation)
         reply = call.reply.original if isinstance(call.reply, _Restarted) else call.reply
 
@@ -92,7 +92,7 @@ class ClientWatches:
                 client.loop.call_later(pause, self.watch_again, call.sent, reply)
             return None
 
-        watcher = Watcher(store, wanted.subscriptions, lambda _: client.post(reply.changed, report))
+        watcher = Watcher(store, watch.subscriptions, lambda _: client.post(reply.changed, report))
         self._watchers[key] = watcher, call.sent.n
         self._subscriptions += watcher.count
         watcher.start()
@@ -108,12 +108,12 @@ class ClientWatches:
         is_replaced = (sent.store, sent.incarnation) in self._watchers
         if self._restart is not None and not is_replaced and not self._client.closed:
             self._restarts += 1
-            again = replace(sent, n=-self._restarts, left_ms=SEARCH_MS)
-            self._restart(again, _Restarted(self, reply))
+            retry = replace(sent, n=-self._restarts, left_ms=SEARCH_MS)
+            self._restart(retry, _Restarted(self, reply))
 
     def close(self) -> None:
         """End all watches."""
-        self._of_all.switch(None)
+        self._all_stores.switch(None)
         for key in list(self._watchers):
             self._stop(key)
 
@@ -131,12 +131,12 @@ class _AllStoresWatcher:
         self._reply, self._pending = reply, False
         listeners = self._client.shared.database.node.watch.listeners
         if reply is None:
-            listeners.discard(self._notice)
+            listeners.discard(self._on_change)
         else:
-            listeners.add(self._notice)
+            listeners.add(self._on_change)
             self._client.post(reply.changed, self._report)
 
-    def _notice(self, store_id: str) -> None:
+    def _on_change(self, store_id: str) -> None:
         reply = self._reply
         if reply is not None and not self._pending and self._client.identity.sees(store_id):
             self._pending = True
@@ -168,8 +168,10 @@ class _Restarted:
     def error(self, call: ClientCall, error: PyesdbError) -> None:
         sent = call.sent
         if isinstance(error, Ended):
-            failed = encode_error(sent.n, error)
-            self.changed(lambda: m.Changed(sent.store, sent.incarnation or 0, 0, ended=failed))
+            encoded_error = encode_error(sent.n, error)
+            self.changed(
+                lambda: m.Changed(sent.store, sent.incarnation or 0, 0, ended=encoded_error)
+            )
         else:
             call.client.loop.call_later(RETRY_S, self._watches.watch_again, sent, self.original)
 
@@ -276,6 +278,8 @@ class Watcher:
             for waiter in woken:
                 waiter.signal.add(waiter)
         subscriptions = tuple(w.subscription for w in woken if w.subscription is not None)
-        failed = None if ended is None else encode_error(0, shown(ended))
+        encoded_error = None if ended is None else encode_error(0, shown(ended))
         position = store.changes.head.position
-        return m.Changed(store.store_id, store.incarnation, position, subscriptions, failed, reset)
+        return m.Changed(
+            store.store_id, store.incarnation, position, subscriptions, encoded_error, reset
+        )

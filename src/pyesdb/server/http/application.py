@@ -29,10 +29,10 @@ if TYPE_CHECKING:
 
 _GRACE_S = 0.25
 """A command gets this much time after the deadline to report that it was not stored."""
-_ALWAYS = [(b"cache-control", b"no-store"), (b"x-content-type-options", b"nosniff")]
+_COMMON_HEADERS = [(b"cache-control", b"no-store"), (b"x-content-type-options", b"nosniff")]
 _PRECONDITIONS = "If-Match", "If-None-Match", "Content-Range"
 _NO_CONTENT = re.compile(rb'\s*+(\{\s*+\}|null|"")?\s*+')
-"""What clients send if their library demands a body."""
+"""Matches the placeholders that clients send if their library requires a body."""
 
 
 class Api:
@@ -44,7 +44,7 @@ class Api:
         by_path: dict[str, dict[str, Route]] = {}
         for route in ROUTES:
             by_path.setdefault(route.path, {})[route.method] = route
-        self._paths = [(_pattern(path), methods) for path, methods in by_path.items()]
+        self._paths = [(_compile_path(path), methods) for path, methods in by_path.items()]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
@@ -52,55 +52,55 @@ class Api:
         try:
             response = await self._answer(request)
         except Exception as error:  # noqa: BLE001  (`problem_of` logs a defect)
-            response = _refusal(request, error)
+            response = _error_response(request, error)
         await response(scope, receive, partial(_send_with_headers, send))
 
-    def _find(self, request: Request) -> tuple[Route, dict[str, str]]:
+    def _find_route(self, request: Request) -> tuple[Route, dict[str, str]]:
         scope = request.scope
         path = scope["path"].removeprefix(scope.get("root_path", ""))
         for pattern, methods in self._paths:
-            if found := pattern.fullmatch(path):
+            if match := pattern.fullmatch(path):
                 if scope["method"] in methods:
-                    return methods[scope["method"]], found.groupdict()
+                    return methods[scope["method"]], match.groupdict()
                 allowed = ", ".join(methods)
                 error = RequestError(f"This path takes only the methods {allowed}.", allow=allowed)
                 raise with_status(error, 405)
         raise NotFound(f"The API has no path {path[:200]!r}. {PREFIX}/openapi.json lists them.")
 
     async def _answer(self, request: Request) -> Response:
-        route, segments = self._find(request)
+        route, segments = self._find_route(request)
         scope = request.scope
         identity = None if route.right == "none" else await self._handles.identify(scope)
         query = decoding.decode_query(route.query, scope["query_string"])
         request.timeout = query.timeout
         for name, text in segments.items():
             request.path[name] = decoding.decode_segment(PATH_PARAMETERS[name], name, text)
-        given = {"request": request, "query": query, "headers": _headers(route, request)}
-        arguments = {name: value for name, value in given.items() if name in route.arguments}
+        available = {"request": request, "query": query, "headers": _decode_headers(route, request)}
+        arguments = {name: value for name, value in available.items() if name in route.arguments}
         if identity is None:
-            return _response(route, request, await route.handler(**arguments))
+            return _to_response(route, request, await route.handler(**arguments))
         is_local = isinstance(query, Reading) and query.consistency == "local"
         request.handle = self._handles.use(scope, identity, linearizable=not is_local)
         if "body" in route.arguments:
-            arguments["body"] = await request.read(partial(_body, route, request))
+            arguments["body"] = await request.read(partial(_decode_body, route, request))
         elif not route.takes and _has_body(request):
             await request.read(partial(_refuse_body, route))
-        result = await request.handle.run(lambda: _call(route, request, query, arguments))
-        return _response(route, request, result)
+        result = await request.handle.run(lambda: _run_handler(route, request, query, arguments))
+        return _to_response(route, request, result)
 
 
 def _send_with_headers(send: Send, message: Message) -> Awaitable[None]:
     if message["type"] == "http.response.start":
-        message = {**message, "headers": [*message["headers"], *_ALWAYS]}
+        message = {**message, "headers": [*message["headers"], *_COMMON_HEADERS]}
     return send(message)
 
 
-def _pattern(path: str) -> re.Pattern[str]:
+def _compile_path(path: str) -> re.Pattern[str]:
     segments = re.sub(r"\\{(\w+)\\}", r"(?P<\1>[^/]+)", re.escape(path))
     return re.compile(PREFIX + ("/?" if path == "/" else segments))
 
 
-def _headers(route: Route, request: Request) -> Any:
+def _decode_headers(route: Route, request: Request) -> Any:
     """Decode the route's headers, and refuse a header that it would be harmful to ignore."""
     if route.takes and request.headers.get("content-encoding", "identity").lower() != "identity":
         raise with_status(RequestError("Send the body without a Content-Encoding."), 415)
@@ -116,7 +116,7 @@ def _headers(route: Route, request: Request) -> Any:
     return headers
 
 
-def _body(route: Route, request: Request, body: bytes) -> Any:
+def _decode_body(route: Route, request: Request, body: bytes) -> Any:
     if not body and route.is_body_optional:
         return None
     request.require(route.takes)
@@ -137,19 +137,19 @@ def _refuse_body(route: Route, body: bytes) -> None:
         )
 
 
-async def _call(
+async def _run_handler(
     route: Route, request: Request, query: Parameters, arguments: dict[str, Any]
 ) -> Any:
     """Run the handler within the deadline. A streamed response continues after it."""
-    seconds = query.timeout
-    if seconds is None and not isinstance(query, Reading):
+    timeout_s = query.timeout
+    if timeout_s is None and not isinstance(query, Reading):
         return await route.handler(**arguments)
-    deadline = asyncio.timeout(seconds and seconds + (_GRACE_S if route.writes else 0))
+    deadline = asyncio.timeout(timeout_s and timeout_s + (_GRACE_S if route.writes else 0))
     try:
         async with deadline:
             if isinstance(query, Reading) and (mark := query.at_least) is not None:
                 at_least = Token.parse(mark) if isinstance(mark, str) else mark
-                await request.store.read_all(limit=0, at_least=at_least, timeout=seconds).first()
+                await request.store.read_all(limit=0, at_least=at_least, timeout=timeout_s).first()
             return await route.handler(**arguments)
     except TimeoutError:
         if not deadline.expired():
@@ -157,11 +157,11 @@ async def _call(
         if route.writes:
             raise OutcomeUnknown from None
         raise DeadlineExceeded(
-            f"The request was not answered within its timeout of {seconds:g} s. Try again."
+            f"The request was not answered within its timeout of {timeout_s:g} s. Try again."
         ) from None
 
 
-def _response(route: Route, request: Request, result: Any) -> Response:
+def _to_response(route: Route, request: Request, result: Any) -> Response:
     if isinstance(result, Response):
         result.headers.update(request.answer_headers)
         return result
@@ -171,7 +171,7 @@ def _response(route: Route, request: Request, result: Any) -> Response:
     return Response(msgspec.json.encode(result), status, request.answer_headers, JSON)
 
 
-def _refusal(request: Request, error: Exception) -> Response:
+def _error_response(request: Request, error: Exception) -> Response:
     problem, headers = problem_of(error, request.key), dict[str, str]()
     if problem.status == 401:
         headers["www-authenticate"] = "Bearer"

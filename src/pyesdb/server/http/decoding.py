@@ -23,8 +23,8 @@ _PARAMETERS_MAX = 1000
 _INTEGER = re.compile(r"-?[0-9]{1,30}")
 _FLOAT = re.compile(r"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 _MESSAGE_MAX = 300
-_WORDS = re.compile(r"\b(str|int|float|bool|bytes|datetime)\b(?=[^`]*`)")
-_IN_JSON = {
+_PYTHON_TYPE_NAMES = re.compile(r"\b(str|int|float|bool|bytes|datetime)\b(?=[^`]*`)")
+_JSON_TYPE_NAMES = {
     "str": "string",
     "int": "integer",
     "float": "number",
@@ -45,19 +45,19 @@ def _members(kind: inspect.Type) -> Iterator[inspect.Type]:
         yield kind
 
 
-def _explained(error: Exception) -> str:
+def _explain_error(error: Exception) -> str:
     """Return msgspec's message with the type names of JSON. It may quote a long input."""
-    what, at, where = str(error).removesuffix(" - at `key` in `$`").partition(" - at ")
-    if what.startswith("Expected"):
-        what = _WORDS.sub(lambda found: _IN_JSON[found[0]], what)
-    return f"{what[:_MESSAGE_MAX]}{' at ' if at else ''}{where[:_MESSAGE_MAX]}"
+    message, separator, location = str(error).removesuffix(" - at `key` in `$`").partition(" - at ")
+    if message.startswith("Expected"):
+        message = _PYTHON_TYPE_NAMES.sub(lambda match: _JSON_TYPE_NAMES[match[0]], message)
+    return f"{message[:_MESSAGE_MAX]}{' at ' if separator else ''}{location[:_MESSAGE_MAX]}"
 
 
 # -- parameters and headers
 
 
 class _Parameter(NamedTuple):
-    """What is needed to convert the text of a parameter."""
+    """Converts the text of a parameter to its declared type."""
 
     hint: Any
     kinds: frozenset[type[inspect.Type]]
@@ -67,24 +67,26 @@ class _Parameter(NamedTuple):
     def convert(self, texts: list[str], what: str) -> Any:
         if len(texts) > 1 and not self.is_list:
             raise RequestError(f"The {what} is repeated. Send it once.")
-        values = [self._value(text) for text in texts]
+        values = [self._parse_value(text) for text in texts]
         try:
             return msgspec.convert(values if self.is_list else values[0], self.hint)
         except msgspec.ValidationError as error:
-            raise RequestError(f"The {what} is invalid: {self._why(error, texts[0])}.") from None
+            raise RequestError(
+                f"The {what} is invalid: {self._explain_refusal(error, texts[0])}."
+            ) from None
 
-    def _why(self, error: Exception, text: str) -> str:
+    def _explain_refusal(self, error: Exception, text: str) -> str:
         """Explain a refusal. msgspec's "got `string`" does not help, as every value is text."""
-        why = _explained(error)
+        message = _explain_error(error)
         if inspect.BoolType in self.kinds:
             return f"Send `true` or `false`, not {text[:80]!r}"
-        if inspect.DateTimeType in self.kinds and "RFC3339" in why:
+        if inspect.DateTimeType in self.kinds and "RFC3339" in message:
             return f"{text[:80]!r} is not a time like 2030-01-31T12:00:00Z. Write a + as %2B"
-        if "matching regex" in why:
+        if "matching regex" in message:
             return f"{'A value' if self.is_list else repr(text[:80])} does not match {self.pattern}"
-        return why.replace("got `string`", f"got {text[:80]!r}")
+        return message.replace("got `string`", f"got {text[:80]!r}")
 
-    def _value(self, text: str) -> Any:
+    def _parse_value(self, text: str) -> Any:
         if inspect.IntType in self.kinds and _INTEGER.fullmatch(text):
             return int(text)
         if inspect.FloatType in self.kinds and _FLOAT.fullmatch(text):
@@ -97,32 +99,38 @@ class _Parameter(NamedTuple):
 @cache
 def _parameter(hint: Any) -> _Parameter:
     members = list(_members(inspect.type_info(hint)))
-    items = [each.item_type for each in members if isinstance(each, inspect.CollectionType)]
+    items = [member.item_type for member in members if isinstance(member, inspect.CollectionType)]
     members = list(_members(items[0])) if items else members
-    pattern = next((each.pattern for each in members if isinstance(each, inspect.StrType)), None)
+    pattern = next(
+        (member.pattern for member in members if isinstance(member, inspect.StrType)), None
+    )
     return _Parameter(hint, frozenset(map(type, members)), bool(items), pattern)
 
 
 @cache
 def _fields(kind: type[Any]) -> dict[str, tuple[msgspec.structs.FieldInfo, _Parameter]]:
-    found = msgspec.structs.fields(kind)
-    return {field.encode_name: (field, _parameter(field.type)) for field in found}
+    fields = msgspec.structs.fields(kind)
+    return {field.encode_name: (field, _parameter(field.type)) for field in fields}
 
 
-def _struct(kind: type[T], pairs: Iterable[tuple[str, str]], what: str) -> T:
+def _decode_struct(kind: type[T], pairs: Iterable[tuple[str, str]], noun: str) -> T:
     fields, values = _fields(kind), dict[str, Any]()
-    given: dict[str, list[str]] = {}
+    texts_by_name: dict[str, list[str]] = {}
     for name, text in pairs:
         if name not in fields:
-            near = get_close_matches(name[:80], fields, 1)
-            hint = f"Did you mean {near[0]!r}?" if near else f"Known are: {', '.join(fields)}."
-            raise RequestError(f"This route has no {what} {name[:80]!r}. {hint}")
-        given.setdefault(name, []).append(text)
+            suggestions = get_close_matches(name[:80], fields, 1)
+            hint = (
+                f"Did you mean {suggestions[0]!r}?"
+                if suggestions
+                else f"Known are: {', '.join(fields)}."
+            )
+            raise RequestError(f"This route has no {noun} {name[:80]!r}. {hint}")
+        texts_by_name.setdefault(name, []).append(text)
     for name, (field, parameter) in fields.items():
-        if name in given:
-            values[field.name] = parameter.convert(given[name], f"{what} {name!r}")
+        if name in texts_by_name:
+            values[field.name] = parameter.convert(texts_by_name[name], f"{noun} {name!r}")
         elif field.required:
-            raise RequestError(f"The {what} {name!r} is required.")
+            raise RequestError(f"The {noun} {name!r} is required.")
     return kind(**values)
 
 
@@ -136,14 +144,14 @@ def decode_query(kind: type[T], query: bytes) -> T:
         raise RequestError(
             f"The query must be percent-encoded UTF-8 with at most {_PARAMETERS_MAX:,} parameters."
         ) from None
-    return _struct(kind, pairs, "parameter")
+    return _decode_struct(kind, pairs, "parameter")
 
 
 def decode_headers(kind: type[T], headers: Iterable[tuple[bytes, bytes]]) -> T:
     """Decode the headers that `kind` has fields for. Raises RequestError."""
     names = {name.lower().encode(): name for name in _fields(kind)}
     pairs = [(names[name], header_text(value)) for name, value in headers if name in names]
-    return _struct(kind, pairs, "header")
+    return _decode_struct(kind, pairs, "header")
 
 
 def header_text(value: bytes) -> str:
@@ -165,9 +173,12 @@ def decode_segment(hint: Any, name: str, text: str) -> Any:
 ITEMS = "items in a body"
 """The `setting` of the LimitExceeded for a body with too many items."""
 ITEMS_MAX = limits.APPEND_EVENTS_MAX
-"""Of one array or object."""
+"""The maximum number of items in one array or object."""
 _OBJECTS_MAX = 25_000
-"""Of a whole body. The largest append has an object for each stream, event and alternative."""
+"""The maximum number of objects in a body.
+
+The largest append has an object for each stream, event and alternative.
+"""
 _DEPTH_MAX = 1000
 """Python 3.11 cannot decode deeper JSON, so a server on a newer Python must not store it."""
 _NOT_STRUCTURE = bytes(byte for byte in range(256) if byte not in b'[]{}"')
@@ -194,7 +205,9 @@ def _shape(kind: inspect.Type) -> _Shape | None:
     for member in _members(kind):
         if isinstance(member, inspect.StructType | inspect.TypedDictType):
             fields = {field.encode_name: _shape(field.type) for field in member.fields}
-            omissible = frozenset(each.encode_name for each in member.fields if _is_omissible(each))
+            omissible = frozenset(
+                field.encode_name for field in member.fields if _is_omissible(field)
+            )
         elif isinstance(member, inspect.DictType):
             fields = dict[str, _Shape | None]()
         elif isinstance(member, inspect.CollectionType):
@@ -213,7 +226,7 @@ _decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 @cache
-def _long_array() -> msgspec.json.Decoder[Any]:
+def _long_array_decoder() -> msgspec.json.Decoder[Any]:
     """Return a decoder that keeps only one item more than the limit, and skips the others."""
     fields = [(f"item{number}", msgspec.Raw, None) for number in range(ITEMS_MAX + 1)]
     return msgspec.json.Decoder(msgspec.defstruct("Items", fields, array_like=True))
@@ -240,10 +253,10 @@ class _Check:
         self._names: set[str] = set()
         self._path = ""
         self._decode_object = msgspec.json.Decoder(
-            dict[_Name, msgspec.Raw], dec_hook=self._name
+            dict[_Name, msgspec.Raw], dec_hook=self._check_name
         ).decode
 
-    def _name(self, _: type, name: str) -> _Name:
+    def _check_name(self, _: type, name: str) -> _Name:
         """Check a key. msgspec converts a ValueError into its ValidationError."""
         if name in self._names:
             raise ValueError(f"The field {name[:80]!r} is repeated in `{self._path}`")
@@ -253,14 +266,17 @@ class _Check:
         return _Name(name)
 
     def check(self, shape: _Shape, text: bytes | msgspec.Raw, path: str) -> None:
-        first = bytes(memoryview(text)[:1])
-        if first == b"[" and shape.is_array:
-            if len(text) > 2 * ITEMS_MAX and astuple(_long_array().decode(text))[-1] is not None:
+        first_byte = bytes(memoryview(text)[:1])
+        if first_byte == b"[" and shape.is_array:
+            if (
+                len(text) > 2 * ITEMS_MAX
+                and astuple(_long_array_decoder().decode(text))[-1] is not None
+            ):
                 raise _too_many(f"items in `{path}`", ITEMS_MAX)
             if shape.item is not None:
                 for index, item in enumerate(in_steps(_decode_array(text))):
                     self.check(shape.item, item, f"{path}[{index}]")
-        elif first == b"{" and shape.fields is not None:
+        elif first_byte == b"{" and shape.fields is not None:
             self._objects += 1
             if self._objects > _OBJECTS_MAX:
                 raise _too_many("objects, not counting those in data", _OBJECTS_MAX)
@@ -285,10 +301,10 @@ def _is_too_deep(body: bytes) -> bool:
 
 def _without_nulls(shape: _Shape | None, text: msgspec.Raw) -> Any:
     """Return checked JSON without the omissible fields that are null. Users' JSON is unchanged."""
-    first = bytes(memoryview(text)[:1])
-    if shape is not None and first == b"[" and shape.item is not None:
+    first_byte = bytes(memoryview(text)[:1])
+    if shape is not None and first_byte == b"[" and shape.item is not None:
         return [_without_nulls(shape.item, item) for item in in_steps(_decode_array(text))]
-    if shape is not None and first == b"{" and shape.fields:
+    if shape is not None and first_byte == b"{" and shape.fields:
         return {
             name: _without_nulls(shape.fields.get(name), value)
             for name, value in _decode_fields(text).items()
@@ -301,7 +317,8 @@ def decode_body(kind: type[T], body: bytes, *, is_patch: bool = False) -> T:
     """Decode a JSON body. Raises RequestError.
 
     Many serializers write null for an unset field, so it counts as omitted. In a patch it asks for
-    a reset, so a field that cannot be reset refuses it.
+    a reset, so a field that cannot be reset refuses it. Nulls are removed only after decoding has
+    failed, so other bodies cost nothing extra.
     """
     if not body:
         raise RequestError("The body is empty, but this route needs JSON.")
@@ -318,7 +335,7 @@ def decode_body(kind: type[T], body: bytes, *, is_patch: bool = False) -> T:
         if not _is_too_deep(body):
             return decoded
     except msgspec.ValidationError as error:
-        raise RequestError(f"The body is invalid: {_explained(error)}.") from None
+        raise RequestError(f"The body is invalid: {_explain_error(error)}.") from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         cause = explain_malformed(body, error)
         raise RequestError(f"The body is not JSON in UTF-8: {cause}.") from None

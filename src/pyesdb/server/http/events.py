@@ -65,7 +65,7 @@ class CloudEvent(msgspec.Struct):
 
 
 def data_fields(data: bytes, content_type: str = encoding.JSON) -> dict[str, Any]:
-    """Return the field `data` or `data_base64`. Old data may only claim to be JSON."""
+    """Return the field `data` or `data_base64`. Old data may be labelled as JSON, yet invalid."""
     if encoding.is_json(content_type) and encoding.not_json(data) is None:
         return {"data": Raw(data)}
     return {"data_base64": data}
@@ -78,8 +78,8 @@ def raw_object(stored: bytes) -> Raw:
 
 def event_of(event: RecordedEvent) -> Event:
     """Return the document of a stored event."""
-    stored, content_type = raw_metadata(event), event.content_type
-    found = Event(
+    metadata, content_type = raw_metadata(event), event.content_type
+    document = Event(
         event.position,
         event.stream,
         event.version,
@@ -88,13 +88,13 @@ def event_of(event: RecordedEvent) -> Event:
         event.created,
         event.time,
         event.tags,
-        raw_object(stored),
+        raw_object(metadata),
         content_type,
         **data_fields(event.data, content_type),
     )
-    if stored and found.metadata is _EMPTY:
-        found.metadata_base64 = stored
-    return found
+    if metadata and document.metadata is _EMPTY:
+        document.metadata_base64 = metadata
+    return document
 
 
 def encode_event(event: RecordedEvent, form: Format = "json") -> bytes:
@@ -123,7 +123,7 @@ class EventToAppend(Strict, kw_only=True):
     time: Annotated[Time | None, doc("When it happened.")] = None
 
     def new_event(self, default_id: UUID) -> NewEvent:
-        """Convert it. Raises InvalidEvent or LimitExceeded."""
+        """Convert this event to a `NewEvent`. Raises InvalidEvent or LimitExceeded."""
         data, content_type = self.data_base64, self.content_type
         if data is None:
             data, content_type = bytes(self.data) or b"{}", content_type or encoding.JSON

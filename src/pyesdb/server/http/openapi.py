@@ -29,11 +29,11 @@ OF_BODIES: Sequence[Failure] = (e.LimitExceeded, 413), (e.RequestError, 415)
 
 def by_status(failures: Sequence[Failure]) -> dict[int, list[type[e.PyesdbError]]]:
     """Group errors by their status, in ascending order."""
-    found: dict[int, list[type[e.PyesdbError]]] = {}
-    for each in dict.fromkeys(failures):
-        kind, status = each if isinstance(each, tuple) else (each, usual_status(each))
-        found.setdefault(status, []).append(kind)
-    return dict(sorted(found.items()))
+    groups: dict[int, list[type[e.PyesdbError]]] = {}
+    for failure in dict.fromkeys(failures):
+        kind, status = failure if isinstance(failure, tuple) else (failure, usual_status(failure))
+        groups.setdefault(status, []).append(kind)
+    return dict(sorted(groups.items()))
 
 
 def errors_of(route: Route) -> list[Failure]:
@@ -48,7 +48,7 @@ def errors_of(route: Route) -> list[Failure]:
     ]
 
 
-def _message(items: list[Json]) -> Json:
+def _sse_schema(items: list[Json]) -> Json:
     """Return the schema of one server-sent event, whose data is the JSON of one of these items."""
     text = {"type": "string"}
     data = text | {"contentMediaType": JSON, "contentSchema": {"anyOf": items}}
@@ -90,11 +90,11 @@ class _Schemas:
         self.named: Json = {}
 
     def of(self, hint: Any) -> Json:
-        (schema,), named = msgspec.json.schema_components([hint], ref_template=_REF)
+        (schema,), components = msgspec.json.schema_components([hint], ref_template=_REF)
         _adapt_to_generators(schema)
-        for name, each in named.items():
-            _adapt_to_generators(each)
-            if self.named.setdefault(name, each) != each:
+        for name, component in components.items():
+            _adapt_to_generators(component)
+            if self.named.setdefault(name, component) != component:
                 raise TypeError(f"Two structs of the API are named {name}. Rename one.")
         return schema
 
@@ -107,7 +107,7 @@ class _Schemas:
                     content[JSON] = {"schema": {}}
             elif media_type in (NDJSON, EVENT_STREAM):
                 items = [self.of(item) for item in hint]
-                schema = {"type": "string"} if media_type == NDJSON else _message(items)
+                schema = {"type": "string"} if media_type == NDJSON else _sse_schema(items)
                 content[media_type] = {"schema": schema, "x-item-schemas": items}
             else:
                 content[media_type] = {"schema": self.of(hint)}
@@ -115,31 +115,31 @@ class _Schemas:
 
     def parameter(self, name: str, place: str, hint: Any, default: Any, *, required: bool) -> Json:
         schema = self.of(hint)
-        found: Json = {"name": name, "in": place, "required": required}
+        parameter: Json = {"name": name, "in": place, "required": required}
         if "description" in schema:
-            found["description"] = schema.pop("description")
+            parameter["description"] = schema.pop("description")
         # None stands for a parameter that was omitted. It cannot be sent.
-        options = [each for each in schema.pop("anyOf", ()) if each != {"type": "null"}]
+        options = [option for option in schema.pop("anyOf", ()) if option != {"type": "null"}]
         if options:  # a Java client cannot omit a parameter that has anyOf
             schema |= options[0] if len(options) == 1 else _to_conditional(options)
         if isinstance(default, str | int | float):
             schema["default"] = default
-        return found | {"schema": schema}
+        return parameter | {"schema": schema}
 
 
 def _parameters(route: Route, schemas: _Schemas) -> Iterator[Json]:
     for name, hint in route.path_parameters.items():
         yield schemas.parameter(name, "path", hint, None, required=True)
-    for place, kind in (("query", route.query), ("header", route.headers)):
+    for location, kind in (("query", route.query), ("header", route.headers)):
         fields = () if kind is None else msgspec.structs.fields(kind)
         for field in sorted(fields, key=lambda field: not field.required):
             yield schemas.parameter(
-                field.encode_name, place, field.type, field.default, required=field.required
+                field.encode_name, location, field.type, field.default, required=field.required
             )
 
 
 def _responses(route: Route, schemas: _Schemas) -> Json:
-    found: Json = {}
+    responses: Json = {}
     for status in route.statuses:
         response: Json = {"description": HTTPStatus(status).phrase}
         if route.answer_headers:
@@ -149,26 +149,26 @@ def _responses(route: Route, schemas: _Schemas) -> Json:
             }
         if route.answers and status != 204:
             response["content"] = schemas.content(route.answers)
-        found[str(status)] = response
+        responses[str(status)] = response
     problem = schemas.content({PROBLEM: Problem})
     for status, kinds in by_status(errors_of(route)).items():
         codes = ", ".join(f"`{kind.code}`" for kind in kinds)
-        found[str(status)] = {"description": codes, "content": problem}
-    return found
+        responses[str(status)] = {"description": codes, "content": problem}
+    return responses
 
 
 def _operation(route: Route, schemas: _Schemas) -> Json:
-    found: Json = {"operationId": route.name, "tags": [route.section], "summary": route.summary}
+    operation: Json = {"operationId": route.name, "tags": [route.section], "summary": route.summary}
     if route.description:
-        found["description"] = route.description
-    found["x-right"] = route.right
+        operation["description"] = route.description
+    operation["x-right"] = route.right
     if route.right == "none":
-        found["security"] = []
-    found["parameters"] = list(_parameters(route, schemas))
+        operation["security"] = []
+    operation["parameters"] = list(_parameters(route, schemas))
     if route.takes:
         content = schemas.content(route.takes)
-        found["requestBody"] = {"required": not route.is_body_optional, "content": content}
-    return found | {"responses": _responses(route, schemas)}
+        operation["requestBody"] = {"required": not route.is_body_optional, "content": content}
+    return operation | {"responses": _responses(route, schemas)}
 
 
 def document_of(routes: Sequence[Route]) -> Json:

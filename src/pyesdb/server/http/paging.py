@@ -31,25 +31,25 @@ Next = Annotated[
     str | None,
     doc("Send it as `page` to continue. Only null ends a read; a page may be empty before that."),
 ]
-_CHECK_BYTES = 8
+_CHECKSUM_BYTES = 8
 
 
-def _check(read: object, state: bytes) -> bytes:
-    return blake2b(msgspec.msgpack.encode((read, state)), digest_size=_CHECK_BYTES).digest()
+def _checksum(read: object, state: bytes) -> bytes:
+    return blake2b(msgspec.msgpack.encode((read, state)), digest_size=_CHECKSUM_BYTES).digest()
 
 
 def encode_cursor(read: object, state: Any) -> str:
-    """Return a cursor. `read` identifies the read: the route, and the arguments that select."""
+    """Return a cursor. `read` identifies the read: its route and its filter arguments."""
     encoded = msgspec.msgpack.encode(state)
-    return urlsafe_b64encode(_check(read, encoded) + encoded).decode().rstrip("=")
+    return urlsafe_b64encode(_checksum(read, encoded) + encoded).decode().rstrip("=")
 
 
 def decoded(read: object, text: str, kind: type[T]) -> T | None:
     """Return the state in a cursor, or None unless it belongs to the same `read`."""
     try:
-        found = b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
-        if found[:_CHECK_BYTES] == _check(read, found[_CHECK_BYTES:]):
-            return msgspec.msgpack.decode(found[_CHECK_BYTES:], type=kind)
+        cursor = b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
+        if cursor[:_CHECKSUM_BYTES] == _checksum(read, cursor[_CHECKSUM_BYTES:]):
+            return msgspec.msgpack.decode(cursor[_CHECKSUM_BYTES:], type=kind)
     except (ValueError, msgspec.DecodeError):
         pass
     return None

@@ -53,7 +53,7 @@ class Problem(msgspec.Struct):
     value: int | UnsetType = UNSET
 
 
-_OF_ERRORS = Problem.__struct_fields__[Problem.__struct_fields__.index("retry_after") :]
+_ERROR_FIELDS = Problem.__struct_fields__[Problem.__struct_fields__.index("retry_after") :]
 
 _STATUSES: dict[type[Exception], int] = {
     e.RequestError: 400,
@@ -73,7 +73,7 @@ _STATUSES: dict[type[Exception], int] = {
     e.OutcomeUnknown: 504,
     e.DiskFull: 507,
 }
-_SIZES = frozenset(
+_SIZE_LIMITS = frozenset(
     (
         bodies.SETTING,
         decoding.ITEMS,
@@ -94,13 +94,13 @@ def usual_status(kind: type[e.PyesdbError]) -> int:
 
 
 def with_status(error: E, status: int) -> E:
-    """Give an error another status than that of its class, and return it."""
+    """Override the usual status of an error, and return the error."""
     vars(error)["http_status"] = status
     return error
 
 
 def _status(error: e.PyesdbError) -> int:
-    if isinstance(error, e.LimitExceeded) and vars(error).get("setting") in _SIZES:
+    if isinstance(error, e.LimitExceeded) and vars(error).get("setting") in _SIZE_LIMITS:
         return 413
     return vars(error).get("http_status") or usual_status(type(error))
 
@@ -161,16 +161,19 @@ def _detail(error: e.PyesdbError, key: str | None) -> str:
 
 
 def problem_of(error: Exception, key: str | None = None) -> Problem:
-    """Describe an error. `key` is the request's idempotency key. A defect is logged, not shown."""
+    """Describe an error. `key` is the request's idempotency key. A defect is logged, not shown.
+
+    The problem's `type` is a URN, because the manual has no fixed address.
+    """
     if not isinstance(error, e.PyesdbError):
         logger.error("An HTTP request failed because of a defect.", exc_info=error)
         error = e.Internal("The request failed because of a defect. The server's log has details.")
-    known: dict[str, Any] = {**vars(error), "retry_after": error.retry_after}
-    known["key"] = key if isinstance(error, e.OutcomeUnknown) else None
+    attributes: dict[str, Any] = {**vars(error), "retry_after": error.retry_after}
+    attributes["key"] = key if isinstance(error, e.OutcomeUnknown) else None
     fields: dict[str, Any] = {
         name: value.value if isinstance(value, StreamState) else value
-        for name in _OF_ERRORS
-        if (value := known.get(name)) is not None
+        for name in _ERROR_FIELDS
+        if (value := attributes.get(name)) is not None
     }
     return Problem(
         type=f"urn:pyesdb:error:{type(error).__name__}",

@@ -18,7 +18,7 @@ T = TypeVar("T")
 KEPT_S = 900.0
 BYTES_MAX = 32 << 20
 _OVERHEAD_BYTES = 2048
-"""Added to the size of each result, which limits their number."""
+"""Added to the size of each result, so that `BYTES_MAX` also limits the number of results."""
 
 
 class _Entry(NamedTuple):
@@ -59,17 +59,17 @@ class Repetitions:
             result = await run()
         finally:
             self._running.pop(key).set()
-        seconds = KEPT_S if valid_s is None else min(KEPT_S, valid_s(result))
-        if seconds > 0:
+        keep_s = KEPT_S if valid_s is None else min(KEPT_S, valid_s(result))
+        if keep_s > 0:
             size = len(msgspec.json.encode(result)) + _OVERHEAD_BYTES
-            expiry = asyncio.get_running_loop().call_later(seconds, self._forget, key)
+            expiry = asyncio.get_running_loop().call_later(keep_s, self._evict, key)
             self._entries[key] = _Entry(digest, result, size, expiry)
             self._bytes += size
             while self._bytes > BYTES_MAX:
-                self._forget(next(iter(self._entries)))
+                self._evict(next(iter(self._entries)))
         return result
 
-    def _forget(self, key: Hashable) -> None:
+    def _evict(self, key: Hashable) -> None:
         entry = self._entries.pop(key)
         entry.expiry.cancel()
         self._bytes -= entry.size

@@ -51,9 +51,9 @@ class Request:
         """The parameters in the path."""
         self.timeout: float | None = None
         self.key: str | None = None
-        """The idempotency key: that of the header, or else one that `command_id` has made."""
+        """The idempotency key from the header, or else a key that `command_id` has generated."""
         self.status: int | None = None
-        """A handler sets this to answer with another status than the first one of its route."""
+        """A handler sets this to override the default status of its route."""
         self.answer_headers: dict[str, str] = {}
 
     @property
@@ -90,7 +90,7 @@ class Request:
         """Change the catalog, at most once for the request's key.
 
         The key belongs to `store_id`, or else to the store in the path, if there is one. If
-        `change` has random parts, `content` is what a repetition has in common with it.
+        `change` has random parts, `content` is the same request with those parts held constant.
         """
         if self.key is None:
             return await self.handle.administer(change)
@@ -128,8 +128,8 @@ class Request:
         """Return the command id for the request's key. Make a key if the client sent none."""
         if self.key is None:
             self.key = str(UUID(bytes=uuid7_bytes()))
-        first = command_id_of(self.key)
-        return derived_id(f"{first}\n{step}") if step else first  # no key has a line break
+        base_id = command_id_of(self.key)
+        return derived_id(f"{base_id}\n{step}") if step else base_id  # no key has a line break
 
     def prefers(self, media_type: str) -> bool:
         """True if the Accept header ranks this media type above JSON.
@@ -137,13 +137,17 @@ class Request:
         Wildcards do not count. Of two types with the same quality, the first one wins.
         """
         ranges = ",".join(self.headers.getlist("accept")).lower().split(",")
-        offers = [item for item in ranges if _base(item) in (media_type, JSON) and _quality(item)]
-        return _base(max(offers, key=_quality, default=JSON)) == media_type
+        offers = [
+            item
+            for item in ranges
+            if _without_parameters(item) in (media_type, JSON) and _quality(item)
+        ]
+        return _without_parameters(max(offers, key=_quality, default=JSON)) == media_type
 
     @property
     def media_type(self) -> str:
         """The Content-Type of the body, without its parameters."""
-        return _base(self.headers.get("content-type", ""))
+        return _without_parameters(self.headers.get("content-type", ""))
 
     def require(self, media_types: Iterable[str]) -> None:
         """Raise an error with status 415 unless the body has one of these media types."""
@@ -164,7 +168,7 @@ class Request:
         return await self.handle.decode(body, convert)
 
 
-def _base(media_type: str) -> str:
+def _without_parameters(media_type: str) -> str:
     return media_type.partition(";")[0].strip().lower()
 
 

@@ -38,7 +38,10 @@ PATH_PARAMETERS: dict[str, Any] = {
 
 Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE"]
 Right = Literal["none", "any", "read", "write", "read and write", "manage", "admin"]
-"""What a token needs. "none": there is no token. "any": the answer has what the token may see."""
+"""The right that a route needs.
+
+"none" needs no token. "any" accepts every token, and returns only what that token may see.
+"""
 Failure = type[PyesdbError] | tuple[type[PyesdbError], int]
 """An error class, with its status if that is not the usual one (`problems.with_status`)."""
 Handler = TypeVar("Handler", bound=Callable[..., Awaitable[Any]])
@@ -112,9 +115,9 @@ class Routes(list[Route]):
     ) -> Callable[[Handler], Handler]:
         """Return a decorator that adds a route.
 
-        `writes`: by default, every method except GET does. `takes`: the bodies that the handler
-        reads itself. `answers`: the responses that it builds itself. `statuses`: the first one
-        applies unless the handler sets `request.status`. `answer_headers`: their descriptions.
+        `writes` defaults to True for every method except GET. `takes` and `answers` declare the
+        bodies that the handler reads or builds itself. The first of `statuses` applies unless the
+        handler sets `request.status`. `answer_headers` maps response headers to descriptions.
         """
         is_write = method != "GET" if writes is None else writes
         if is_write and CommandMismatch not in errors:
@@ -122,9 +125,11 @@ class Routes(list[Route]):
 
         def decorate(handler: Handler) -> Handler:
             hints = get_type_hints(handler, include_extras=True)
-            returned = _without(hints.pop("return"), Response, NoneType)
+            return_type = _without(hints.pop("return"), Response, NoneType)
             body = _without(hints.get("body", NoneType), NoneType)
-            answered = ({} if returned is None else {JSON: returned}) | dict(answers or {})
+            answer_types = ({} if return_type is None else {JSON: return_type}) | dict(
+                answers or {}
+            )
             route = Route(
                 section=self._section,
                 method=method,
@@ -135,8 +140,8 @@ class Routes(list[Route]):
                 headers=hints.get("headers", Keyed if is_write else None),
                 takes=takes or ({} if body is None else {JSON: body}),
                 is_body_optional=body is not None and body != hints["body"],
-                answers=answered,
-                statuses=statuses or [200 if answered else 204],
+                answers=answer_types,
+                statuses=statuses or [200 if answer_types else 204],
                 answer_headers=answer_headers or {},
                 errors=errors,
                 writes=is_write,
@@ -148,8 +153,8 @@ class Routes(list[Route]):
         return decorate
 
 
-def _without(hint: Any, *unwanted: type) -> Any:
+def _without(hint: Any, *excluded: type) -> Any:
     """Remove classes from a union. Return None if nothing is left."""
     members = get_args(hint) if isinstance(hint, UnionType) else (hint,)
-    kept = [member for member in members if member not in unwanted]
-    return reduce(lambda left, right: left | right, kept) if kept else None
+    remaining = [member for member in members if member not in excluded]
+    return reduce(lambda left, right: left | right, remaining) if remaining else None

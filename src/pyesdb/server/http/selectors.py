@@ -40,7 +40,7 @@ class Alternative(Strict, kw_only=True, omit_defaults=True):
     ] = field(default_factory=dict)  # pyright: ignore[reportUnknownVariableType]
 
     def selector(self) -> Selector:
-        """Convert it. Raises InvalidSelector."""
+        """Convert this alternative to a selector. Raises InvalidSelector."""
         if max(map(len, (self.stream_patterns, self.type_patterns, self.payload))) > _PARTS_MAX:
             raise InvalidSelector(
                 f"An alternative may have at most {_PARTS_MAX} patterns of each kind, and as many "
@@ -65,7 +65,7 @@ Select = Annotated[
 
 def selector_of(alternatives: Sequence[Alternative]) -> Selector:
     """Convert the JSON of a selector. Raises InvalidSelector."""
-    return Query(each.selector() for each in alternatives)
+    return Query(alternative.selector() for alternative in alternatives)
 
 
 def alternatives_of(selector: Selector) -> list[Alternative]:
@@ -104,5 +104,5 @@ def with_filter(query: type[P]) -> type[P]:
 
 def filter_of(query: Parameters) -> Selector | None:
     """Return the selector of a query `with_filter`; None selects all. Raises InvalidSelector."""
-    given = {name: getattr(query, name) for name in _FILTER}
-    return filter_selector(given, lambda why: InvalidSelector(f"The parameter {why}."))
+    parameters = {name: getattr(query, name) for name in _FILTER}
+    return filter_selector(parameters, lambda reason: InvalidSelector(f"The parameter {reason}."))

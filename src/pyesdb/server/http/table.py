@@ -26,10 +26,10 @@ from pyesdb.server.http.routes import (
 )
 from pyesdb.server.http.routing import PREFIX, Route, Routes
 
-_own = Routes("Server")
+_openapi_routes = Routes("Server")
 
 
-@_own.add("GET", "/openapi.json", right="none")
+@_openapi_routes.add("GET", "/openapi.json", right="none")
 async def get_openapi(request: Request) -> dict[str, Any]:
     """Return the OpenAPI document of this API."""
     mount = request.scope.get("root_path", "")
@@ -39,7 +39,7 @@ async def get_openapi(request: Request) -> dict[str, Any]:
 
 ROUTES: list[Route] = [
     *about.routes,
-    *_own,
+    *_openapi_routes,
     *stores.routes,
     *contents.routes,
     *copies.routes,

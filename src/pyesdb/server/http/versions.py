@@ -24,8 +24,8 @@ from pyesdb.server.http.routing import Failure
 ETAG = {"ETag": "The version of the stream, for `If-Match`. A missing stream has none."}
 _ETAG = re.compile(r'(?:W/)?"([0-9]{1,19})\.([0-9]{1,18})(?:[-;:]+[a-z]+)*"')
 """A proxy that compresses a response makes its ETag weak, or appends the name of the encoding."""
-_FAILED = WrongExpectedVersion, StreamDeleted, StreamNotFound
-PRECONDITION_ERRORS: list[Failure] = [(kind, 412) for kind in (*_FAILED, HistoryChanged)]
+_VERSION_CONFLICTS = WrongExpectedVersion, StreamDeleted, StreamNotFound
+PRECONDITION_ERRORS: list[Failure] = [(kind, 412) for kind in (*_VERSION_CONFLICTS, HistoryChanged)]
 
 
 class Conditional(Keyed, kw_only=True):
@@ -73,7 +73,7 @@ class Conditional(Keyed, kw_only=True):
         """Give a conflict the status 412 if a header has caused it."""
         try:
             yield
-        except _FAILED as error:
+        except _VERSION_CONFLICTS as error:
             if self.if_match or self.if_none_match:
                 with_status(error, 412)
             raise

@@ -59,7 +59,7 @@ class History:
     """Series that are sampled together. Times are seconds since 1970. It is not thread-safe."""
 
     def __init__(self, now: float) -> None:
-        self.began = self.now = self._before = now
+        self.began = self.now = self._previous_time = now
         """The times of the first sample, the last one, and the one before it."""
         self._rings: OrderedDict[Hashable, _Ring] = OrderedDict()
         """Ordered by their last change."""
@@ -68,25 +68,29 @@ class History:
 
     def advance(self, now: float) -> None:
         """Begin a sample, which must be later than the last one."""
-        self._before, self.now = self.now, now
+        self._previous_time, self.now = self.now, now
 
     def record(self, key: Hashable, old: float, new: float) -> None:
         """Record the value of a series in this sample. `old` is its value in the last sample."""
-        if old == new or self.now == self._before:
+        if old == new or self.now == self._previous_time:
             return
         ring = self._rings.get(key)
         if ring is None:
-            since = min(self._lost_until, self._before)
+            since = min(self._lost_until, self._previous_time)
             if not self._make_room():
                 self._lost_until = self.now
                 return
-            ring = self._rings[key] = _Ring(old, self._before, since)
-        ring.change(old, new, self._before, self.now)
+            ring = self._rings[key] = _Ring(old, self._previous_time, since)
+        ring.change(old, new, self._previous_time, self.now)
         self._rings.move_to_end(key)
 
     def per_minute(self, growth: float) -> float | None:
         """Convert the growth since the last sample into a rate."""
-        return growth * 60 / (self.now - self._before) if self.now > self._before else None
+        return (
+            growth * 60 / (self.now - self._previous_time)
+            if self.now > self._previous_time
+            else None
+        )
 
     def _make_room(self) -> bool:
         if len(self._rings) < RINGS_MAX:
@@ -109,21 +113,23 @@ class History:
         step, steps = PERIODS[period]
         last = _step_of(self.now, step)
         constants: list[float] = []
-        changing: list[array[float]] = []
+        value_arrays: list[array[float]] = []
         since = max(since, self.began)
         for key, value in series:
             ring = self._rings.get(key)
             since = max(since, self._lost_until if ring is None else ring.since)
-            unchanged = steps if ring is None else last - _step_of(ring.changed, step)
-            if ring is None or unchanged >= steps:
+            unchanged_steps = steps if ring is None else last - _step_of(ring.changed, step)
+            if ring is None or unchanged_steps >= steps:
                 constants.append(value)
             else:
-                rest = array("d", [value]) * (unchanged + 1)
-                changing.append(ring.values[period][unchanged:] + rest)
-        if constants or not changing:
-            changing.append(array("d", [combine(constants or [0.0])]) * (steps + 1))
+                rest = array("d", [value]) * (unchanged_steps + 1)
+                value_arrays.append(ring.values[period][unchanged_steps:] + rest)
+        if constants or not value_arrays:
+            value_arrays.append(array("d", [combine(constants or [0.0])]) * (steps + 1))
         values = list(
-            changing[0] if len(changing) == 1 else map(combine, zip(*changing, strict=True))
+            value_arrays[0]
+            if len(value_arrays) == 1
+            else map(combine, zip(*value_arrays, strict=True))
         )
         return Trace((last - steps + 1) * step, step, values, since, self.now)
 
@@ -148,10 +154,10 @@ class Trace:
 
     def levels(self, offset: float = 0.0) -> Curve:
         """Return the value at the end of each step."""
-        known = enumerate(self.values[1:], 1)
+        step_values = enumerate(self.values[1:], 1)
         start, step = self._start, self._step
         return self.curve(
-            [v + offset if start + step * n >= self._since else None for n, v in known]
+            [v + offset if start + step * n >= self._since else None for n, v in step_values]
         )
 
     def rates(self) -> Curve:

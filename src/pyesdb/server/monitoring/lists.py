@@ -27,9 +27,9 @@ if TYPE_CHECKING:
     from pyesdb.server.monitoring.history import Trace
 
 ATTENTION_MAX = 20
-"""The most problems that the totals, or a row, describe."""
+"""The maximum number of problems in the totals or in a row."""
 WORDS_MAX = 10
-"""The most words of a search. Each is compared with every row."""
+"""The maximum number of words in a search. Each word is compared with every row."""
 _WORST_FIRST = ("failed", "nodes", "disk", "parked", "limit", "behind")
 _STATUS_ORDER = (StoreStatus.FAILED, StoreStatus.STARTING, StoreStatus.FROZEN, StoreStatus.RUNNING)
 
@@ -44,13 +44,15 @@ _STORE_FIGURE: dict[m.StoreOrder, Callable[[SampledStore], float]] = {
     "last_event": lambda store: _last_event(store),  # noqa: PLW0108  (defined below)
 }
 _SUBSCRIPTION_FIGURE: dict[m.SubscriptionOrder, Callable[[SampledSubscription], float]] = {
-    "attention": lambda one: _severity(one.attention[0])[0] if one.attention else len(_WORST_FIRST),
+    "attention": lambda subscription: (
+        _severity(subscription.attention[0])[0] if subscription.attention else len(_WORST_FIRST)
+    ),
     "store": lambda _: 0,
     "name": lambda _: 0,
-    "lag": lambda one: one.figures.lag,
-    "lag_s": lambda one: one.lag_s,
-    "in_flight": lambda one: one.figures.in_flight,
-    "parked": lambda one: one.figures.parked,
+    "lag": lambda subscription: subscription.figures.lag,
+    "lag_s": lambda subscription: subscription.lag_s,
+    "in_flight": lambda subscription: subscription.figures.in_flight,
+    "parked": lambda subscription: subscription.figures.parked,
 }
 
 
@@ -62,7 +64,7 @@ def _severity(problem: m.Attention) -> tuple[int, int, str, str]:
     return _WORST_FIRST.index(problem.kind), -problem.value, problem.store_id, problem.subscription
 
 
-def _words(search: str) -> list[str]:
+def _search_words(search: str) -> list[str]:
     words = search.casefold().split()
     check_int(len(words), "the number of words of a search", most=WORDS_MAX)
     return words
@@ -91,40 +93,42 @@ class Lists:
             case m.ListSubscriptionRows():
                 return self.subscriptions(request)
 
-    def _visible(self, store_id: str | None = None) -> list[SampledStore]:
+    def _visible_stores(self, store_id: str | None = None) -> list[SampledStore]:
         sees = self._identity.sees
         if store_id is None:
             return self._sampler.stores(bool if self._identity.sees_all else sees)
         return self._sampler.stores(lambda other: other == store_id and sees(other))
 
-    def _worst(self, problems: Iterable[m.Attention]) -> list[m.Attention]:
+    def _worst_problems(self, problems: Iterable[m.Attention]) -> list[m.Attention]:
         return [
-            replace(one, detail=self._hide_paths(one.detail)) if one.kind == "failed" else one
-            for one in sorted(problems, key=_severity)[:ATTENTION_MAX]
+            replace(problem, detail=self._hide_paths(problem.detail))
+            if problem.kind == "failed"
+            else problem
+            for problem in sorted(problems, key=_severity)[:ATTENTION_MAX]
         ]
 
     # -- stores
 
     def stores(self, request: m.ListStoreRows) -> m.StoreList:
         """Return a page of stores."""
-        sampler, found = self._sampler, self._visible(request.store_id)
+        sampler, stores = self._sampler, self._visible_stores(request.store_id)
         if request.prefix:
-            found = [store for store in found if store.record.store_id.startswith(request.prefix)]
+            stores = [store for store in stores if store.record.store_id.startswith(request.prefix)]
         if tags := set(request.tags):
-            found = [store for store in found if tags.issubset(store.settings.get("tags", ()))]
-        if words := _words(request.search):
-            found = [store for store in found if _has_all(words, *_texts(store))]
-        is_fresh = sampler.refresh(found)
+            stores = [store for store in stores if tags.issubset(store.settings.get("tags", ()))]
+        if words := _search_words(request.search):
+            stores = [store for store in stores if _has_all(words, *_searchable_texts(store))]
+        is_fresh = sampler.refresh(stores)
         with sampler.mutex:
-            found = _shown(found, request)
-            figure = _STORE_FIGURE[request.sort]
-            keyed = (((figure(store), store.record.store_id, ""), store) for store in found)
-            page, following = page_of(keyed, request)
+            stores = _filter_stores(stores, request)
+            sort_value = _STORE_FIGURE[request.sort]
+            keyed = (((sort_value(store), store.record.store_id, ""), store) for store in stores)
+            page, next_page = page_of(keyed, request)
         if not is_fresh:
             sampler.refresh(page)
         with sampler.mutex:
             rows = [self._store_row(store, request.period) for store in page]
-        return m.StoreList(rows, len(found), following)
+        return m.StoreList(rows, len(stores), next_page)
 
     def _store_row(self, store: SampledStore, period: m.Period | None) -> m.StoreRow:
         record, sample, figures = store.record, store.sample, store.sample.figures
@@ -146,9 +150,9 @@ class Lists:
             last_event=sample.last_event,
             rate=store.rate,
             subscriptions=sample.subscription_count,
-            parked=sum([one.parked for one in figures.subscriptions]),
+            parked=sum([subscription.parked for subscription in figures.subscriptions]),
             lag_s=store.lag_s,
-            attention=self._worst(store.attention),
+            attention=self._worst_problems(store.attention),
             rates=period and self._trace(store, ("position",), _position(store), period).rates(),
         )
 
@@ -164,15 +168,15 @@ class Lists:
 
     def totals(self, request: m.SumUpStores) -> m.Totals:
         """Return the totals of the visible stores."""
-        sampler, identity, stores = self._sampler, self._identity, self._visible()
+        sampler, identity, stores = self._sampler, self._identity, self._visible_stores()
         node = sampler.database.node
         trashed = sum([identity.sees(record.store_id) for record in node.catalog.trash()])
-        disk_free, problems = self._of_server() if identity.sees_all else (None, [])
+        disk_free, problems = self._check_server() if identity.sees_all else (None, [])
         sampler.refresh(stores)
         with sampler.mutex:
             problems += [problem for store in stores for problem in store.attention]
             rates = [store.rate for store in stores if store.rate is not None]
-            latest = max(stores, key=lambda store: store.lag_s, default=None)
+            most_lagging = max(stores, key=lambda store: store.lag_s, default=None)
             return m.Totals(
                 stores=len(stores),
                 statuses=dict(Counter([store.status for store in stores])),
@@ -183,47 +187,60 @@ class Lists:
                 file_bytes=sum([store.sample.figures.file_bytes for store in stores]),
                 disk_free=disk_free,
                 rate=sum(rates) if rates else None,
-                lag_s=latest.lag_s if latest else 0.0,
-                lag_store=latest.record.store_id if latest and latest.lag_s else "",
+                lag_s=most_lagging.lag_s if most_lagging else 0.0,
+                lag_store=most_lagging.record.store_id
+                if most_lagging and most_lagging.lag_s
+                else "",
                 subscriptions=sum([store.sample.subscription_count for store in stores]),
                 subscriptions_in_trouble=len(
-                    {(one.store_id, one.subscription) for one in problems if one.subscription}
+                    {
+                        (problem.store_id, problem.subscription)
+                        for problem in problems
+                        if problem.subscription
+                    }
                 ),
-                attention=self._worst(problems),
+                attention=self._worst_problems(problems),
                 attention_total=len(problems),
                 curves=request.period and self._total_curves(stores, request.period),
             )
 
-    def _of_server(self) -> tuple[int, list[m.Attention]]:
+    def _check_server(self) -> tuple[int, list[m.Attention]]:
         """Return the free bytes of the disk, and the problems that concern all stores."""
-        disk, found = shutil.disk_usage(self._sampler.database.node.base), list[m.Attention]()
+        disk, problems = shutil.disk_usage(self._sampler.database.node.base), list[m.Attention]()
         if disk.free < (1 - NEARLY_FULL) * (disk.used + disk.free):
-            found.append(m.Attention("disk", value=disk.free, limit=disk.total))
+            problems.append(m.Attention("disk", value=disk.free, limit=disk.total))
         if unreachable := self._sampler.meter.unreachable:
-            found.append(m.Attention("nodes", value=unreachable))
-        return disk.free, found
+            problems.append(m.Attention("nodes", value=unreachable))
+        return disk.free, problems
 
     def _total_curves(self, stores: list[SampledStore], period: m.Period) -> m.TotalCurves:
+        """Return the history of the totals.
+
+        For a token that sees only some stores, this sums their rings, so a removed store also
+        disappears from the history.
+        """
         sampler = self._sampler
-        known = [(one.record.incarnation, one.recorded) for one in stores if one.recorded]
+        recorded = [
+            (store.record.incarnation, store.recorded) for store in stores if store.recorded
+        ]
         traces: list[Trace] = []
         levels: list[m.Curve] = []
         for name in STORE_SERIES:
             if self._identity.sees_all:
                 trace = sampler.overall_trace(name, period)
             else:
-                series = [((key, name), getattr(figures, name)) for key, figures in known]
+                series = [((key, name), getattr(figures, name)) for key, figures in recorded]
                 trace = sampler.history.trace(series, period, since=sampler.known_since)
-            total = sum([getattr(figures, name) for _, figures in known])
+            total = sum([getattr(figures, name) for _, figures in recorded])
             traces.append(trace)
             levels.append(trace.levels(total - trace.values[-1]))
         if self._identity.sees_all:
             lag = sampler.overall_trace("lag_s", period)
         else:
             lags = [
-                ((store.record.incarnation, name, 1), one.lag_s)
+                ((store.record.incarnation, name, 1), subscription.lag_s)
                 for store in stores
-                for name, one in store.recorded_subscriptions.items()
+                for name, subscription in store.recorded_subscriptions.items()
             ]
             lag = sampler.history.trace(lags, period, max, since=sampler.known_since)
         appended = round(traces[0].growth)
@@ -233,22 +250,22 @@ class Lists:
 
     def subscriptions(self, request: m.ListSubscriptionRows) -> m.SubscriptionList:
         """Return a page of subscriptions."""
-        sampler, stores = self._sampler, self._visible(request.store_id)
-        words, figure = _words(request.search), _SUBSCRIPTION_FIGURE[request.sort]
+        sampler, stores = self._sampler, self._visible_stores(request.store_id)
+        words, sort_value = _search_words(request.search), _SUBSCRIPTION_FIGURE[request.sort]
         is_fresh = sampler.refresh(stores)
         keyed: list[tuple[Key, tuple[SampledStore, str]]] = []
         with sampler.mutex:
             for store in stores:
                 store_id = store.record.store_id
-                for name, one in store.subscriptions.items():
+                for name, subscription in store.subscriptions.items():
                     if (
                         request.name in (None, name)
-                        and (request.show == "all" or one.attention)
+                        and (request.show == "all" or subscription.attention)
                         and (not words or _has_all(words, store_id, name))
                     ):
                         names = (name, store_id) if request.sort == "name" else (store_id, name)
-                        keyed.append(((figure(one), *names), (store, name)))
-        page, following = page_of(keyed, request)
+                        keyed.append(((sort_value(subscription), *names), (store, name)))
+        page, next_page = page_of(keyed, request)
         if not is_fresh:
             sampler.refresh(list({store: None for store, _ in page}))
         with sampler.mutex:
@@ -258,22 +275,23 @@ class Lists:
                 if name in store.subscriptions
             ]
         samples = [store.sample for store in stores]
-        left_out = sum(one.subscription_count - len(one.subscriptions) for one in samples)
-        return m.SubscriptionList(rows, len(keyed), following, left_out)
+        omitted = sum(sample.subscription_count - len(sample.subscriptions) for sample in samples)
+        return m.SubscriptionList(rows, len(keyed), next_page, omitted)
 
     def _subscription_row(
         self, store: SampledStore, name: str, period: m.Period | None
     ) -> m.SubscriptionListRow:
-        one, recorded = store.subscriptions[name], store.recorded_subscriptions.get(name)
+        sampled, recorded = store.subscriptions[name], store.recorded_subscriptions.get(name)
         curves = [
             period and self._trace(store, (name, number), value, period).levels()
             for number, value in enumerate(recorded.gauges() if recorded else [None] * 4)
         ]
-        figures = one.figures
+        figures = sampled.figures
         return m.SubscriptionListRow(
-            store.record.store_id, name, one.position, figures.lag, one.lag_s, figures.in_flight,
-            figures.parked, figures.deferred, figures.consumers, one.last_reason, one.attention,
-            curves[0], curves[1], curves[2], curves[3], one.blocked,
+            store.record.store_id, name, sampled.position, figures.lag, sampled.lag_s,
+            figures.in_flight, figures.parked, figures.deferred, figures.consumers,
+            sampled.last_reason, sampled.attention,
+            curves[0], curves[1], curves[2], curves[3], sampled.blocked,
         )  # fmt: skip
 
 
@@ -281,16 +299,20 @@ def _position(store: SampledStore) -> int | None:
     return None if store.recorded is None else store.recorded.position
 
 
-def _texts(store: SampledStore) -> tuple[str, ...]:
+def _searchable_texts(store: SampledStore) -> tuple[str, ...]:
     settings = store.settings
     return store.record.store_id, settings.get("description", ""), *settings.get("tags", ())
 
 
-def _shown(stores: list[SampledStore], request: m.ListStoreRows) -> list[SampledStore]:
+def _filter_stores(stores: list[SampledStore], request: m.ListStoreRows) -> list[SampledStore]:
     if request.show == "all":
         return stores
     if request.show == "attention":
         return [store for store in stores if store.attention]
     step, steps = PERIODS[request.period or "1h"]
-    since, wanted = now() - step * steps, request.show == "active"
-    return [one for one in stores if one.sample.is_read and (_last_event(one) > since) == wanted]
+    since, show_active = now() - step * steps, request.show == "active"
+    return [
+        store
+        for store in stores
+        if store.sample.is_read and (_last_event(store) > since) == show_active
+    ]

@@ -16,10 +16,14 @@ _LOGGERS = {"pyesdb": logging.INFO, "uvicorn": logging.ERROR, "websockets": logg
 
 uvicorn logs a warning for each invalid HTTP request, which would let any client flood the output.
 """
-_OWN = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}
+_STANDARD_FIELDS = frozenset(logging.makeLogRecord({}).__dict__) | {
+    "message",
+    "asctime",
+    "taskName",
+}
 
 
-def _when(record: logging.LogRecord) -> str:
+def _format_time(record: logging.LogRecord) -> str:
     return datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
 
 
@@ -28,7 +32,9 @@ class Text(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """See logging.Formatter."""
-        text = f"{_when(record)} {record.levelname.lower()}: {_one_line(record.getMessage())}"
+        text = (
+            f"{_format_time(record)} {record.levelname.lower()}: {_one_line(record.getMessage())}"
+        )
         return f"{text}\n{self.formatException(record.exc_info)}" if record.exc_info else text
 
 
@@ -37,16 +43,16 @@ class Json(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """See logging.Formatter."""
-        found: dict[str, Any] = {
-            "time": _when(record),
+        fields: dict[str, Any] = {
+            "time": _format_time(record),
             "level": record.levelname.lower(),
             "logger": record.name,
             "message": record.getMessage(),
-            **{name: value for name, value in vars(record).items() if name not in _OWN},
+            **{name: value for name, value in vars(record).items() if name not in _STANDARD_FIELDS},
         }
         if record.exc_info:
-            found["error"] = self.formatException(record.exc_info)
-        return json.dumps(found, default=str)
+            fields["error"] = self.formatException(record.exc_info)
+        return json.dumps(fields, default=str)
 
 
 def _one_line(text: str) -> str:
@@ -59,13 +65,13 @@ def logging_to_stderr(form: Form) -> Generator[None]:
     """Write the records of the server to stderr, until the end of the block."""
     handler = logging.StreamHandler()
     handler.setFormatter(Json() if form == "json" else Text())
-    before = {name: logging.getLogger(name).level for name in _LOGGERS}
+    previous_levels = {name: logging.getLogger(name).level for name in _LOGGERS}
     for name, level in _LOGGERS.items():
         logging.getLogger(name).setLevel(level)
         logging.getLogger(name).addHandler(handler)
     try:
         yield
     finally:
-        for name, level in before.items():
+        for name, level in previous_levels.items():
             logging.getLogger(name).setLevel(level)
             logging.getLogger(name).removeHandler(handler)

@@ -76,7 +76,7 @@ class Meter:
         certificate: Callable[[], CertificateState | None] = lambda: None,
         backups: Mapping[str, float] | None = None,
     ) -> None:
-        self._found = stores
+        self._known_stores = stores
         self._tracer = tracer()
         self.connected: set[ListedClient] = set()
         self.connections = 0
@@ -114,14 +114,14 @@ class Meter:
         if code:
             calls.failed += 1
             self.errors[code] += 1
-        own = self.stores.get(store_id)
-        if own is None:
-            if store_id not in self._found or len(self.stores) >= STORES_MAX:
+        store_calls = self.stores.get(store_id)
+        if store_calls is None:
+            if store_id not in self._known_stores or len(self.stores) >= STORES_MAX:
                 return
-            own = self.stores[store_id] = {}
-        calls = own.get(operation)
+            store_calls = self.stores[store_id] = {}
+        calls = store_calls.get(operation)
         if calls is None:
-            calls = own[operation] = _Calls()
+            calls = store_calls[operation] = _Calls()
         calls.count += 1
         calls.seconds += seconds
         if code:
@@ -133,14 +133,14 @@ class Meter:
 
     def operations(self) -> list[OperationFigures]:
         """From any thread: return the calls of each kind, with their durations."""
-        found: list[OperationFigures] = []
+        rows: list[OperationFigures] = []
         for name, calls in sorted(self.calls.copy().items()):
             counts = list(accumulate(self.latency.get(name, ())))
             if calls.count and counts:
                 bound = (*_BOUNDS, None)[bisect_left(counts, 0.99 * counts[-1])]
                 mean = calls.seconds / calls.count
-                found.append(OperationFigures(name, calls.count, calls.failed, mean, bound))
-        return found
+                rows.append(OperationFigures(name, calls.count, calls.failed, mean, bound))
+        return rows
 
     def forget(self, existing: Collection[str]) -> None:
         """Drop the counts of stores that were removed."""
@@ -154,15 +154,17 @@ def answer(
     """Return the /metrics response for a client, and its content type. May take seconds."""
     from prometheus_client.exposition import choose_encoder
 
-    own = database.figures(identity.sees)
+    stores = database.figures(identity.sees)
     clients = census = budget = None
     if identity.sees_all:
-        meter.forget({store.store_id for store in own})
+        meter.forget({store.store_id for store in stores})
         clients = len(meter.connected)
         census = take_census(database.node.periods, database.node.catalog)
         budget = database.node.opened.budget
     encode, content_type = choose_encoder(accept)
-    metrics: Any = Metrics(meter, own, str(database), clients=clients, census=census, budget=budget)
+    metrics: Any = Metrics(
+        meter, stores, str(database), clients=clients, census=census, budget=budget
+    )
     return encode(metrics), content_type
 
 
@@ -192,63 +194,65 @@ class Metrics:
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics that the reader may see."""
-        shown = _shown(self._figures, self._meter)
-        yield from _of_stores(shown)
+        stores = _stores_with_series(self._figures, self._meter)
+        yield from _store_metrics(stores)
         if self._meter.backups is not None:
-            yield _of_backups(shown, self._meter.backups)
-        yield from _of_calls(shown, self._meter)
-        yield from _of_subscriptions(shown)
+            yield _backup_metric(stores, self._meter.backups)
+        yield from _call_metrics(stores, self._meter)
+        yield from _subscription_metrics(stores)
         if self._clients is not None:
-            yield from _of_server(self._figures, self._meter, self._base, self._clients)
+            yield from _server_metrics(self._figures, self._meter, self._base, self._clients)
         if self._budget is not None:
-            yield from _of_open_stores(self._budget)
+            yield from _open_store_metrics(self._budget)
         if self._census is not None:
-            yield from _of_raft_groups(shown, self._census)
+            yield from _raft_group_metrics(stores, self._census)
 
 
-def _of_raft_groups(shown: list[StoreFigures], census: Census) -> Iterator[Metric]:
+def _raft_group_metrics(stores: list[StoreFigures], census: Census) -> Iterator[Metric]:
     from prometheus_client.core import GaugeMetricFamily
 
-    about = "Stores of the cluster that are awake, and so have a Raft group."
-    yield GaugeMetricFamily("pyesdb_stores_awake", about, len(census.kinds))
-    about = "Awake stores of the cluster that share their Raft group."
-    yield GaugeMetricFamily("pyesdb_stores_sharing", about, census.sharing)
-    about = "Shared streams that take new stores (listed), or wait for their deletion (retired)."
-    streams = GaugeMetricFamily("pyesdb_shared_streams", about, labels=["state"])
+    help_text = "Stores of the cluster that are awake, and so have a Raft group."
+    yield GaugeMetricFamily("pyesdb_stores_awake", help_text, len(census.kinds))
+    help_text = "Awake stores of the cluster that share their Raft group."
+    yield GaugeMetricFamily("pyesdb_stores_sharing", help_text, census.sharing)
+    help_text = (
+        "Shared streams that take new stores (listed), or wait for their deletion (retired)."
+    )
+    streams = GaugeMetricFamily("pyesdb_shared_streams", help_text, labels=["state"])
     streams.add_metric(["listed"], census.listed)
     streams.add_metric(["retired"], census.retired)
     yield streams
-    about = "The kind of Raft group that a store has now: own, shared, or none while it sleeps."
-    kinds = GaugeMetricFamily("pyesdb_store_raft_group", about, labels=["store", "kind"])
-    for store in shown:
+    help_text = "The kind of Raft group that a store has now: own, shared, or none while it sleeps."
+    kinds = GaugeMetricFamily("pyesdb_store_raft_group", help_text, labels=["store", "kind"])
+    for store in stores:
         kinds.add_metric([store.store_id, census.kinds.get(store.store_id, "none")], 1)
     yield kinds
 
 
-def _shown(figures: list[StoreFigures], meter: Meter) -> list[StoreFigures]:
+def _stores_with_series(figures: list[StoreFigures], meter: Meter) -> list[StoreFigures]:
     """Return the stores that get their own series."""
     if len(figures) <= STORES_MAX:
         return figures
     return sorted(figures, key=lambda f: (f.store_id not in meter.stores, f.store_id))[:STORES_MAX]
 
 
-def _of_stores(shown: list[StoreFigures]) -> Iterator[Metric]:
+def _store_metrics(stores: list[StoreFigures]) -> Iterator[Metric]:
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
     stored = CounterMetricFamily(
         "pyesdb_store_events_stored", "Events ever stored, by any process.", labels=["store"]
     )
-    for store in shown:
+    for store in stores:
         stored.add_metric([store.store_id], store.position)
     yield stored
-    for name, (about, value) in _GAUGES.items():
-        gauge = GaugeMetricFamily(f"pyesdb_store_{name}", about, labels=["store"])
-        for store in shown:
+    for name, (help_text, value) in _GAUGES.items():
+        gauge = GaugeMetricFamily(f"pyesdb_store_{name}", help_text, labels=["store"])
+        for store in stores:
             gauge.add_metric([store.store_id], value(store))
         yield gauge
 
 
-def _of_backups(shown: list[StoreFigures], backups: Mapping[str, float]) -> Metric:
+def _backup_metric(stores: list[StoreFigures], backups: Mapping[str, float]) -> Metric:
     from prometheus_client.core import GaugeMetricFamily
 
     newest = GaugeMetricFamily(
@@ -256,12 +260,12 @@ def _of_backups(shown: list[StoreFigures], backups: Mapping[str, float]) -> Metr
         "When the newest backup was begun; 0: there is none.",
         labels=["store"],
     )
-    for store in shown:
+    for store in stores:
         newest.add_metric([store.store_id], backups.get(store.store_id, 0.0))
     return newest
 
 
-def _of_calls(shown: list[StoreFigures], meter: Meter) -> Iterator[Metric]:
+def _call_metrics(stores: list[StoreFigures], meter: Meter) -> Iterator[Metric]:
     from prometheus_client.core import CounterMetricFamily, SummaryMetricFamily
 
     labels = ["store", "operation"]
@@ -271,7 +275,7 @@ def _of_calls(shown: list[StoreFigures], meter: Meter) -> Iterator[Metric]:
     failed = CounterMetricFamily(
         "pyesdb_store_calls_failed", "Calls of clients that ended with an error.", labels=labels
     )
-    for store in shown:
+    for store in stores:
         for operation, calls in sorted(meter.stores.get(store.store_id, {}).items()):
             seconds.add_metric([store.store_id, operation], calls.count, calls.seconds)
             failed.add_metric([store.store_id, operation], calls.failed)
@@ -279,35 +283,37 @@ def _of_calls(shown: list[StoreFigures], meter: Meter) -> Iterator[Metric]:
     yield failed
 
 
-def _of_subscriptions(shown: list[StoreFigures]) -> Iterator[Metric]:
+def _subscription_metrics(stores: list[StoreFigures]) -> Iterator[Metric]:
     from prometheus_client.core import GaugeMetricFamily
 
     labels = ["store", "subscription"]
-    names = {
+    help_texts = {
         "lag": "Events and positions that are not delivered yet.",
         "in_flight": "Events that consumers have.",
         "parked": "Events that could not be handled.",
         "deferred": "Events that are to be delivered again at a later time.",
         "consumers": "Consumers that have events.",
     }
-    pairs = [(store.store_id, found) for store in shown for found in store.subscriptions]
-    for name, about in names.items():
-        gauge = GaugeMetricFamily(f"pyesdb_subscription_{name}", about, labels=labels)
-        for store_id, found in pairs[:SUBSCRIPTIONS_MAX]:
-            gauge.add_metric([store_id, found.name], getattr(found, name))
+    pairs = [
+        (store.store_id, subscription) for store in stores for subscription in store.subscriptions
+    ]
+    for name, help_text in help_texts.items():
+        gauge = GaugeMetricFamily(f"pyesdb_subscription_{name}", help_text, labels=labels)
+        for store_id, subscription in pairs[:SUBSCRIPTIONS_MAX]:
+            gauge.add_metric([store_id, subscription.name], getattr(subscription, name))
         yield gauge
     gauge = GaugeMetricFamily(
         "pyesdb_subscription_next_deferred_timestamp_seconds",
         "When the first deferred event is due. It stays in the past if no consumer claims it.",
         labels=labels,
     )
-    for store_id, found in pairs[:SUBSCRIPTIONS_MAX]:
-        if found.next_deferred is not None:
-            gauge.add_metric([store_id, found.name], found.next_deferred.timestamp())
+    for store_id, subscription in pairs[:SUBSCRIPTIONS_MAX]:
+        if subscription.next_deferred is not None:
+            gauge.add_metric([store_id, subscription.name], subscription.next_deferred.timestamp())
     yield gauge
 
 
-def _of_open_stores(budget: Budget) -> Iterator[Metric]:
+def _open_store_metrics(budget: Budget) -> Iterator[Metric]:
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
     used = budget.used
@@ -326,7 +332,7 @@ def _of_open_stores(budget: Budget) -> Iterator[Metric]:
     yield evictions
 
 
-def _of_server(
+def _server_metrics(
     figures: list[StoreFigures], meter: Meter, base: str, clients: int
 ) -> Iterator[Metric]:
     from prometheus_client import ProcessCollector
@@ -348,8 +354,8 @@ def _of_server(
         "pyesdb_connections_opened", "Connections of clients.", meter.connections
     )
     if meter.unreachable is not None:
-        about = "Nodes that this one does not hear; one more while this node is impaired."
-        yield GaugeMetricFamily("pyesdb_nodes_unheard", about, meter.unreachable)
+        help_text = "Nodes that this one does not hear; one more while this node is impaired."
+        yield GaugeMetricFamily("pyesdb_nodes_unheard", help_text, meter.unreachable)
     if (certificate := meter.certificate()) is not None:
         yield GaugeMetricFamily(
             "pyesdb_certificate_expiry_timestamp_seconds",

@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Key = tuple[float, str, str]
-"""The figure to sort by (0 to sort by name), and two names that make the key unique."""
+"""The value to sort by (0 to sort by name), and two names that make the key unique."""
 
 _BY_NAME = ("id", "store", "name")
-_position = msgspec.json.Decoder(tuple[str, bool, Key])
+_cursor_decoder = msgspec.json.Decoder(tuple[str, bool, Key])
 
 
 def page_of(
@@ -30,7 +30,7 @@ def page_of(
 ) -> tuple[list[T], str | None]:
     """Return the items of a page, and the `after` of the next page.
 
-    Items with equal figures are in the order of their names, in both directions. Only one page of
+    Items with equal values are in the order of their names, in both directions. Only one page of
     keys is kept, because thousands of new tuples would start a full garbage collection.
     """
     limit = check_int(request.limit, "limit", least=1, most=ROWS_MAX)
@@ -41,17 +41,17 @@ def page_of(
         after = _decode(request)
         keyed = (pair for pair in keyed if (pair[0] < after if reverse else pair[0] > after))
     page = (heapq.nlargest if reverse else heapq.nsmallest)(limit + 1, keyed, key=itemgetter(0))
-    following = None
+    next_page = None
     if len(page) > limit:
         page.pop()
         encoded = msgspec.json.encode((request.sort, request.descending, page[-1][0]))
-        following = urlsafe_b64encode(encoded).decode().rstrip("=")
-    return [item for _, item in page], following
+        next_page = urlsafe_b64encode(encoded).decode().rstrip("=")
+    return [item for _, item in page], next_page
 
 
 def _decode(request: ListStoreRows | ListSubscriptionRows) -> Key:
     try:
-        sort, descending, key = _position.decode(urlsafe_b64decode(request.after + "=="))
+        sort, descending, key = _cursor_decoder.decode(urlsafe_b64decode(request.after + "=="))
     except (msgspec.MsgspecError, ValueError):
         pass
     else:

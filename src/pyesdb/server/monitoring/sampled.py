@@ -40,7 +40,7 @@ class SampledSubscription:
         self.last_reason = last_reason
         self.blocked = blocked
         self.moved: datetime | None = None
-        """When a sample first showed it at this position."""
+        """When a sample first showed the subscription at this position."""
         self.attention: list[Attention] = []
 
     def gauges(self) -> tuple[float, float, float, float]:
@@ -64,15 +64,15 @@ class SampledStore:
         self.lag_s = 0.0
         self.attention: list[Attention] = []
         self.recorded: StoreFigures | None = None
-        """The figures that the history ends with. `sample` may be newer."""
+        """The statistics that the history ends with. `sample` may be newer."""
         self.recorded_subscriptions = self.subscriptions
         self.lags_from = inf
-        """From this time on a subscription has lag. A deferred event puts it in the future."""
+        """When a subscription first lags. For a deferred event, this time is in the future."""
         self.since = 0.0
-        """Its history before this time is not known."""
+        """The store's history before this time is not known."""
         self.rate: float | None = None
         self.refresh_after = 0.0
-        """Requests do not sample it again before this monotonic time, because that was slow."""
+        """After a slow sample, requests do not resample the store before this monotonic time."""
         self.describe(record, template)
 
     def describe(self, record: Record, template: Template | None) -> None:
@@ -109,29 +109,35 @@ class SampledStore:
             limit, value = self.settings.get(setting), getattr(figures, field)
             if limit and value >= NEARLY_FULL * limit:
                 attention.append(Attention("limit", store_id, "", value, limit, setting))
-        found: dict[str, SampledSubscription] = {}
-        for own, more in zip(figures.subscriptions, sample.subscriptions, strict=True):
-            since = more.waiting_since.timestamp() if more.waiting_since else inf
+        subscriptions: dict[str, SampledSubscription] = {}
+        for counts, details in zip(figures.subscriptions, sample.subscriptions, strict=True):
+            since = details.waiting_since.timestamp() if details.waiting_since else inf
             lag_s, self.lags_from = max(0.0, now - since), min(self.lags_from, since)
-            one = found[own.name] = SampledSubscription(
-                own, more.position, lag_s, more.last_reason, more.blocked
+            subscription = subscriptions[counts.name] = SampledSubscription(
+                counts, details.position, lag_s, details.last_reason, details.blocked
             )
-            before = self.subscriptions.get(own.name)
-            is_still = before is not None and before.position == one.position
-            one.moved = before.moved if before and is_still else to_datetime(int(now * 1e6))
-            one.attention = _problems(store_id, one, now)
-            attention += one.attention
-        self.subscriptions, self.attention = found, attention
-        self.lag_s = max([one.lag_s for one in found.values()], default=0.0)
+            previous = self.subscriptions.get(counts.name)
+            is_unmoved = previous is not None and previous.position == subscription.position
+            subscription.moved = (
+                previous.moved if previous and is_unmoved else to_datetime(int(now * 1e6))
+            )
+            subscription.attention = _problems(store_id, subscription, now)
+            attention += subscription.attention
+        self.subscriptions, self.attention = subscriptions, attention
+        self.lag_s = max(
+            [subscription.lag_s for subscription in subscriptions.values()], default=0.0
+        )
 
 
-def _problems(store_id: str, one: SampledSubscription, now: float) -> list[Attention]:
-    found: list[Attention] = []
-    name = one.figures.name
-    if one.figures.parked:
-        found.append(Attention("parked", store_id, name, one.figures.parked, 0, one.last_reason))
-    if one.lag_s >= BEHIND_S:
-        is_stuck = one.moved is not None and now - one.moved.timestamp() >= BEHIND_S
-        since = one.moved if is_stuck else None
-        found.append(Attention("behind", store_id, name, int(one.lag_s), since=since))
-    return found
+def _problems(store_id: str, sampled: SampledSubscription, now: float) -> list[Attention]:
+    problems: list[Attention] = []
+    name = sampled.figures.name
+    if sampled.figures.parked:
+        problems.append(
+            Attention("parked", store_id, name, sampled.figures.parked, 0, sampled.last_reason)
+        )
+    if sampled.lag_s >= BEHIND_S:
+        is_stuck = sampled.moved is not None and now - sampled.moved.timestamp() >= BEHIND_S
+        since = sampled.moved if is_stuck else None
+        problems.append(Attention("behind", store_id, name, int(sampled.lag_s), since=since))
+    return problems

@@ -1,4 +1,4 @@
-"""Samples the figures of all stores and of the server on a thread, and records their history.
+"""Samples the statistics of all stores and the server on a thread, and records their history.
 
 Invariants:
 - The table of stores follows the catalog at each request, so it never waits for a sample.
@@ -29,11 +29,14 @@ if TYPE_CHECKING:
     from pyesdb.server.monitoring.metrics import Meter
 
 EVERY_S, WATCHED_EVERY_S = 15.0, 3.0
-"""The least time between two samples: normally, and for WATCHED_S after a request."""
+"""The minimum time between two samples: normally, and for WATCHED_S after a request."""
 WATCHED_S = 30.0
 SHARE, IDLE_SHARE, HURRIED_SHARE = 0.02, 0.002, 0.3
-"""The part of a core that sampling may take: normally, if nothing changes and no client watches,
-and while a client waits for first reads."""
+"""The share of a core that sampling may use.
+
+IDLE_SHARE applies if nothing changes and no client watches. HURRIED_SHARE applies while a client
+waits for stores that were never read.
+"""
 FIRST_READS_S, HURRIED_FIRST_READS_S = 0.15, 0.5
 """How long one sample may spend on stores that were never read. Each of them must be opened."""
 REFRESH_MAX = 100
@@ -65,14 +68,14 @@ class Sampler:
         """The series of stores and subscriptions."""
         self.overall = History(self.started)
         """The series of the whole server. They are kept apart, so that they are never dropped."""
-        self._last: dict[str, float] = {}
+        self._last_values: dict[str, float] = {}
         """The last value of each overall series."""
         self._changes = dict.fromkeys(STORE_SERIES, 0.0)
-        """By how much all stores together have changed. A first read is not a change."""
+        """The total change of each series over all stores. A store's first read does not count."""
         self._stores: dict[int, SampledStore] = {}
         """By incarnation."""
         self._catalog_position = -1
-        self._asked = -WATCHED_S
+        self._last_request_at = -WATCHED_S
         self._wake = threading.Event()
         self._closed = False
         self._thread = threading.Thread(target=self._run, name="pyesdb-sampler", daemon=True)
@@ -88,10 +91,10 @@ class Sampler:
 
     def stores(self, visible: Callable[[str], bool]) -> list[SampledStore]:
         """Return the visible stores that exist now. Marks the sampler as watched."""
-        if time.monotonic() - self._asked > WATCHED_S:
-            self._asked = time.monotonic()
+        if time.monotonic() - self._last_request_at > WATCHED_S:
+            self._last_request_at = time.monotonic()
             self._wake.set()
-        self._asked = time.monotonic()
+        self._last_request_at = time.monotonic()
         with self.mutex:
             self._follow_catalog()
             return [store for store in self._stores.values() if visible(store.record.store_id)]
@@ -103,10 +106,10 @@ class Sampler:
         """
         if len(stores) > REFRESH_MAX:
             return False
-        cpu_end, end = time.thread_time() + REFRESH_CPU_S, time.monotonic() + REFRESH_S
+        cpu_deadline, deadline = time.thread_time() + REFRESH_CPU_S, time.monotonic() + REFRESH_S
         for store in stores:
             began = time.thread_time()
-            if began > cpu_end or time.monotonic() > end:
+            if began > cpu_deadline or time.monotonic() > deadline:
                 break
             if time.monotonic() < store.refresh_after:
                 continue
@@ -125,7 +128,7 @@ class Sampler:
 
     def overall_trace(self, name: str, period: Period) -> Trace:
         """Return a series of the whole server."""
-        series = [(name, self._last.get(name, 0.0))]
+        series = [(name, self._last_values.get(name, 0.0))]
         return self.overall.trace(series, period, since=self.known_since)
 
     def _follow_catalog(self) -> None:
@@ -134,7 +137,7 @@ class Sampler:
         if position == self._catalog_position:
             return
         templates: dict[str | None, Template | None] = {None: None}
-        found: dict[int, SampledStore] = {}
+        stores: dict[int, SampledStore] = {}
         for record in catalog.records().values():
             if not record.exists:
                 continue
@@ -144,50 +147,50 @@ class Sampler:
             store = self._stores.pop(record.incarnation, None) or SampledStore(record, template)
             if store.record is not record or store.template is not template:
                 store.describe(record, template)
-            found[record.incarnation] = store
+            stores[record.incarnation] = store
         for removed in self._stores.values():
             if removed.recorded is not None:
                 self._changes["events"] -= removed.recorded.events
                 self._changes["file_bytes"] -= removed.recorded.file_bytes
-        self._stores, self._catalog_position = found, position
+        self._stores, self._catalog_position = stores, position
 
     # -- the thread
 
     def _run(self) -> None:
-        ended, cost_s, outcome = time.monotonic(), 0.0, "backlog"
+        last_sample_at, cost_s, outcome = time.monotonic(), 0.0, "backlog"
         while not self._closed:
-            is_watched = time.monotonic() - self._asked < WATCHED_S
-            hurries = is_watched and outcome == "backlog"
-            left_s = ended + pause_s(cost_s, outcome, is_watched=is_watched)
-            left_s -= time.monotonic()
-            if left_s > 0:
-                self._wake.wait(left_s)
+            is_watched = time.monotonic() - self._last_request_at < WATCHED_S
+            is_urgent = is_watched and outcome == "backlog"
+            wait_s = last_sample_at + pause_s(cost_s, outcome, is_watched=is_watched)
+            wait_s -= time.monotonic()
+            if wait_s > 0:
+                self._wake.wait(wait_s)
                 self._wake.clear()
                 continue
             began = time.thread_time()
             try:
-                outcome = self.sample(HURRIED_FIRST_READS_S if hurries else FIRST_READS_S)
+                outcome = self.sample(HURRIED_FIRST_READS_S if is_urgent else FIRST_READS_S)
             except (DatabaseClosed, Ended, Forked):
                 return
             except Exception as error:  # noqa: BLE001  (the next sample may succeed)
                 outcome = "changed"
                 logger.warning("the figures of the stores could not be sampled: %r", error)
-            ended, cost_s = time.monotonic(), time.thread_time() - began
+            last_sample_at, cost_s = time.monotonic(), time.thread_time() - began
 
     def sample(self, first_reads_s: float = FIRST_READS_S) -> Outcome:
-        """Take a sample."""
+        """Take a sample. A node asks the other nodes only if it lacks a replica of some store."""
         samples = self.database.samples.all(self.database.node, first_reads_s=first_reads_s)
-        found = {sample.incarnation: sample for sample in samples}
-        if self._other_nodes and len(found) < self.database.node.catalog.count()[0]:
+        by_incarnation = {sample.incarnation: sample for sample in samples}
+        if self._other_nodes and len(by_incarnation) < self.database.node.catalog.count()[0]:
             others = sorted(self._other_nodes(first_reads_s), key=lambda sample: sample.is_read)
-            found = {sample.incarnation: sample for sample in others} | found
+            by_incarnation = {sample.incarnation: sample for sample in others} | by_incarnation
         disk_free = shutil.disk_usage(self.database.node.base).free
         with self.mutex:
             self._follow_catalog()
             self._advance(now())
             first_reads, changes = 0, 0
             for incarnation, store in self._stores.items():
-                store.update(found.get(incarnation, store.sample), self.history.now)
+                store.update(by_incarnation.get(incarnation, store.sample), self.history.now)
                 if store.sample.is_read:
                     first_reads += store.recorded is None
                     changes += store.recorded is not store.sample.figures
@@ -219,15 +222,19 @@ class Sampler:
             if store.rate is None and store.recorded is not None:  # it has no ring
                 store.rate = history.per_minute(new.position - old.position)
         if store.recorded is not None and store.recorded_subscriptions is not store.subscriptions:
-            for name, one in store.subscriptions.items():
-                before = store.recorded_subscriptions.get(name)
-                pairs = zip(before.gauges() if before else (0, 0, 0, 0), one.gauges(), strict=True)
+            for name, subscription in store.subscriptions.items():
+                previous = store.recorded_subscriptions.get(name)
+                pairs = zip(
+                    previous.gauges() if previous else (0, 0, 0, 0),
+                    subscription.gauges(),
+                    strict=True,
+                )
                 for number, pair in enumerate(pairs):
                     history.record((record.incarnation, name, number), *pair)
         store.recorded, store.recorded_subscriptions = new, store.subscriptions
 
     def _baseline(self, store: SampledStore) -> StoreFigures:
-        """Return the figures of a store before its first sample. A new, empty store had none."""
+        """Return the statistics of a store before its first sample. A new, empty store had none."""
         record, figures = store.record, store.sample.figures
         if record.created / 1e6 > self.history.began and not (record.draft or record.recovered):
             return StoreFigures(record.store_id, figures.status)
@@ -238,14 +245,14 @@ class Sampler:
         calls = list(self.meter.calls.values())
         values = self._changes | {
             "lag_s": max([store.lag_s for store in self._stores.values()], default=0.0),
-            "calls": sum([one.count for one in calls]),
-            "failed": sum([one.failed for one in calls]),
-            "seconds": sum([one.seconds for one in calls]),
+            "calls": sum([operation.count for operation in calls]),
+            "failed": sum([operation.failed for operation in calls]),
+            "seconds": sum([operation.seconds for operation in calls]),
             "disk_free": disk_free,
         }
         for name, value in values.items():
-            self.overall.record(name, self._last.get(name, value), value)
-        self._last = values
+            self.overall.record(name, self._last_values.get(name, value), value)
+        self._last_values = values
 
 
 def pause_s(cost_s: float, outcome: Outcome, *, is_watched: bool) -> float:

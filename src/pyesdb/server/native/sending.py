@@ -63,7 +63,7 @@ class Sender:
         self.out: deque[bytes] = deque()
         self._unflushed: list[bytes] = []
         self._reports: dict[Report, None] = {}
-        self._filled = asyncio.Event()
+        self._has_output = asyncio.Event()
         self._owed = 0
         """Bytes of answers that the client has not read."""
         self._sending: float | None = None
@@ -85,15 +85,15 @@ class Sender:
 
     def result(self, call: ClientCall, encoded: bytes, applied: int) -> None:
         """See `Reply`. A long answer is sent in parts, because messages have a size limit."""
-        n, most = call.sent.n, m.ANSWER_BYTES_MAX
+        n, max_bytes = call.sent.n, m.ANSWER_BYTES_MAX
         del self.calls[n]
-        at = 0
-        while len(encoded) - at > most:
+        offset = 0
+        while len(encoded) - offset > max_bytes:
             self._unflushed.append(
-                m.encode(m.Answer(n, encoded[at : at + most], applied, more=True))
+                m.encode(m.Answer(n, encoded[offset : offset + max_bytes], applied, more=True))
             )
-            at += most
-        self._unflushed.append(m.encode(m.Answer(n, encoded[at:], applied)))
+            offset += max_bytes
+        self._unflushed.append(m.encode(m.Answer(n, encoded[offset:], applied)))
 
     def error(self, call: ClientCall, error: PyesdbError) -> None:
         """See `Reply`."""
@@ -107,7 +107,7 @@ class Sender:
     def changed(self, report: Report) -> None:
         """See `Reply`."""
         self._reports[report] = None
-        self._filled.set()
+        self._has_output.set()
 
     def flush(self) -> None:
         """See `Reply`. Small answers bypass the buffer if it is empty."""
@@ -124,7 +124,7 @@ class Sender:
         if not self._client.closed:
             self.out.append(message)
             self._count_owed(len(message))
-            self._filled.set()
+            self._has_output.set()
 
     def check_room(self) -> None:
         """Pause receiving if the client is not reading or exceeds its limits. Otherwise resume."""
@@ -135,13 +135,16 @@ class Sender:
 
     def is_stuck(self, now: float) -> bool:
         """True if the client has read nothing for too long. A partial read counts as progress."""
-        before, self._unsent = self._unsent, self.direct.unsent_bytes() if self.direct else 0
-        if self._sending is not None and self._unsent < before:
+        previous, self._unsent = self._unsent, self.direct.unsent_bytes() if self.direct else 0
+        if self._sending is not None and self._unsent < previous:
             self._sending = now
         return self._sending is not None and now > self._sending + limits.CLIENT_READ_MAX_S
 
     async def write(self, send: Callable[[bytes], Awaitable[None]]) -> None:
-        """Send the buffered messages until cancelled."""
+        """Send the buffered messages until cancelled.
+
+        An empty frame follows each large frame, so that the count of unread bytes is exact.
+        """
         while True:
             frame, size = await self._next_frame()
             self._sending = self._client.loop.time()
@@ -154,15 +157,15 @@ class Sender:
     async def _next_frame(self) -> tuple[bytes, int]:
         """Return the next frame, and the size of the answers in it."""
         while not self.out and not self._reports:
-            self._filled.clear()
-            await self._filled.wait()
+            self._has_output.clear()
+            await self._has_output.wait()
         reports, self._reports = self._reports, {}
-        part = [m.encode(changed) for report in reports if (changed := report()) is not None]
+        messages = [m.encode(changed) for report in reports if (changed := report()) is not None]
         size = 0
         while self.out and (not size or size + len(self.out[0]) <= PART_BYTES):
             size += len(self.out[0])
-            part.append(self.out.popleft())
-        return m.frame(part), size
+            messages.append(self.out.popleft())
+        return m.frame(messages), size
 
     def _was_read(self, size: int) -> None:
         self._count_owed(-size)

@@ -30,9 +30,9 @@ AT_ONCE = 64
 """A message with more calls than this is handled by a task, which can yield to other clients."""
 _LIST_OF_ONE = b"\x91"
 """The first byte of a message with one call. If that call is large, a thread decodes its body."""
-_CLOSED = 1000
+_NORMAL_CLOSE = 1000
 """The close code of a client that disconnects on purpose."""
-_LAST_WORDS_S = 5.0
+_FINAL_ERROR_S = 5.0
 """How long a client may take to read the error that closes its connection."""
 
 
@@ -53,7 +53,7 @@ class Session(Observer):
     def __init__(self, service: Service, identity: Identity, address: str) -> None:
         self.caller = service.connect(identity, address, self)
         self.sender = Sender(self.caller)
-        self._since = self.caller.client.loop.time()
+        self._connected_at = self.caller.client.loop.time()
         self._protocol: int | None = None
         """The agreed version of the protocol; None before Hello."""
         self._receiving = False
@@ -67,14 +67,14 @@ class Session(Observer):
             await send({"type": "websocket.accept"})
             sender.direct = scope.get("state", {}).get(DIRECT)
             if sender.direct is not None:
-                sender.direct.take_with(self._take_at_once)
+                sender.direct.take_with(self._handle_directly)
             writing = sender.write(lambda data: send({"type": "websocket.send", "bytes": data}))
             tasks += asyncio.create_task(self._read(receive)), asyncio.create_task(writing)
             await asyncio.wait([*tasks, caller.over], return_when=asyncio.FIRST_COMPLETED)
-            for ended in [*tasks, caller.over]:
-                error = ended.exception() if ended.done() else None
+            for future in [*tasks, caller.over]:
+                error = future.exception() if future.done() else None
                 if isinstance(error, PyesdbError):
-                    await _say_why(send, caller.client.shown(error))
+                    await _close_with_error(send, caller.client.shown(error))
                     break
         finally:
             sender.close()
@@ -88,23 +88,23 @@ class Session(Observer):
             if (data := message.get("bytes")) is None:
                 raise RequestError("A client must send binary messages.")
             await self._receive(data)
-        self.caller.client.gone |= message.get("code") == _CLOSED
+        self.caller.client.gone |= message.get("code") == _NORMAL_CLOSE
 
     async def _receive(self, data: bytes) -> None:
         """Handle a message of any size. Waits while the client does not read its answers."""
         self._receiving = True
         await self.sender.room.wait()
-        end = time.perf_counter() + TURN_S
-        for group in _groups(_decoded(data)):
-            if time.perf_counter() > end:
+        turn_end = time.perf_counter() + TURN_S
+        for group in _split_into_groups(_decode_messages(data)):
+            if time.perf_counter() > turn_end:
                 await self.caller.client.share.give_way_on_loop()
-                end = time.perf_counter() + TURN_S
-            self._take(group)
+                turn_end = time.perf_counter() + TURN_S
+            self._handle_messages(group)
         self.sender.check_room()
         await self.sender.room.wait()
         self._receiving = False
 
-    def _take_at_once(self, data: bytes) -> bool:
+    def _handle_directly(self, data: bytes) -> bool:
         """Handle a small message without a task. Returns False if `_receive` must do it."""
         is_small = len(data) <= SMALL_BYTES and m.count(data) <= AT_ONCE
         if self._receiving or not (is_small or data.startswith(_LIST_OF_ONE)):
@@ -112,35 +112,35 @@ class Session(Observer):
         if not self.sender.room.is_set() or self.caller.over.done():
             return False
         try:
-            self._take(_decoded(data))
+            self._handle_messages(_decode_messages(data))
         except PyesdbError as error:
             self.caller.end(error)
         self.sender.check_room()
         return True
 
-    def _take(self, messages: list[m.ToServer]) -> None:
+    def _handle_messages(self, messages: list[m.ToServer]) -> None:
         """Handle messages in their order. Consecutive calls begin together."""
         calls = self.sender.calls
-        new: dict[int, m.Call] = {}
+        batch: dict[int, m.Call] = {}
         try:
             for message in messages:
                 if not isinstance(message, m.Call) or self._protocol is None:
-                    self._start(new)
-                    self._take_other(message)
-                elif message.n in calls or message.n in new:
+                    self._start_calls(batch)
+                    self._handle_control(message)
+                elif message.n in calls or message.n in batch:
                     raise RequestError(f"call {message.n} has not been answered yet")
                 else:
-                    new[message.n] = message
+                    batch[message.n] = message
         finally:
-            self._start(new)
+            self._start_calls(batch)
 
-    def _start(self, new: dict[int, m.Call]) -> None:
-        if new and not self.caller.over.done():  # else the client resends them after reconnecting
-            started = self.caller.start_all(list(new.values()), self.sender)
-            self.sender.calls.update(zip(new, started, strict=True))
-        new.clear()
+    def _start_calls(self, batch: dict[int, m.Call]) -> None:
+        if batch and not self.caller.over.done():  # else the client resends after reconnecting
+            calls = self.caller.start_all(list(batch.values()), self.sender)
+            self.sender.calls.update(zip(batch, calls, strict=True))
+        batch.clear()
 
-    def _take_other(self, message: m.ToServer) -> None:
+    def _handle_control(self, message: m.ToServer) -> None:
         calls = self.sender.calls
         match message:
             case m.Cancel():
@@ -163,7 +163,7 @@ class Session(Observer):
     def check_progress(self) -> None:
         """End the connection of a client that sends no Hello, or does not read."""
         now, hello_s = self.caller.client.loop.time(), limits.CLIENT_HELLO_MAX_S
-        if self._protocol is None and now > self._since + hello_s:
+        if self._protocol is None and now > self._connected_at + hello_s:
             self.caller.end(RequestError(f"the client said nothing for {hello_s:.0f} s"))
         if self.sender.is_stuck(now):
             read_s = limits.CLIENT_READ_MAX_S
@@ -179,21 +179,21 @@ class Session(Observer):
         self.sender.put(failure(0, stopping()))
 
 
-def _decoded(data: bytes) -> list[m.ToServer]:
+def _decode_messages(data: bytes) -> list[m.ToServer]:
     try:
         return m.from_client(data)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise RequestError(f"The server cannot decode this message: {error}") from None
 
 
-def _groups(messages: list[m.ToServer]) -> Iterator[list[m.ToServer]]:
+def _split_into_groups(messages: list[m.ToServer]) -> Iterator[list[m.ToServer]]:
     """Divide messages into groups that are about as much work as a small message."""
-    first = size = 0
-    for at, message in enumerate(messages, 1):
+    start = size = 0
+    for end, message in enumerate(messages, 1):
         size += len(message.body) if isinstance(message, m.Call) else 0
-        if size >= SMALL_BYTES or at - first == AT_ONCE or at == len(messages):
-            yield messages[first:at]
-            first, size = at, 0
+        if size >= SMALL_BYTES or end - start == AT_ONCE or end == len(messages):
+            yield messages[start:end]
+            start, size = end, 0
 
 
 async def _refuse(scope: Scope, receive: Receive, send: Send, error: PyesdbError) -> None:
@@ -202,10 +202,10 @@ async def _refuse(scope: Scope, receive: Receive, send: Send, error: PyesdbError
         # This ASGI server could only answer with an empty 403, which looks like a proxy's refusal.
         await send({"type": "websocket.accept"})
         with suppress(TimeoutError):
-            async with asyncio.timeout(_LAST_WORDS_S):
+            async with asyncio.timeout(_FINAL_ERROR_S):
                 if (await receive())["type"] != "websocket.receive":  # the client's Hello
                     return
-        await _say_why(send, error)
+        await _close_with_error(send, error)
         return
     headers = [(b"content-type", b"text/plain; charset=utf-8"), (m.REFUSAL_HEADER.encode(), b"1")]
     await send(
@@ -213,15 +213,15 @@ async def _refuse(scope: Scope, receive: Receive, send: Send, error: PyesdbError
     )
     await send({"type": "websocket.http.response.body", "body": str(error).encode()})
     with suppress(TimeoutError):  # uvicorn reports an error unless the connection has ended
-        async with asyncio.timeout(_LAST_WORDS_S):
+        async with asyncio.timeout(_FINAL_ERROR_S):
             while (await receive())["type"] != "websocket.disconnect":
                 pass
             await receive()
 
 
-async def _say_why(send: Send, error: PyesdbError) -> None:
+async def _close_with_error(send: Send, error: PyesdbError) -> None:
     """Send the error that ends a connection, unless the client does not read."""
     with suppress(TimeoutError):
-        async with asyncio.timeout(_LAST_WORDS_S):
+        async with asyncio.timeout(_FINAL_ERROR_S):
             await send({"type": "websocket.send", "bytes": m.frame([failure(0, error)])})
             await send({"type": "websocket.close", "code": 1008})

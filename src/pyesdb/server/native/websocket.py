@@ -46,7 +46,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         self._take: Callable[[bytes], bool] | None = None
         self._heard = False
         """True if anything was received since the last keepalive ping."""
-        self._alive: TimerHandle | None = None
+        self._ping_timer: TimerHandle | None = None
 
     def take_with(self, take: Callable[[bytes], bool]) -> None:
         """See `sending.Direct`."""
@@ -73,10 +73,10 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
     def data_received(self, data: bytes) -> None:
         """Handle bytes from the client."""
         self._heard = True
-        for whole, part in self._incoming.split(data):
-            if not whole:
-                if self._alive is None and self._take and len(part) > CONTROL_BYTES_MAX:
-                    self._alive = self.loop.call_later(_ALIVE_S, self._show_life)
+        for is_whole, part in self._incoming.split(data):
+            if not is_whole:
+                if self._ping_timer is None and self._take and len(part) > CONTROL_BYTES_MAX:
+                    self._ping_timer = self.loop.call_later(_ALIVE_S, self._send_progress_ping)
                 super().data_received(part)
             elif self.conn.state in (State.CLOSING, State.CLOSED):
                 return
@@ -89,8 +89,8 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         self.listener.admit(self.transport)
         super().start_keepalive()
 
-    def _show_life(self) -> None:
-        self._alive = None
+    def _send_progress_ping(self) -> None:
+        self._ping_timer = None
         is_open = self.conn.state is State.OPEN and not self.transport.is_closing()
         if is_open and not self.transport.get_write_buffer_size():
             self.conn.send_ping(b"")

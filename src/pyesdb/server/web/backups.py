@@ -29,7 +29,7 @@ _ending: set[asyncio.Task[None]] = set()
 
 
 def _new_transfer(scope: Scope, handle: Handle) -> bytes:
-    """Return the id of a transfer whose file is deleted when the request ends, in whatever way."""
+    """Return the id of a transfer whose file is deleted however the request ends."""
     transfer = uuid4().bytes
 
     async def delete_file() -> None:

@@ -33,9 +33,9 @@ async def read_body(scope: Scope, limit: int = BODY_BYTES_MAX) -> bytes:
         return exchange.body
     _check_size(int(dict(scope["headers"]).get(b"content-length", 0)), limit)
     body, more = bytearray(), True
-    end = asyncio.get_running_loop().time() + BODY_MAX_S
+    deadline = asyncio.get_running_loop().time() + BODY_MAX_S
     while more:
-        part, more = await _next_part(scope, end)
+        part, more = await _next_part(scope, deadline)
         _check_size(len(body) + len(part), limit)
         body += part
         exchange.hold(len(part))
@@ -52,9 +52,9 @@ async def body_parts(scope: Scope) -> AsyncGenerator[bytes]:
             yield part
 
 
-async def _next_part(scope: Scope, end: float) -> tuple[bytes, bool]:
+async def _next_part(scope: Scope, deadline: float) -> tuple[bytes, bool]:
     try:
-        async with asyncio.timeout_at(end):
+        async with asyncio.timeout_at(deadline):
             message = await exchange_of(scope).receive()
     except TimeoutError:
         raise RequestError(

@@ -50,21 +50,21 @@ class ServerLoop(StandbyLoop):
     """The event loop of a server. Other loops would also bypass `Listener.accept`."""
 
     first_protocol: Callable[[HttpConnection, asyncio.Protocol], asyncio.Protocol] | None = None
-    """If set, it gets each new connection and uvicorn's protocol, and returns the one to use."""
+    """If set, receives a new connection and uvicorn's protocol, and returns the protocol to use."""
 
     async def create_server(  # pyright: ignore[reportIncompatibleMethodOverride]
         self, protocol_factory: Callable[[], asyncio.Protocol], *, sock: Listener, **options: Any
     ) -> asyncio.Server:
         """Serve a listener, and wrap the protocol of each connection in an `HttpConnection`."""
-        buffer, strangers = memoryview(bytearray(READ_BYTES)), asyncio.Lock()
+        buffer, unauthenticated_turns = memoryview(bytearray(READ_BYTES)), asyncio.Lock()
 
-        def connection() -> HttpConnection:
-            found = HttpConnection(protocol_factory(), sock, buffer, strangers)
+        def create_protocol() -> HttpConnection:
+            wrapper = HttpConnection(protocol_factory(), sock, buffer, unauthenticated_turns)
             if self.first_protocol is not None:
-                found.protocol = self.first_protocol(found, found.protocol)
-            return found
+                wrapper.protocol = self.first_protocol(wrapper, wrapper.protocol)
+            return wrapper
 
-        return await super().create_server(connection, sock=sock, **options)
+        return await super().create_server(create_protocol, sock=sock, **options)
 
 
 class HttpConnection(asyncio.BufferedProtocol):
@@ -76,7 +76,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         self.protocol, self._listener = http, listener
         self._buffer = buffer
         """The receive buffer of all connections of the listener."""
-        self._strangers = turns
+        self._unauthenticated_turns = turns
         """Gives turns to the connections without an accepted token."""
         self._exchange: Exchange | None = None
         self.backlog = 0
@@ -98,13 +98,13 @@ class HttpConnection(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wait for the first request."""
         self.protocol.connection_made(transport)
-        self._wire = cast("asyncio.Transport", transport)
+        self._transport = cast("asyncio.Transport", transport)
         self._abort_after(HEAD_S)
 
     def continue_with(self, protocol: asyncio.Protocol, received: bytes) -> None:
         """Replace the protocol, and give the new one the bytes that have arrived so far."""
         self.protocol = protocol
-        protocol.connection_made(self._wire)
+        protocol.connection_made(self._transport)
         protocol.data_received(received)
 
     def keep_open(self) -> None:
@@ -129,14 +129,14 @@ class HttpConnection(asyncio.BufferedProtocol):
         elif nbytes == READ_BYTES:
             self._parsed_s += time.perf_counter() - began
             # While reading is paused here, uvicorn gets no bytes that would make it pause, too.
-            if self._parsed_s >= STEP_S and self._wire.is_reading():
-                self._wire.pause_reading()
+            if self._parsed_s >= STEP_S and self._transport.is_reading():
+                self._transport.pause_reading()
                 self._turn = asyncio.create_task(self._resume_in_turn())
 
     async def _resume_in_turn(self) -> None:
         parsed_s, self._parsed_s = self._parsed_s, 0.0
         if self._traffic is None:
-            async with self._strangers:
+            async with self._unauthenticated_turns:
                 await asyncio.sleep(0)
         else:
             self._traffic.share.add_cost(time.monotonic(), parsed_s)
@@ -144,8 +144,8 @@ class HttpConnection(asyncio.BufferedProtocol):
         self._resume()
 
     def _resume(self) -> None:
-        if not self._wire.is_closing():
-            self._wire.resume_reading()
+        if not self._transport.is_closing():
+            self._transport.resume_reading()
 
     def pause_writing(self) -> None:
         """Note that the send buffer is full."""
@@ -169,7 +169,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         self._release()
 
     def _is_websocket(self) -> bool:
-        return not self._wire.is_closing() and self._wire.get_protocol() is not self
+        return not self._transport.is_closing() and self._transport.get_protocol() is not self
 
     def _release(self) -> None:
         self._lost.set()
@@ -191,11 +191,11 @@ class HttpConnection(asyncio.BufferedProtocol):
         if self._traffic is not None:  # a proxy sends the requests of several tokens
             self._traffic.leave()
         else:
-            self._listener.admit(self._wire)
+            self._listener.admit(self._transport)
             # Otherwise the kernel buffers megabytes, and a slow reader looks like a stalled one.
             with suppress(AttributeError, OSError):
                 option = socket.IPPROTO_TCP, _NOTSENT_LOWAT, PART_BYTES
-                self._wire.get_extra_info("socket").setsockopt(*option)
+                self._transport.get_extra_info("socket").setsockopt(*option)
         self._traffic = traffic
 
     def request_began(self, exchange: Exchange) -> None:
@@ -210,7 +210,7 @@ class HttpConnection(asyncio.BufferedProtocol):
     def _close_in_outage(self, health: Health) -> None:
         """Close an idle connection, because its next request would wait until its deadline."""
         if health.record.outage and self._exchange is None:
-            self._wire.close()
+            self._transport.close()
 
     def request_ended(self, exchange: Exchange) -> None:
         """Limit the time in which the client reads the rest, and sends its next request."""
@@ -237,10 +237,10 @@ class HttpConnection(asyncio.BufferedProtocol):
         self._timer = None
         if self._exchange is not None:
             return
-        if (left_s := self._deadline - asyncio.get_running_loop().time()) > 0:
-            self._abort_after(left_s)
+        if (remaining_s := self._deadline - asyncio.get_running_loop().time()) > 0:
+            self._abort_after(remaining_s)
         else:
-            self._wire.abort()
+            self._transport.abort()
 
     async def linger(self) -> None:
         """Discard what the client still sends, until it closes the connection.
@@ -256,5 +256,5 @@ class HttpConnection(asyncio.BufferedProtocol):
     async def abort(self) -> None:
         """Close the connection, even if the client does not read."""
         if not self._lost.is_set():
-            self._wire.abort()
+            self._transport.abort()
             await self._lost.wait()

@@ -32,7 +32,10 @@ PART_BYTES = 64 << 10
 BACKLOG_BYTES_MAX = 128 << 10
 """A connection is closed once its client has sent this much ahead of the responses."""
 STALLED_S = 2.0
-"""How long a client may take to read a part while its token has too many unsent bytes."""
+"""How long a client may take to read a part while its token has too many unsent bytes.
+
+It is short, because a stalled client then delays all requests of its token.
+"""
 
 
 class Connection(Protocol):
@@ -54,7 +57,7 @@ def exchange_of(scope: Scope) -> Exchange:
 
 
 class BaseExchange(ABC):
-    """An HTTP request or a gRPC call, as its token and its handle count it."""
+    """The resource accounting of one HTTP request or gRPC call, for its token and its handle."""
 
     def __init__(self) -> None:
         self.at_end: list[Callable[[], object]] = []
@@ -77,7 +80,7 @@ class BaseExchange(ABC):
     def hold(self, size: int) -> None:
         """Count memory of this request in the token's share. Raises RateLimited.
 
-        The request must not wait for room: it would keep its memory, and so would all others.
+        Waiting instead could deadlock, because all waiting requests would keep their memory.
         """
         if self.traffic is None or self._is_over:
             return
@@ -100,9 +103,13 @@ class BaseExchange(ABC):
 
     def cancel(self, delay_s: float = 0) -> None:
         """Cancel the request's task, unless the response ends within the delay."""
-        when, before = self._loop.time() + delay_s, self._limit.when()
-        if not self._is_over and not self._limit.expired() and (before is None or when < before):
-            self._limit.reschedule(when)
+        deadline, previous = self._loop.time() + delay_s, self._limit.when()
+        if (
+            not self._is_over
+            and not self._limit.expired()
+            and (previous is None or deadline < previous)
+        ):
+            self._limit.reschedule(deadline)
 
     def _end(self) -> None:
         self._is_over = True
@@ -118,19 +125,19 @@ class Exchange(BaseExchange):
         super().__init__()
         self.health = health
         self._scope, self._receive, self._send = scope, receive, send
-        offered = CONNECTION.get(None)
-        self._connection: Connection | None = offered and offered()
+        reference = CONNECTION.get(None)
+        self._connection: Connection | None = reference and reference()
         self.body: bytes | None = None
         """The whole body, once `bodies.read_body` has read it."""
-        self._polled = 0
+        self._polled_bytes = 0
         """The part of `_held` that the last poll has added."""
         self._is_sending = False
         self._has_unread_body = any(
             name == b"transfer-encoding" or (name == b"content-length" and value != b"0")
             for name, value in scope["headers"]
         )
-        self._lingers = False
-        self._stalled: asyncio.TimerHandle | None = None
+        self._must_linger = False
+        self._stall_timer: asyncio.TimerHandle | None = None
 
     async def run(self, application: Application) -> None:
         """Let an application answer the request."""
@@ -170,11 +177,11 @@ class Exchange(BaseExchange):
         if self._is_over or (is_poll and self._is_sending):  # see `_send_message`
             return
         if is_poll:
-            self.release(self._polled)
-            self._polled = 0
+            self.release(self._polled_bytes)
+            self._polled_bytes = 0
         if size > SMALL_BYTES:
             self.hold(2 * size)  # the decoded answer, and its text in the response
-            self._polled += 2 * size if is_poll else 0
+            self._polled_bytes += 2 * size if is_poll else 0
 
     async def receive(self) -> Message:
         """Return the next part of the request's body. A disconnect cancels the request instead."""
@@ -202,59 +209,62 @@ class Exchange(BaseExchange):
     async def _send_message(self, message: Message) -> None:
         if message["type"] == "http.response.start":
             self._is_sending = True
-            await self._send_part(self._start(message))
+            await self._send_part(self._with_connection_header(message))
             return
         body, traffic = message.get("body", b""), self.traffic
         is_last = not message.get("more_body")
-        ends = is_last and not self._lingers
+        ends_response = is_last and not self._must_linger
         # A streamed response also keeps its page of events while it waits for the client.
         size = len(body) + (0 if is_last else ANSWER_BYTES)
         self.release(self._held - len(self.body or b""))
         if traffic is not None:
             traffic.unsent += size
         try:
-            for at in range(0, len(body) or 1, PART_BYTES):
-                if at:  # a lost connection is noticed only in the loop's next turn
+            for offset in range(0, len(body) or 1, PART_BYTES):
+                if offset:  # a lost connection is noticed only in the loop's next turn
                     await asyncio.sleep(0)
-                part, more = body[at : at + PART_BYTES], not ends or at + PART_BYTES < len(body)
+                part, more = (
+                    body[offset : offset + PART_BYTES],
+                    not ends_response or offset + PART_BYTES < len(body),
+                )
                 await self._send_part({**message, "body": part, "more_body": more})
         finally:
             if traffic is not None:
                 traffic.unsent -= size
-        if is_last and self._lingers and self._connection is not None:
+        if is_last and self._must_linger and self._connection is not None:
             await self._connection.linger()
             await self._send_part({**message, "body": b""})
         self._is_over = is_last
 
-    def _start(self, message: Message) -> Message:
+    def _with_connection_header(self, message: Message) -> Message:
         """Keep the connection open only if the client has a token and has nothing more to send.
 
         During an outage it is closed, so that a load balancer can choose another node.
         """
         connection = self._connection
-        pipelines = connection is not None and connection.backlog > BACKLOG_BYTES_MAX
-        still_sends = self._has_unread_body or pipelines
-        if self.traffic is not None and not still_sends and not self.health.record.outage:
+        is_pipelining = connection is not None and connection.backlog > BACKLOG_BYTES_MAX
+        is_still_sending = self._has_unread_body or is_pipelining
+        if self.traffic is not None and not is_still_sending and not self.health.record.outage:
             return message
-        self._lingers = still_sends and connection is not None
+        self._must_linger = is_still_sending and connection is not None
         return {**message, "headers": [*message.get("headers", ()), (b"connection", b"close")]}
 
     async def _send_part(self, message: Message) -> None:
         if self._connection is not None and self._connection.is_writable:  # it needs no timer
             await self._send(message)
             return
-        self._stalled = self._loop.call_later(STALLED_S, self._check_stalled, self._loop.time())
+        self._stall_timer = self._loop.call_later(STALLED_S, self._check_stalled, self._loop.time())
         try:
             await self._send(message)
         finally:
-            self._stalled.cancel()
+            self._stall_timer.cancel()
 
     def _check_stalled(self, since: float) -> None:
         is_late = self._loop.time() >= since + limits.CLIENT_READ_MAX_S
         if is_late or (self.traffic is not None and self.traffic.is_full):
             self.cancel()
         else:
-            self._stalled = self._loop.call_later(STALLED_S, self._check_stalled, since)
+            self._stall_timer = self._loop.call_later(STALLED_S, self._check_stalled, since)
 
 
 def _head_size(scope: Scope) -> int:

@@ -25,16 +25,16 @@ async def fetch(
 
     If the follower raises an error, `take` already has the events before the error.
     """
-    size, limit = 0, asyncio.timeout(wait_s)
+    size, timeout = 0, asyncio.timeout(wait_s)
     try:
-        async with limit:  # a follower whose call is cancelled loses no event
+        async with timeout:  # a follower whose call is cancelled loses no event
             for count in range(_EVENTS_MAX):
                 take(event := await anext(follower))
                 size += len(event.data) + len(raw_metadata(event))
                 if follower.caught_up or size >= _BYTES_MAX:
                     break
-                if count == 0 and not limit.expired():
-                    limit.reschedule(0)
+                if count == 0 and not timeout.expired():
+                    timeout.reschedule(0)
     except TimeoutError:
-        if not limit.expired():
+        if not timeout.expired():
             raise

@@ -42,7 +42,10 @@ IDLE_MAX = 256
 STORES_MAX = 256
 """How many stores a handle caches."""
 OBJECTS_ON_LOOP = 100
-"""A small body with more JSON objects is decoded on a thread, too. It may have 1,000 events."""
+"""Even a small body is decoded on a thread if it has more JSON objects than this.
+
+A small body can hold 1,000 events.
+"""
 LAST_WORDS_S = 5.0
 """How long a request may take to send its error after its handle has ended."""
 
@@ -68,9 +71,9 @@ class Handle:
         self._stores: dict[str, AsyncStore] = {}
         self._link = self._backend.connection.link
         assert self._link.reconnector.task is not None
-        self._link.reconnector.task.add_done_callback(self._end)
+        self._link.reconnector.task.add_done_callback(self._on_link_closed)
 
-    def _end(self, _: object) -> None:
+    def _on_link_closed(self, _: object) -> None:
         assert self._link.closed is not None
         if not self.ended.done():
             self.ended.set_result(self._link.closed)
@@ -84,7 +87,7 @@ class Handle:
 
     @property
     def has_event_keys(self) -> bool:
-        """Whether stores recognize single events. A cluster's stores do so after its upgrade."""
+        """Whether stores deduplicate single events. In a cluster, that needs the upgrade."""
         return self._client.shared.database.node.system.applier.next_machine >= KEYS_SINCE
 
     def require(self, store_id: str, *rights: Right) -> None:
@@ -155,7 +158,7 @@ class Handle:
     async def give_way(self, spent_s: float = 0.0) -> None:
         """Yield to other clients. Call this between steps of about 100 events.
 
-        `spent_s` is the time of work that the token's calls and their sizes do not show.
+        `spent_s` is work, in seconds, that the cost of the token's calls does not include.
         """
         if spent_s:
             self._traffic.share.add_cost(time.monotonic(), spent_s)
@@ -200,7 +203,7 @@ class Handles:
         self.health = service.shared.health
         self._idle_max = min(IDLE_MAX, self.options.connections_max // 8)
         self._traffic: dict[str, Traffic] = {}
-        self._open: dict[tuple[Identity, bool], Handle] = {}
+        self._open_handles: dict[tuple[Identity, bool], Handle] = {}
         self._idle: dict[Handle, asyncio.TimerHandle] = {}
         """The handles without a request, the oldest first, and the timers that close them."""
 
@@ -247,7 +250,7 @@ class Handles:
         Raises Unavailable if the server is stopping, or the token has too many connections.
         """
         exchange: BaseExchange = scope[SCOPE_KEY]
-        handle = self._handle(identity, linearizable=linearizable)
+        handle = self._get_or_open(identity, linearizable=linearizable)
         if exchange not in handle.exchanges:
             handle.exchanges.add(exchange)
             exchange.at_end.append(partial(self._release, handle, exchange))
@@ -255,19 +258,19 @@ class Handles:
             timer.cancel()
         return handle
 
-    def _handle(self, identity: Identity, *, linearizable: bool) -> Handle:
+    def _get_or_open(self, identity: Identity, *, linearizable: bool) -> Handle:
         key = identity, linearizable
-        handle = self._open.get(key)
+        handle = self._open_handles.get(key)
         if handle is None or not handle.is_open:
             session = Session(self._service, identity, f"{identity.host} (HTTP)")
             traffic = self._traffic_of(identity)
-            handle = self._open[key] = Handle(session, traffic, linearizable=linearizable)
+            handle = self._open_handles[key] = Handle(session, traffic, linearizable=linearizable)
             handle.ended.add_done_callback(lambda _: self._forget(key, handle))
         return handle
 
     def _forget(self, key: tuple[Identity, bool], handle: Handle) -> None:
-        if self._open.get(key) is handle:
-            del self._open[key]
+        if self._open_handles.get(key) is handle:
+            del self._open_handles[key]
 
     def _release(self, handle: Handle, exchange: BaseExchange) -> None:
         handle.exchanges.remove(exchange)

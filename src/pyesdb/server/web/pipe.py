@@ -62,9 +62,9 @@ class _Connection(RemoteConnection):
 def _count_answer(
     sent: OutgoingCall, done: OnDone, value: bytes, applied: int, error: PyesdbError | None
 ) -> None:
-    offered = EXCHANGE.get(None)
+    reference = EXCHANGE.get(None)
     try:
-        if exchange := offered and offered():
+        if exchange := reference and reference():
             exchange.hold_answer(len(value), is_poll=sent.follows)
     except RateLimited as refusal:
         value, error = b"", refusal.with_traceback(None)
@@ -85,13 +85,13 @@ class _Pipe(Reconnector):
         self.socket = self
         # The task outlives the request that opens the pipe, so it must not inherit that trace.
         self.task = asyncio.create_task(self._run(), context=Context())
-        self.task.add_done_callback(self._ended)
+        self.task.add_done_callback(self._on_session_ended)
 
     async def _run(self) -> None:
         server = self._server
         await self._session.run({"state": {DIRECT: server}}, server.receive, server.send)
 
-    def _ended(self, _: object) -> None:
+    def _on_session_ended(self, _: object) -> None:
         self.socket = None
         self._session.caller.close()  # a task that is cancelled before it begins does not do this
         self.give_up(Unavailable("The server is stopping. Try again.", retry_after=1.0))

@@ -20,20 +20,20 @@ _SHARE: ContextVar[Share | None] = ContextVar("pyesdb.share", default=None)
 def run_in_steps(share: Share, work: Callable[[], T]) -> T:
     """On a thread: run work whose loops use `in_steps`."""
     share.give_way()
-    before = _SHARE.set(share)
+    context_token = _SHARE.set(share)
     try:
         return work()
     finally:
-        _SHARE.reset(before)
+        _SHARE.reset(context_token)
 
 
 def in_steps(items: Iterable[T]) -> Iterable[T]:
     """Return the items. Within `run_in_steps`, iterating over them yields to other tokens."""
     share = _SHARE.get()
-    return items if share is None else _yielding(share, items)
+    return items if share is None else _iterate_in_steps(share, items)
 
 
-def _yielding(share: Share, items: Iterable[T]) -> Iterator[T]:
+def _iterate_in_steps(share: Share, items: Iterable[T]) -> Iterator[T]:
     began = time.monotonic()
     for count, item in enumerate(items, 1):
         yield item

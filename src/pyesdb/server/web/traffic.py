@@ -39,7 +39,7 @@ class Traffic:
         self._shares.leave(self.share)
 
     async def start(self) -> None:
-        """Wait before a request. One starts in each turn of the loop, so that turns stay short."""
+        """Wait to start a request. One request starts per turn of the loop, so turns stay short."""
         await self._starts.acquire()
         asyncio.get_running_loop().call_soon(self._starts.release)
         self.share.add_cost(time.monotonic(), REQUEST_S)

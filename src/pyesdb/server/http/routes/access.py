@@ -41,13 +41,13 @@ async def read_audit(request: Request, query: AuditQuery) -> AuditPage:
     store_id = None if query.store is None else check_store_id(query.store)
     pages = paging.Pages("audit", store_id, query.after)
     after, before = pages.after(query.page, tuple[Number, Number]) or (query.after, None)
-    found = await request.handle.administer(a.Audit(after, store_id, before))
-    events = [event_of(event) async for event in request.in_steps(found.events[: query.limit])]
-    if len(found.events) > query.limit:
+    page = await request.handle.administer(a.Audit(after, store_id, before))
+    events = [event_of(event) async for event in request.in_steps(page.events[: query.limit])]
+    if len(page.events) > query.limit:
         last = events[-1].position
     else:
-        last = None if found.following is None else found.following.low
-    return AuditPage(events, pages.next(None if last is None else (last, before or found.head + 1)))
+        last = None if page.following is None else page.following.low
+    return AuditPage(events, pages.next(None if last is None else (last, before or page.head + 1)))
 
 
 class Client(msgspec.Struct):
@@ -73,8 +73,8 @@ async def list_clients(request: Request, query: paging.Listing) -> ClientList:
 
     Only an administrator sees the clients of other tokens.
     """
-    found = await request.handle.administer(a.ListClients())
-    clients = msgspec.convert(found, list[Client], from_attributes=True)
+    rows = await request.handle.administer(a.ListClients())
+    clients = msgspec.convert(rows, list[Client], from_attributes=True)
     by_key = {f"{c.name} {c.connected:%Y%m%d%H%M%S%f} {c.address}": c for c in clients}
     return ClientList(*paging.Pages("clients").cut(by_key, query))
 
@@ -114,8 +114,8 @@ class TokenList(msgspec.Struct):
 @routes.add("GET", "/tokens", right="admin")
 async def list_tokens(request: Request, query: paging.Listing) -> TokenList:
     """List the access tokens, without their secrets."""
-    found = await request.handle.administer(a.ListTokens())
-    by_name = {each.name: AccessToken(*msgspec.structs.astuple(each)) for each in found}
+    tokens = await request.handle.administer(a.ListTokens())
+    by_name = {token.name: AccessToken(*msgspec.structs.astuple(token)) for token in tokens}
     return TokenList(*paging.Pages("tokens").cut(by_name, query))
 
 
@@ -165,7 +165,7 @@ async def add_token(request: Request, query: OfToken, body: Grant) -> NewSecret:
     return NewSecret(name, str(secret))
 
 
-def _other_token(request: Request, name: str) -> str:
+def _check_not_own_token(request: Request, name: str) -> str:
     """Refuse the request's own token, because revoking it could cut off the response."""
     request.handle.require(SYSTEM, "admin")
     if model.check_token_name(name) == request.handle.identity.name:
@@ -179,7 +179,7 @@ def _other_token(request: Request, name: str) -> str:
 @routes.add("POST", "/token/rotate", right="admin", errors=[e.NotFound, e.ConflictError])
 async def rotate_token(request: Request, query: OfToken) -> NewSecret:
     """Replace the secret of another token. The old secret stops working at once."""
-    name, secret = _other_token(request, query.name), model.new_secret()
+    name, secret = _check_not_own_token(request, query.name), model.new_secret()
     await _set_secret(request, a.RotateToken(name, model.digest_of(secret)))
     return NewSecret(name, str(secret))
 
@@ -187,4 +187,4 @@ async def rotate_token(request: Request, query: OfToken) -> NewSecret:
 @routes.add("DELETE", "/token", right="admin", errors=[e.NotFound, e.ConflictError])
 async def delete_token(request: Request, query: OfToken) -> None:
     """Remove another token. Its connections, event streams and long polls end."""
-    await request.administer(a.RemoveToken(_other_token(request, query.name)))
+    await request.administer(a.RemoveToken(_check_not_own_token(request, query.name)))

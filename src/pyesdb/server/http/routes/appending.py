@@ -63,7 +63,7 @@ _ERRORS: list[Failure] = [
 ]
 _QUOTED = re.compile(rb'"(?:[^"\\]|\\.)*"')
 _ESCAPED = re.compile(rb"\\(.)")
-_LIMITED = msgspec.Meta(max_length=limits.APPEND_EVENTS_MAX)
+_MAX_LENGTH = msgspec.Meta(max_length=limits.APPEND_EVENTS_MAX)
 ExpectedField = Annotated[
     Expected | None, doc("The version that the stream must have. The default is `any`.")
 ]
@@ -93,19 +93,19 @@ class Guarded(Strict, kw_only=True):
 
     def guards(self) -> dict[str, Any]:
         """Return the arguments of `append` and `append_many` for these fields."""
-        found: dict[str, Any] = {}
+        arguments: dict[str, Any] = {}
         if self.condition is not None:
             selector = selector_of(self.condition.fail_if_events_match)
-            found["condition"] = AppendCondition(selector, after=self.condition.after)
+            arguments["condition"] = AppendCondition(selector, after=self.condition.after)
         if self.tracking is not None:
-            found["tracking"] = self.tracking.source, self.tracking.position
-        return found
+            arguments["tracking"] = self.tracking.source, self.tracking.position
+        return arguments
 
 
 class StreamAppend(Guarded):
     """Events for one stream."""
 
-    events: Annotated[list[EventToAppend], _LIMITED]
+    events: Annotated[list[EventToAppend], _MAX_LENGTH]
     expected: ExpectedField = None
 
 
@@ -113,7 +113,7 @@ class AppendPart(Strict):
     """The events for one stream in an append to several."""
 
     stream: Annotated[StreamName | None, doc("Null for events without a stream.")]
-    events: Annotated[list[EventToAppend], _LIMITED]
+    events: Annotated[list[EventToAppend], _MAX_LENGTH]
     expected: ExpectedField = None
     first_version: Annotated[
         Annotated[int, msgspec.Meta(ge=0, le=limits.FIRST_VERSION_MAX)] | None,
@@ -124,7 +124,7 @@ class AppendPart(Strict):
 class StoreAppend(Guarded):
     """Events for several streams, in order. `expected` includes the earlier parts of a stream."""
 
-    appends: Annotated[list[AppendPart], _LIMITED]
+    appends: Annotated[list[AppendPart], _MAX_LENGTH]
 
 
 class Appended(msgspec.Struct):
@@ -149,13 +149,13 @@ class AppendedMany(msgspec.Struct):
     token: str
 
 
-def _appended(result: AppendResult) -> Appended:
+def _to_appended(result: AppendResult) -> Appended:
     fields: dict[str, Any] = {**msgspec.structs.asdict(result), "token": str(result.token)}
     return Appended(**fields)
 
 
-def _appended_many(result: AppendManyResult) -> AppendedMany:
-    results = [_appended(each) for each in result.results]
+def _to_appended_many(result: AppendManyResult) -> AppendedMany:
+    results = [_to_appended(stream_result) for stream_result in result.results]
     return AppendedMany(results, result.position, result.duplicate, str(result.token))
 
 
@@ -185,11 +185,11 @@ async def append_to_stream(request: Request, query: OfStream, headers: Condition
 
     # The annotation is quoted, because each request would evaluate it.
     def convert(body: bytes) -> "tuple[list[NewEvent], Expected | None, dict[str, Any]]":
-        found = decode_body(StreamAppend, body)
-        return _Converter(command_id, body)(found.events), found.expected, found.guards()
+        append = decode_body(StreamAppend, body)
+        return _Converter(command_id, body)(append.events), append.expected, append.guards()
 
-    events, given, guards = await request.read(convert)
-    expected = await headers.expected(request, given)
+    events, expected_in_body, guards = await request.read(convert)
+    expected = await headers.expected(request, expected_in_body)
     with headers.failing_with_412():
         result = await request.store.append(
             query.stream,
@@ -200,7 +200,7 @@ async def append_to_stream(request: Request, query: OfStream, headers: Condition
             **guards,
         )
     await set_etag(request, result.version)
-    return _appended(result)
+    return _to_appended(result)
 
 
 class AppendQuery(Parameters):
@@ -228,7 +228,7 @@ async def append_to_store(request: Request, query: AppendQuery, headers: Keyed) 
     refused.
     """
     if request.media_type in (STRUCTURED, BATCH) or "ce-specversion" in request.headers:
-        return _appended_many(await _append_cloudevents(request, query, headers))
+        return _to_appended_many(await _append_cloudevents(request, query, headers))
     request.require([JSON, STRUCTURED, BATCH])
     if query.stream is not None:
         raise e.RequestError(
@@ -236,17 +236,19 @@ async def append_to_store(request: Request, query: AppendQuery, headers: Keyed) 
             "POST /stores/{store}/stream/events."
         )
     command_id = request.command_id()
-    appends, guards = await request.read(lambda body: _appends(command_id, body))
+    appends, guards = await request.read(lambda body: _decode_appends(command_id, body))
     result = await request.store.append_many(
         appends, command_id=command_id, timeout=query.timeout, **guards
     )
-    return _appended_many(result)
+    return _to_appended_many(result)
 
 
 async def _append_cloudevents(
     request: Request, query: AppendQuery, headers: Keyed
 ) -> AppendManyResult:
-    appends, keys = await request.read(lambda body: _cloudevents(request, query.stream, body))
+    appends, keys = await request.read(
+        lambda body: _decode_cloudevents(request, query.stream, body)
+    )
     store, timeout = request.store, query.timeout
     if request.handle.has_event_keys:
         return await append_with_keys(store, appends, keys, request.command_id(), timeout)
@@ -254,8 +256,8 @@ async def _append_cloudevents(
     return await store.append_many(appends, command_id=request.command_id(), timeout=timeout)
 
 
-def _appends(command_id: UUID, body: bytes) -> tuple[list[Append], dict[str, Any]]:
-    found, convert = decode_body(StoreAppend, body), _Converter(command_id, body)
+def _decode_appends(command_id: UUID, body: bytes) -> tuple[list[Append], dict[str, Any]]:
+    store_append, convert = decode_body(StoreAppend, body), _Converter(command_id, body)
     appends = [
         Append(
             part.stream,
@@ -263,9 +265,9 @@ def _appends(command_id: UUID, body: bytes) -> tuple[list[Append], dict[str, Any
             expected=expected_of(part.expected),
             first_version=part.first_version,
         )
-        for part in in_steps(found.appends)
+        for part in in_steps(store_append.appends)
     ]
-    return appends, found.guards()
+    return appends, store_append.guards()
 
 
 class _Attributes(msgspec.Struct):
@@ -282,44 +284,44 @@ def _check_size(text: bytes) -> None:
         raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, len(text))
 
 
-def _cloudevents(
+def _decode_cloudevents(
     request: Request, stream: str | None, body: bytes
 ) -> tuple[list[Append], EventKeys]:
     """Return the appends for the CloudEvents of a request, and the keys of their events."""
     if request.media_type == BATCH:
         texts = decode_body(list[msgspec.Raw], body)
     else:
-        texts = [body if request.media_type == STRUCTURED else _structured(request, body)]
+        texts = [body if request.media_type == STRUCTURED else _to_structured(request, body)]
     streams: dict[str | None, dict[bytes, NewEvent]] = {}
     contents: dict[bytes, bytes] = {}
     names: list[tuple[str, str]] = []
     for text in map(bytes, in_steps(texts)):
         _check_size(text)
-        named, event = decode_body(_Attributes, text), NewEvent.from_cloudevent(text)
-        target = stream or (None if named.subject == EVENTS else named.subject)
+        header, event = decode_body(_Attributes, text), NewEvent.from_cloudevent(text)
+        target = stream or (None if header.subject == EVENTS else header.subject)
         data = cloudevents.comparable(event.data, event.content_type)
-        key, content = event_key(named.source, named.id, target, named.subject, event.type, data)
+        key, content = event_key(header.source, header.id, target, header.subject, event.type, data)
         if contents.setdefault(key, content) != content:
             raise e.CommandMismatch(
-                f"Two different events of the batch have the source {named.source!r:.200} and the "
-                f"id {named.id!r:.200}. Nothing was stored. Use a new id for a new event."
+                f"Two different events of the batch have the source {header.source!r:.200} and the "
+                f"id {header.id!r:.200}. Nothing was stored. Use a new id for a new event."
             )
         streams.setdefault(target, {}).setdefault(key, event)
-        names.append((named.source, named.id))
+        names.append((header.source, header.id))
     appends = [Append(name, list(events.values())) for name, events in streams.items()]
     digests = [(key, contents[key]) for events in streams.values() for key in events]
     request_id = derived_id(msgspec.json.encode(names).decode())
     return appends, EventKeys("cloudevents", digests, request_id.bytes)
 
 
-def _attribute(value: bytes) -> str:
+def _decode_attribute(value: bytes) -> str:
     """Decode the value of a header: first its quotes (RFC 7230), then its percent-encoding."""
     if _QUOTED.fullmatch(value):
         value = _ESCAPED.sub(rb"\1", value[1:-1])
     return header_text(unquote_to_bytes(value))
 
 
-def _structured(request: Request, body: bytes) -> bytes:
+def _to_structured(request: Request, body: bytes) -> bytes:
     """Convert a CloudEvent in binary mode into its JSON."""
     _check_size(body)
     attributes: dict[str, Any] = {}
@@ -328,7 +330,7 @@ def _structured(request: Request, body: bytes) -> bytes:
             name = header[3:].decode("latin-1")
             if name in attributes or name in ("data", "data_base64", "datacontenttype"):
                 raise e.InvalidEvent(f"The header ce-{name} is repeated or not allowed.")
-            attributes[name] = _attribute(value)
+            attributes[name] = _decode_attribute(value)
     content_type = request.headers.get("content-type")
     if content_type is not None:
         attributes["datacontenttype"] = content_type
@@ -359,13 +361,13 @@ class Outcome(msgspec.Struct):
 @routes.add("GET", f"{STORE}/outcome", right="write")
 async def get_outcome(request: Request, query: OutcomeQuery) -> Outcome:
     """Return the result of an earlier append, without repeating it."""
-    found = await request.store.outcome(command_id_of(query.key))
-    if found is None or isinstance(found, str):
-        return Outcome("unknown" if found is None else "not_applied", None)
-    if isinstance(found, AppendResult):
-        position = found.position if found.count else None
-        found = AppendManyResult((found,), position, found.duplicate, found.token)
-    return Outcome("applied", _appended_many(found))
+    result = await request.store.outcome(command_id_of(query.key))
+    if result is None or isinstance(result, str):
+        return Outcome("unknown" if result is None else "not_applied", None)
+    if isinstance(result, AppendResult):
+        position = result.position if result.count else None
+        result = AppendManyResult((result,), position, result.duplicate, result.token)
+    return Outcome("applied", _to_appended_many(result))
 
 
 class TrackedQuery(Parameters):

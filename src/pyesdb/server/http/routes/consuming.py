@@ -40,7 +40,11 @@ _ERRORS: list[Failure] = [
 
 
 class _Lease(msgspec.Struct, array_like=True):
-    """The content of a lease. A forged one can do no more than `reset` and `discard` can."""
+    """The content of a lease.
+
+    It has a checksum but no signature: nodes would need a shared key, and a forged lease can do no
+    more than `reset` and `discard` can.
+    """
 
     incarnation: int
     subscription: int
@@ -49,7 +53,7 @@ class _Lease(msgspec.Struct, array_like=True):
     positions: list[int]
 
 
-def _purpose(request: Request, name: str) -> object:
+def _lease_scope(request: Request, name: str) -> object:
     return "lease", request.store_id, name
 
 
@@ -72,7 +76,7 @@ class Nack(Strict, kw_only=True):
     until: Annotated[Time | None, doc("Required for `defer`.")] = None
 
     def converted(self, characters: int) -> c.Nack:
-        """Convert it, and cut its reason. Raises RequestError."""
+        """Convert this nack for a command, and truncate its reason. Raises RequestError."""
         if self.delay is not None and self.action != "retry":
             raise e.RequestError(f"Only a retry can have a `delay`, not {self.action!r}.")
         if (self.until is None) == (self.action == "defer"):
@@ -94,14 +98,18 @@ class Settlement(Strict):
         return tuple(nack.converted(characters) for nack in self.nack)
 
     def check_positions(self, lease: _Lease) -> None:
-        """Refuse the events of other claims. The store would accept their acks as late acks."""
-        named = Counter([*self.ack, *(nack.position for nack in self.nack)])
-        if others := named.keys() - set(lease.positions):
+        """Refuse the events of other claims.
+
+        The store accepts a late ack from any consumer, so a wrong position could drop a parked
+        event.
+        """
+        counts = Counter([*self.ack, *(nack.position for nack in self.nack)])
+        if unclaimed := counts.keys() - set(lease.positions):
             raise e.RequestError(
-                f"Event {min(others)} was not claimed with this lease, so nothing was settled. "
+                f"Event {min(unclaimed)} was not claimed with this lease, so nothing was settled. "
                 "Send each event with the `lease` of its claim."
             )
-        if repeated := [position for position, count in named.items() if count > 1]:
+        if repeated := [position for position, count in counts.items() if count > 1]:
             raise e.RequestError(
                 f"Event {repeated[0]} occurs twice in `ack` and `nack`, so nothing was settled."
             )
@@ -109,7 +117,7 @@ class Settlement(Strict):
 
 async def _settle(request: Request, name: str, settlement: Settlement) -> int:
     nacks = settlement.nacks()
-    lease = paging.decoded(_purpose(request, name), settlement.lease, _Lease)
+    lease = paging.decoded(_lease_scope(request, name), settlement.lease, _Lease)
     if lease is None:
         raise e.RequestError(
             "This is not a lease of this subscription, so nothing was settled. Send the `lease` "
@@ -186,9 +194,9 @@ async def claim_events(
     `ack_timeout`.
     """
     request.handle.require(request.store_id, "read", "write")  # an empty claim sends no command
-    name, wanted = requests.check_subscription(query.name), body or ClaimRequest()
+    name, options = requests.check_subscription(query.name), body or ClaimRequest()
     return await request.run_once(
-        ("claim", name, wanted), lambda: _claim(request, name, wanted), _lease_left_s
+        ("claim", name, options), lambda: _claim(request, name, options), _lease_left_s
     )
 
 
@@ -197,22 +205,22 @@ def _lease_left_s(claimed: Claimed) -> float:
     return 0 if claimed.expires is None else claimed.expires.timestamp() - now_us() / 1e6
 
 
-async def _claim(request: Request, name: str, wanted: ClaimRequest) -> Claimed:
-    settled = UNSET if wanted.settle is None else await _settle(request, name, wanted.settle)
+async def _claim(request: Request, name: str, options: ClaimRequest) -> Claimed:
+    settled = UNSET if options.settle is None else await _settle(request, name, options.settle)
     store = await request.handle.backend(request.store_id)
-    wait_s = min(wanted.wait, request.timeout / 2) if request.timeout else wanted.wait
+    wait_s = min(options.wait, request.timeout / 2) if request.timeout else options.wait
     async with request.handle.health.until_outage():
-        found = await batch.claim(store, name, wanted.limit, wait_s, hidden=wanted.hidden)
-    if found is None:
+        claim = await batch.claim(store, name, options.limit, wait_s, hidden=options.hidden)
+    if claim is None:
         return Claimed([], None, None, settled)
     events: list[ClaimedEvent] = []
-    async for event in request.in_steps(found.events):
+    async for event in request.in_steps(claim.events):
         fields = msgspec.structs.astuple(event_of(event))
         events.append(ClaimedEvent(*fields, attempt=event.attempt, last_reason=event.last_reason))
-    holder = found.number, found.lease.epoch, found.lease.consumer
+    holder = claim.number, claim.lease.epoch, claim.lease.consumer
     lease = _Lease(store.incarnation, *holder, [event.position for event in events])
-    text = paging.encode_cursor(_purpose(request, name), lease)
-    return Claimed(events, text, found.expires, settled)
+    encoded_lease = paging.encode_cursor(_lease_scope(request, name), lease)
+    return Claimed(events, encoded_lease, claim.expires, settled)
 
 
 class Settled(msgspec.Struct):

@@ -1,4 +1,4 @@
-"""The routes that summarize what a store holds: its figures, event types and streams."""
+"""The routes that summarize what a store holds: its statistics, event types and streams."""
 
 from typing import Annotated
 
@@ -52,9 +52,9 @@ class TypeList(msgspec.Struct):
 async def list_types(request: Request, query: paging.StoreListing) -> TypeList:
     """List the event types of a store, with the number of events of each."""
     pages = paging.Pages("types", request.store_id)
-    found = await request.ask(b.EventTypes(pages.after(query.page, str) or "", query.limit))
-    types = [TypeCount(each.type, each.events) for each in found.types]
-    return TypeList(types, found.exact, pages.next(found.next))
+    page = await request.ask(b.EventTypes(pages.after(query.page, str) or "", query.limit))
+    types = [TypeCount(row.type, row.events) for row in page.types]
+    return TypeList(types, page.exact, pages.next(page.next))
 
 
 class StreamsQuery(paging.StoreListing):
@@ -78,5 +78,5 @@ async def list_streams(request: Request, query: StreamsQuery) -> StreamList:
         check_stream(query.prefix)
     pages = paging.Pages("streams", request.store_id, query.prefix, query.deleted)
     after = pages.after(query.page, str) or ""
-    found = await request.ask(b.StreamRows(query.prefix or "", after, query.limit, query.deleted))
-    return StreamList([summary_of(row) for row in found.streams], pages.next(found.next))
+    page = await request.ask(b.StreamRows(query.prefix or "", after, query.limit, query.deleted))
+    return StreamList([summary_of(row) for row in page.streams], pages.next(page.next))

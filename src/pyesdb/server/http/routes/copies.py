@@ -69,9 +69,9 @@ class Trash(msgspec.Struct):
 @routes.add("GET", "/trash", right="any")
 async def list_trash(request: Request, query: paging.Listing) -> Trash:
     """List the removed stores that can be recovered."""
-    found = await request.handle.db.trash()
-    stores = [RemovedStore(*msgspec.structs.astuple(each)) for each in found]
-    by_key = {f"{each.store} {each.incarnation:020}": each for each in stores}
+    trash = await request.handle.db.trash()
+    stores = [RemovedStore(*msgspec.structs.astuple(store)) for store in trash]
+    by_key = {f"{store.store} {store.incarnation:020}": store for store in stores}
     return Trash(*paging.Pages("trash").cut(by_key, query))
 
 

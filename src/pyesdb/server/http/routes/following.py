@@ -68,19 +68,19 @@ async def follow(request: Request, query: FollowQuery, headers: FollowHeaders) -
     message `problem` ends the stream; if it is `retryable`, reconnect with `Last-Event-ID`. A node
     also sends it when it is cut off from its cluster, or when its disk has stalled.
     """
-    given = headers.last or query.after
+    start = headers.last or query.after
     after: int | Cursor | Literal["end"]
-    if isinstance(given, int):
-        after = given
+    if isinstance(start, int):
+        after = start
     else:
-        after = "end" if given == "end" else Cursor.parse(given)
+        after = "end" if start == "end" else Cursor.parse(start)
     store = await request.handle.backend(request.store_id)
-    if query.consistency == "linearizable":  # a follower's own queries are not
+    if query.consistency == "linearizable":  # a follower's own queries are not linearizable
         async with request.handle.health.until_outage():
             await store.catch_up(query.timeout or store.timeout_s)
     await request.ask(q.Head())  # a cursor must not be compared with an outdated cached store
     follower = request.store.follow(filter_of(query), after=after, hidden=query.hidden)
-    await follower.__aenter__()  # errors at the start get their status
+    await follower.__aenter__()  # before the response, so that an early error sets the status
     return Streamed(_messages(request, follower, query.format), EVENT_STREAM)
 
 
@@ -96,14 +96,14 @@ async def _messages(
             while True:
                 if not has_caught_up and follower.caught_up:
                     has_caught_up = True
-                    yield _progress(b"caught_up", follower)
+                    yield _progress_message(b"caught_up", follower)
                 if now() >= progress_at:
                     progress_at = now() + PROGRESS_S
-                    yield _progress(b"progress", follower)
+                    yield _progress_message(b"progress", follower)
                 wait_s = progress_at - now() if has_caught_up else CATCHING_UP_S
                 async with request.handle.health.until_outage(began):
                     await fetch(
-                        follower, wait_s, lambda event: unsent.append(_message(event, form))
+                        follower, wait_s, lambda event: unsent.append(_event_message(event, form))
                     )
                 if unsent:
                     yield b"".join(unsent)
@@ -114,14 +114,14 @@ async def _messages(
         yield b"".join(unsent) + b"event: problem\ndata: %b\n\n" % problem
 
 
-def _message(event: RecordedEvent, form: Format) -> bytes:
+def _event_message(event: RecordedEvent, form: Format) -> bytes:
     return b"id: %b\ndata: %b\n\n" % (
         str(event.cursor).encode(),
         one_line(encode_event(event, form)),
     )
 
 
-def _progress(name: bytes, follower: AsyncFollower) -> bytes:
+def _progress_message(name: bytes, follower: AsyncFollower) -> bytes:
     cursor = str(follower.cursor)
     data = msgspec.json.encode(Progress(follower.position, cursor))
     return b"event: %b\nid: %b\ndata: %b\n\n" % (name, cursor.encode(), data)

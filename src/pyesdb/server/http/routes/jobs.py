@@ -38,39 +38,39 @@ class _Job(Generic[T]):
     def __init__(self, request: Request, run: Callable[[OnProgress], Awaitable[T]]) -> None:
         self._loop = asyncio.get_running_loop()
         self._progress = JobProgress(0, 0)
-        self._has_news = asyncio.Event()
+        self._updated = asyncio.Event()
         self._task = asyncio.ensure_future(run(self._on_progress))
         self._task.add_done_callback(self._on_done)
         exchange_of(request.scope).at_end.append(self._task.cancel)
 
     def _on_progress(self, done: int, total: int) -> None:
-        """On any thread."""
+        """From any thread: record the progress, and wake the response."""
         self._progress = JobProgress(done, total)
-        self._loop.call_soon_threadsafe(self._has_news.set)
+        self._loop.call_soon_threadsafe(self._updated.set)
 
     def _on_done(self, task: asyncio.Future[T]) -> None:
-        self._has_news.set()
+        self._updated.set()
         if not task.cancelled():
             task.exception()  # asyncio would log it if the client has disconnected
 
     async def response(self) -> Response:
-        """Wait for the first progress or the result, so that an early error gets its status."""
-        await self._news()
+        """Wait for the first progress or the result, so that an early error sets the status."""
+        await self._wait_for_update()
         if self._task.done():
             self._task.result()
         return Streamed(self._messages(), EVENT_STREAM)
 
-    async def _news(self) -> None:
+    async def _wait_for_update(self) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(PROGRESS_S):
-                await self._has_news.wait()
-        self._has_news.clear()
+                await self._updated.wait()
+        self._updated.clear()
 
     async def _messages(self) -> AsyncGenerator[bytes]:
         yield _message(b"progress", self._progress)
         while not self._task.done():
             await asyncio.wait([self._task], timeout=_PAUSE_S)
-            await self._news()
+            await self._wait_for_update()
             yield _message(b"progress", self._progress)
         try:
             last = _message(b"result", self._task.result())
@@ -125,8 +125,8 @@ async def verify_store(request: Request) -> Verified | Response:
     """
 
     async def run(on_progress: OnProgress | None) -> Verified:
-        found = await request.store.verify(on_progress=on_progress)
-        return msgspec.convert(found, Verified, from_attributes=True)
+        result = await request.store.verify(on_progress=on_progress)
+        return msgspec.convert(result, Verified, from_attributes=True)
 
     return await _answer(request, run)
 

@@ -112,20 +112,20 @@ class _Page:
     def __init__(self, request: Request, form: Format, limit: int) -> None:
         self._request, self.limit = request, limit
         self._form: Format = form
-        self._room = paging.PAGE_BYTES_MAX - _ENVELOPE_BYTES
+        self._remaining_bytes = paging.PAGE_BYTES_MAX - _ENVELOPE_BYTES
         self.events: list[bytes] = []
         self.last: RecordedEvent | None = None
         self.fields: dict[str, Any] = {}
         """The other fields of the page."""
 
     async def add(self, events: Iterable[RecordedEvent]) -> bool:
-        """Add events. Return False if one did not fit; the page then has at least one."""
+        """Add events. Return False if an event did not fit. The first event always fits."""
         for event in events:
             if len(self.events) == self.limit:
                 return False
             encoded = encode_event(event, self._form)
-            self._room -= len(encoded) + 1
-            if self._room < 0 and self.events:
+            self._remaining_bytes -= len(encoded) + 1
+            if self._remaining_bytes < 0 and self.events:
                 return False
             self.events.append(encoded)
             self.last = event
@@ -139,27 +139,29 @@ _Fill = Callable[[_Page, str | None], Awaitable[None]]
 
 
 async def _answer(request: Request, query: Paged, fill: _Fill) -> Response:
-    streams = request.prefers(NDJSON)
-    default = paging.PAGE_ITEMS_MAX if streams else paging.PAGE_ITEMS
-    page = _Page(request, query.format, query.limit or default)
+    is_ndjson = request.prefers(NDJSON)
+    default_limit = paging.PAGE_ITEMS_MAX if is_ndjson else paging.PAGE_ITEMS
+    page = _Page(request, query.format, query.limit or default_limit)
     await fill(page, query.page)
     await set_etag(request, page.fields.get("version"))
-    if streams:
-        return Streamed(_lines(request, query, fill, page), NDJSON)
+    if is_ndjson:
+        return Streamed(_ndjson_lines(request, query, fill, page), NDJSON)
     body = msgspec.json.encode({"events": list(map(Raw, page.events)), **page.fields})
     return Response(body, media_type=JSON if query.format == "json" else CLOUDEVENTS_PAGE)
 
 
-async def _lines(request: Request, query: Paged, fill: _Fill, page: _Page) -> AsyncGenerator[bytes]:
-    left, problem = query.limit, UNSET
+async def _ndjson_lines(
+    request: Request, query: Paged, fill: _Fill, page: _Page
+) -> AsyncGenerator[bytes]:
+    remaining, problem = query.limit, UNSET
     while True:
         fields = page.fields
         if page.events:
             yield b"\n".join(map(one_line, page.events)) + b"\n"
-        left = None if left is None else left - len(page.events)
-        if fields["next"] is None or left == 0:
+        remaining = None if remaining is None else remaining - len(page.events)
+        if fields["next"] is None or remaining == 0:
             break
-        page = _Page(request, query.format, left or paging.PAGE_ITEMS_MAX)
+        page = _Page(request, query.format, remaining or paging.PAGE_ITEMS_MAX)
         try:
             await fill(page, fields["next"])
         except Exception as error:  # noqa: BLE001  (the status was sent, so the last line has it)
@@ -178,11 +180,15 @@ class _Rest(msgspec.Struct, array_like=True):
     low: Number
     high: Number
     first: Number
-    """From the first page: the version of the stream, or the head of a read backwards."""
+    """From the first page: the version of the stream, or the head of a backward read.
+
+    Later pages report this version, because a client that sends it as `expected` has not seen later
+    events.
+    """
 
 
-async def _end(request: Request, rest: _Rest | None) -> int:
-    """Return the end of a read. Ask after its first page, because `Head` is not linearizable."""
+async def _end_position(request: Request, rest: _Rest | None) -> int:
+    """Return the end of a read. Call this after its first page: `Head` is not linearizable."""
     return await request.ask(q.Head()) if rest is None else rest.end
 
 
@@ -256,10 +262,10 @@ async def read_stream(request: Request, query: StreamRead) -> Response:
             high = page.last.version - 1
         else:
             low, high = page.last.version + 1, version if high is None else min(high, version)
-        following = _Rest(
-            await request.incarnation(), await _end(request, rest), low, high, version
+        next_range = _Rest(
+            await request.incarnation(), await _end_position(request, rest), low, high, version
         )
-        page.fields["next"] = paging.encode_cursor(read, following)
+        page.fields["next"] = paging.encode_cursor(read, next_range)
 
     return await _answer(request, query, fill)
 
@@ -290,13 +296,13 @@ class ReadBody(Strict):
 
 
 async def _read_store(request: Request, query: StoreRead, select: Selector | None) -> Response:
-    """Read with the queries behind `read_all`, which reveal how far a scan has come."""
+    """Read with the queries that `read_all` uses, because they report a scan's position."""
     after = query.after
     if isinstance(after, str):
         await request.ask(q.Head())  # a cursor must not be compared with an outdated cached store
         incarnation = await request.incarnation()
         after = requests.position_after(Cursor.parse(after), request.store_id, incarnation)
-    asked = requests.read_all(
+    full_read = requests.read_all(
         after,
         query.before,
         query.as_of,
@@ -306,24 +312,24 @@ async def _read_store(request: Request, query: StoreRead, select: Selector | Non
         system=False,
         hidden=query.hidden,
     )
-    read = request.store_id, asked
+    read = request.store_id, full_read
 
     async def fill(page: _Page, cursor: str | None) -> None:
         rest = None if cursor is None else await _resume(request, read, cursor)
-        low, high = (asked.after, asked.before) if rest is None else (rest.low, rest.high)
-        part = msgspec.structs.replace(asked, after=low, before=high, limit=page.limit + 1)
-        head, reached = await _scan(request, part, page)
+        low, high = (full_read.after, full_read.before) if rest is None else (rest.low, rest.high)
+        page_read = msgspec.structs.replace(full_read, after=low, before=high, limit=page.limit + 1)
+        head, scanned_to = await _scan(request, page_read, page)
         if query.backwards and rest is not None:
             head = rest.first
         incarnation = await request.incarnation()
         page.fields = {"head": head, "cursor": str(Cursor(incarnation, head)), "next": None}
-        if reached is None:
+        if scanned_to is None:
             return
-        end = await _end(request, rest)
+        end = await _end_position(request, rest)
         if query.backwards:
-            high = reached
+            high = scanned_to
         else:
-            low, high = reached, end + 1 if high is None else min(high, end + 1)
+            low, high = scanned_to, end + 1 if high is None else min(high, end + 1)
         page.fields["next"] = paging.encode_cursor(read, _Rest(incarnation, end, low, high, head))
 
     return await _answer(request, query, fill)
@@ -332,20 +338,20 @@ async def _read_store(request: Request, query: StoreRead, select: Selector | Non
 async def _scan(request: Request, read: q.ReadAll, page: _Page) -> tuple[int, int | None]:
     """Fill a page. Return its head, and the last position examined, or None at the read's end."""
     now = asyncio.get_running_loop().time
-    end = now() + SCAN_S
-    found = await request.ask(read)
+    deadline = now() + SCAN_S
+    batch = await request.ask(read)
     while True:
-        if not await page.add(found.events):
+        if not await page.add(batch.events):
             assert page.last is not None
-            reached = page.last.position
+            scanned_to = page.last.position
             break
-        if found.following is None:
-            return found.head, None
-        if now() >= end:
-            reached = found.following.high if read.backwards else found.following.low
+        if batch.following is None:
+            return batch.head, None
+        if now() >= deadline:
+            scanned_to = batch.following.high if read.backwards else batch.following.low
             break
-        found = await request.ask(q.ContinueRead(read, found.following))
-    return found.head if read.backwards else reached, reached
+        batch = await request.ask(q.ContinueRead(read, batch.following))
+    return batch.head if read.backwards else scanned_to, scanned_to
 
 
 _STORE_ANSWERS = {JSON: StorePage, **_OTHER_ANSWERS}
@@ -379,12 +385,12 @@ async def read_selected(request: Request, query: StoreRead, body: ReadBody) -> R
 # -- one event
 
 
-async def _event(request: Request) -> RecordedEvent:
+async def _read_event(request: Request) -> RecordedEvent:
     position = request.path["position"]
-    found = await request.store.read_all(after=position - 1, as_of=position).first()
-    if found is None:
+    event = await request.store.read_all(after=position - 1, as_of=position).first()
+    if event is None:
         raise e.NotFound(f"Store {request.store_id!r} has no event at position {position}.")
-    return found
+    return event
 
 
 class EventRead(Reading):
@@ -403,7 +409,7 @@ class EventRead(Reading):
 async def get_event(request: Request, query: EventRead) -> Response:
     """Return the event at a position."""
     media_type = JSON if query.format == "json" else "application/cloudevents+json"
-    return Response(encode_event(await _event(request), query.format), media_type=media_type)
+    return Response(encode_event(await _read_event(request), query.format), media_type=media_type)
 
 
 @routes.add(
@@ -415,7 +421,7 @@ async def get_event(request: Request, query: EventRead) -> Response:
 )
 async def get_event_data(request: Request, query: Reading) -> Response:
     """Return the data of an event, byte for byte, with its content type."""
-    event = await _event(request)
+    event = await _read_event(request)
     content_type = event.content_type.strip()
     # A tenant's HTML must not run on the origin of the console.
     headers = {

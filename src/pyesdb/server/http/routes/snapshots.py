@@ -69,9 +69,9 @@ async def list_snapshots(request: Request, query: SnapshotsQuery) -> SnapshotLis
         check_stream(query.stream)
     pages = paging.Pages("snapshots", request.store_id, query.source, query.stream)
     after = pages.after(query.page, b.SnapshotKey)
-    found = await request.ask(b.SnapshotRows(query.source, query.stream, after, query.limit))
-    rows = msgspec.convert(found.snapshots, list[SnapshotSummary], from_attributes=True)
-    return SnapshotList(rows, pages.next(found.next))
+    page = await request.ask(b.SnapshotRows(query.source, query.stream, after, query.limit))
+    rows = msgspec.convert(page.snapshots, list[SnapshotSummary], from_attributes=True)
+    return SnapshotList(rows, pages.next(page.next))
 
 
 class Snapshot(msgspec.Struct):
@@ -86,10 +86,10 @@ class Snapshot(msgspec.Struct):
     data_base64: bytes | UnsetType = UNSET
 
 
-def _snapshot_of(found: results.Snapshot) -> Snapshot:
-    metadata = raw_object(results.stored_metadata(found))
-    key = found.source, found.stream, found.version
-    return Snapshot(*key, found.created, metadata, **data_fields(found.data))
+def _snapshot_of(snapshot: results.Snapshot) -> Snapshot:
+    metadata = raw_object(results.stored_metadata(snapshot))
+    key = snapshot.source, snapshot.stream, snapshot.version
+    return Snapshot(*key, snapshot.created, metadata, **data_fields(snapshot.data))
 
 
 class SnapshotQuery(Reading, kw_only=True):

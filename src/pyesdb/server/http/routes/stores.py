@@ -171,10 +171,12 @@ class StoreList(msgspec.Struct):
 
 def _summary_of(row: m.StoreRow, *, figures: bool) -> StoreSummary:
     state = row.store_id, row.incarnation, row.status, row.reason, row.created
-    found = StoreSummary(*state, row.template, row.description, row.tags)
+    summary = StoreSummary(*state, row.template, row.description, row.tags)
     if figures:
-        found.figures = msgspec.convert(row, Figures, from_attributes=True) if row.sampled else None
-    return found
+        summary.figures = (
+            msgspec.convert(row, Figures, from_attributes=True) if row.sampled else None
+        )
+    return summary
 
 
 @routes.add("GET", "/stores", right="any")
@@ -183,10 +185,10 @@ async def list_stores(request: Request, query: StoresQuery) -> StoreList:
     prefix = query.prefix or ""
     pages = paging.Pages("stores", prefix, query.tag)
     after = pages.after(query.page, str) or ""
-    wanted = m.ListStoreRows(prefix=prefix, tags=query.tag, after=after, limit=query.limit)
-    found = await request.handle.administer(wanted)
-    stores = [_summary_of(row, figures=query.figures) for row in found.stores]
-    return StoreList(stores, found.total, pages.next(found.next))
+    list_request = m.ListStoreRows(prefix=prefix, tags=query.tag, after=after, limit=query.limit)
+    page = await request.handle.administer(list_request)
+    stores = [_summary_of(row, figures=query.figures) for row in page.stores]
+    return StoreList(stores, page.total, pages.next(page.next))
 
 
 @routes.add("GET", STORE, right="read")

@@ -79,7 +79,7 @@ def stream_of(info: StreamInfo) -> Stream:
     return Stream(**fields, custom=raw_object(stored_metadata(info)), revision=info.revision)
 
 
-async def _described(request: Request, stream: str, outcome: Outcome | None = None) -> Stream:
+async def _describe_stream(request: Request, stream: str, outcome: Outcome | None = None) -> Stream:
     info = await request.store.stream_info(stream)
     if outcome is not None:
         info = requests.revised(info, outcome)
@@ -96,7 +96,7 @@ class StreamQuery(Reading):
 @routes.add("GET", _PATH, right="read", errors=_ERRORS, answer_headers=ETAG)
 async def get_stream(request: Request, query: StreamQuery) -> Stream:
     """Return the versions, state and retention of a stream."""
-    return await _described(request, query.stream)
+    return await _describe_stream(request, query.stream)
 
 
 class StreamChanges(Strict):
@@ -138,7 +138,7 @@ async def update_stream(request: Request, query: UpdateQuery, body: StreamChange
         expected_revision=query.expected_revision,
         missing_ok=query.missing_ok,
     )
-    return await _described(request, query.stream, await request.submit(command))
+    return await _describe_stream(request, query.stream, await request.submit(command))
 
 
 class DeleteQuery(OfStream):
@@ -182,4 +182,4 @@ class Truncation(Strict):
 async def truncate_stream(request: Request, query: OfStream, body: Truncation) -> Stream:
     """Hide the oldest events of a stream."""
     await request.submit(requests.truncate(query.stream, body.before_version))
-    return await _described(request, query.stream)
+    return await _describe_stream(request, query.stream)

@@ -130,9 +130,9 @@ async def list_subscriptions(request: Request, query: paging.StoreListing) -> Su
     """List the persistent subscriptions of a store."""
     pages = paging.Pages("subscriptions", request.store_id)
     after = pages.after(query.page, str) or ""
-    found = await request.ask(b.SubscriptionStates(None, after, query.limit))
-    items = [_subscription_of(each.info) for each in found.subscriptions]
-    return SubscriptionList(items, pages.next(found.next))
+    page = await request.ask(b.SubscriptionStates(None, after, query.limit))
+    items = [_subscription_of(state.info) for state in page.subscriptions]
+    return SubscriptionList(items, pages.next(page.next))
 
 
 @routes.add("GET", PATH, right="read", errors=_MISSING)
@@ -263,15 +263,15 @@ class ParkedList(msgspec.Struct):
 async def list_parked(request: Request, query: ParkedQuery) -> ParkedList:
     """List the parked events of a subscription, with their reasons."""
     pages = paging.Pages("parked", request.store_id, query.name)
-    wanted = requests.check_parked(query.name, pages.after(query.page, int) or 0, None)[:2]
-    found = await request.ask(q.ParkedEvents(*wanted, query.limit))
+    name_and_after = requests.check_parked(query.name, pages.after(query.page, int) or 0, None)[:2]
+    rows = await request.ask(q.ParkedEvents(*name_and_after, query.limit))
     events: list[ParkedEvent] = []
-    room = paging.PAGE_BYTES_MAX
-    async for each in request.in_steps(found):
-        fields = msgspec.structs.astuple(event_of(each.event))
-        event = ParkedEvent(*fields, attempts=each.attempts, reason=each.reason, parked=each.parked)
-        room -= len(msgspec.json.encode(event)) + 1
-        if room < 0 and events:
+    remaining_bytes = paging.PAGE_BYTES_MAX
+    async for row in request.in_steps(rows):
+        fields = msgspec.structs.astuple(event_of(row.event))
+        event = ParkedEvent(*fields, attempts=row.attempts, reason=row.reason, parked=row.parked)
+        remaining_bytes -= len(msgspec.json.encode(event)) + 1
+        if remaining_bytes < 0 and events:
             break
         events.append(event)
     # The server also cuts its answer by size, so a short answer is not always the last one.

@@ -41,8 +41,10 @@ class TemplateList(msgspec.Struct):
 @routes.add("GET", "/templates", right="any")
 async def list_templates(request: Request, query: paging.Listing) -> TemplateList:
     """List the templates."""
-    found: dict[str, Any] = await request.handle.db.templates()
-    by_name = {name: Template(name, TemplateSettings(**each)) for name, each in found.items()}
+    templates: dict[str, Any] = await request.handle.db.templates()
+    by_name = {
+        name: Template(name, TemplateSettings(**settings)) for name, settings in templates.items()
+    }
     return TemplateList(*paging.Pages("templates").cut(by_name, query))
 
 
