@@ -254,10 +254,8 @@ def scratch(place: Path) -> Generator[Path]:
     """
     with typed_errors(place):
         for leftover in place.glob(f"{PREFIX}*"):
-            with (
-                suppress(OSError),
-                _locked(leftover),
-            ):  # of a running process, of another user, or gone
+            # Skip a directory that is in use, belongs to another user, or is gone.
+            with suppress(OSError), _locked(leftover):
                 shutil.rmtree(leftover)
         folder = Path(tempfile.mkdtemp(prefix=PREFIX, dir=place))
         try:
