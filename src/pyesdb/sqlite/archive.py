@@ -2,11 +2,12 @@
 
     the store's SQLite file    any SQLite tool can open the backup read-only: its header gives the
                                size of the database, and SQLite ignores what follows
-    manifest                   JSON: whose history this is, its last position, its settings
+    manifest                   JSON: the store's identity, last position and settings
     trailer                    52 bytes: magic, version, length of the manifest, SHA-256 of them
 
-The manifest has the SHA-256 of everything before it, and the trailer that of the manifest, so every
-byte is covered. Invariant: a file without its trailer is never accepted as a backup.
+The manifest holds the SHA-256 of everything before it, and the trailer holds the manifest's
+SHA-256, so every byte is covered. Invariant: a file without its trailer is never accepted as a
+backup.
 """
 
 import os
@@ -28,7 +29,7 @@ from pyesdb.sqlite.flushing import flush
 VERSION = 2
 """History: 1, the first; 2, written by releases that follow machine version 2.
 
-So an older release refuses such a backup at once, also that of a store not yet upgraded.
+So an older release refuses such a backup at once, even if its store was not yet upgraded.
 """
 MAGIC = b"\x00PyESDB\n"
 _TRAILER = Layout(">8sIQ32s")
@@ -69,8 +70,8 @@ class Manifest(msgspec.Struct, frozen=True):
     lives: tuple[int, ...] = ()
     """Earlier incarnations of this history, if the store was restored before."""
     replicas: dict[str, int] = {}
-    """The setting `replicas`, by the field above that it belongs to. It is not in those fields,
-    because older releases refuse to restore a setting that they do not know."""
+    """The values of the setting `replicas`, keyed by the name of the field above that each belongs
+    to. They are kept apart, because older releases refuse to restore an unknown setting."""
     raft_group: dict[str, str] = {}
     """Like `replicas`. Each setting of clusters has such a field."""
 
@@ -80,20 +81,20 @@ class Digest:
 
     def __init__(self, path: Path) -> None:
         self.bytes = 0
-        self._hashed = sha256()
+        self._hasher = sha256()
         with typed_errors(path), path.open("rb") as file:
             while chunk := file.read(_CHUNK):
                 self.add(chunk)
 
     def add(self, chunk: bytes) -> None:
         """Add the next bytes."""
-        self._hashed.update(chunk)
+        self._hasher.update(chunk)
         self.bytes += len(chunk)
 
     @property
     def sha256(self) -> str:
         """The hash of all bytes so far, in hexadecimal."""
-        return self._hashed.hexdigest()
+        return self._hasher.hexdigest()
 
 
 def encrypted(path: Path) -> bool:
@@ -105,7 +106,7 @@ def encrypted(path: Path) -> bool:
 def seal(path: Path, manifest: Manifest, digest: Digest) -> None:
     """Append manifest and trailer to a store's file and sync it, which makes it a backup.
 
-    `digest`, that of the store's file, becomes that of the backup.
+    `digest` covers the store's file before the call, and the whole backup after it.
     """
     encoded = msgspec.json.format(msgspec.json.encode(manifest)) + b"\n"
     trailer = _TRAILER.pack(MAGIC, VERSION, len(encoded), _proof(VERSION, encoded))
@@ -132,23 +133,23 @@ def read_manifest(path: Path) -> Manifest:
             "(backup_store), or copy it (copy_store)"
         )
     with typed_errors(path), path.open("rb") as file:
-        return _read(file, path)
+        return _parse_manifest(file, path)
 
 
-def _read(file: BinaryIO, path: Path) -> Manifest:
+def _parse_manifest(file: BinaryIO, path: Path) -> Manifest:
     size = file.seek(0, os.SEEK_END)
     file.seek(max(0, size - _TRAILER.size))
     tail = file.read()
     if len(tail) < _TRAILER.size or not tail.startswith(MAGIC):
-        raise _foreign(file, path)
-    _, version, length, proof = _TRAILER.unpack(tail)
+        raise _no_trailer_error(file, path)
+    _, version, length, stored_hash = _TRAILER.unpack(tail)
     start = size - _TRAILER.size - length
     if start < 0 or length > _MANIFEST_MAX:
-        raise _damaged(path, "the length of its manifest")
+        raise _damage_error(path, "the length of its manifest")
     file.seek(start)
     encoded = file.read(length)
-    if _proof(version, encoded) != proof:
-        raise _damaged(path, "its manifest")
+    if _proof(version, encoded) != stored_hash:
+        raise _damage_error(path, "its manifest")
     if version > VERSION:
         raise NewerFormat(
             f"{path} is a backup of version {version}, but this pyesdb supports version "
@@ -157,20 +158,20 @@ def _read(file: BinaryIO, path: Path) -> Manifest:
     try:
         manifest = msgspec.json.decode(encoded, type=Manifest)
     except msgspec.MsgspecError as error:
-        raise _damaged(path, f"its manifest ({error})") from None
+        raise _damage_error(path, f"its manifest ({error})") from None
     if manifest.format > MANIFEST_FORMAT:
         raise NewerFormat(
             f"{path} has format {manifest.format}, but this pyesdb supports format "
             f"{MANIFEST_FORMAT}: upgrade pyesdb"
         )
     if manifest.bytes != start:
-        raise _damaged(
+        raise _damage_error(
             path, f"its length: {start:,} bytes before the manifest, which states another length"
         )
     return manifest
 
 
-def _foreign(file: BinaryIO, path: Path) -> Corrupt | RequestError:
+def _no_trailer_error(file: BinaryIO, path: Path) -> Corrupt | RequestError:
     file.seek(0)
     if file.read(len(_SQLITE)) == _SQLITE:
         return Corrupt(
@@ -180,8 +181,8 @@ def _foreign(file: BinaryIO, path: Path) -> Corrupt | RequestError:
     return RequestError(f"{path} is not a backup of a pyesdb store, or its end is missing")
 
 
-def _damaged(path: Path, what: str) -> Corrupt:
-    return Corrupt(f"{path} is damaged in {what}: use another backup")
+def _damage_error(path: Path, part: str) -> Corrupt:
+    return Corrupt(f"{path} is damaged in {part}: use another backup")
 
 
 def verified_sha256(path: Path, manifest: Manifest, on_step: Callable[[int, int], None]) -> str:
@@ -189,20 +190,20 @@ def verified_sha256(path: Path, manifest: Manifest, on_step: Callable[[int, int]
 
     Raises Corrupt.
     """
-    hashed, done = sha256(), 0
+    hasher, done = sha256(), 0
     with typed_errors(path), path.open("rb") as file:
         while chunk := file.read(min(_CHUNK, manifest.bytes - done)):
-            hashed.update(chunk)
+            hasher.update(chunk)
             done += len(chunk)
             on_step(done, manifest.bytes)
-        _check_hash(path, manifest, hashed.hexdigest())
-        hashed.update(file.read())
-    return hashed.hexdigest()
+        _check_hash(path, manifest, hasher.hexdigest())
+        hasher.update(file.read())
+    return hasher.hexdigest()
 
 
-def _check_hash(path: Path, manifest: Manifest, found: str) -> None:
-    if found != manifest.sha256:
-        raise _damaged(path, "its content, whose SHA-256 does not match the manifest")
+def _check_hash(path: Path, manifest: Manifest, actual_hash: str) -> None:
+    if actual_hash != manifest.sha256:
+        raise _damage_error(path, "its content, whose SHA-256 does not match the manifest")
 
 
 def extract(path: Path, manifest: Manifest, target: Path) -> Steps:
@@ -210,15 +211,15 @@ def extract(path: Path, manifest: Manifest, target: Path) -> Steps:
 
     The last step verifies its hash.
     """
-    hashed, done = sha256(), 0
+    hasher, done = sha256(), 0
     with typed_errors(path):
         source = path.open("rb")
     with source, typed_errors(target):
         descriptor = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         with os.fdopen(descriptor, "wb") as file:
             while chunk := source.read(min(_CHUNK, manifest.bytes - done)):
-                hashed.update(chunk)
+                hasher.update(chunk)
                 file.write(chunk)
                 done += len(chunk)
                 yield done, manifest.bytes
-    _check_hash(path, manifest, hashed.hexdigest())
+    _check_hash(path, manifest, hasher.hexdigest())

@@ -1,10 +1,10 @@
-"""Copies one moment of a store's file page by page, while others write to it.
+"""Copies a snapshot of a store's file page by page, while others write to it.
 
-A read transaction stays open from the first page to the last, so all pages are of the same moment
-(SQLite's online backup API follows the connection's own transaction). Meanwhile the write-ahead log
-cannot be reused, so it grows by what is written during the copy.
+A read transaction stays open from the first page to the last, so all pages belong to one snapshot.
+Without it, SQLite's online backup would restart at every commit of another process. Meanwhile the
+write-ahead log cannot be reused, so it grows by what is written during the copy.
 
-Invariants: a copy has pages of one moment only, and no later commits; each page has its checksum.
+Invariants: a copy has pages of one snapshot only, and no later commits; each page has its checksum.
 """
 
 import os
@@ -37,16 +37,16 @@ class FileSnapshot:
 
     def __init__(self, path: Path, *, read_only: bool, keys: cipher.Keys | None = None) -> None:
         self.path = path
-        self._still = read_only and files.never_written(path)
+        self._is_unlocked = read_only and files.never_written(path)
         """The file is read without a lock, so a checkpoint may replace pages during the read."""
         self.key: Key | None = None
         """The key of the file, and of all copies of it."""
 
-        def opening(key: Key | None) -> files.Connection:
+        def open_with(key: Key | None) -> files.Connection:
             self.key = key
             return files.reader_with(path, key, read_only=read_only)
 
-        self.connection = cipher.opened(path, keys, opening)
+        self.connection = cipher.opened(path, keys, open_with)
         with typed_errors(path):
             self.connection.execute("BEGIN").fetchall()
             self.identity = files.identity_of(self.connection)
@@ -63,7 +63,7 @@ class FileSnapshot:
         """
         errno = 0
         try:
-            connection = _new(target, self.key)
+            connection = _create_target(target, self.key)
             try:
                 yield from self._copy(connection)
                 connection.execute("PRAGMA journal_mode=DELETE").fetchall()
@@ -73,22 +73,22 @@ class FileSnapshot:
         except PyesdbError:
             raise
         except FAILURES as error:
-            found = translate(error, target, errno)
-            if isinstance(found, Corrupt):  # the damage is in the source
-                found = translate(error, self.path)
-            raise found from error
+            translated = translate(error, target, errno)
+            if isinstance(translated, Corrupt):  # the damage is in the source
+                translated = translate(error, self.path)
+            raise translated from error
 
     def _copy(self, target: files.Connection) -> Steps:
-        page = self.connection.pragma("page_size")
-        with closing(target.backup("main", self.connection, "main")) as copying:
-            while not copying.done:
-                copying.step(STEP_PAGES)
-                total = copying.page_count
-                yield (total - copying.remaining) * page, total * page
+        page_size = self.connection.pragma("page_size")
+        with closing(target.backup("main", self.connection, "main")) as backup:
+            while not backup.done:
+                backup.step(STEP_PAGES)
+                total = backup.page_count
+                yield (total - backup.remaining) * page_size, total * page_size
 
     def check(self) -> None:
-        """Raise Unavailable if pages of several moments may have been read; a retry succeeds."""
-        if self._still and not files.never_written(self.path):
+        """Raise Unavailable if the pages that were read may be inconsistent. A retry succeeds."""
+        if self._is_unlocked and not files.never_written(self.path):
             raise Unavailable(
                 f"{self.path} was being read when another process opened it for writing for the "
                 "first time: try again"
@@ -107,8 +107,8 @@ def run_steps(steps: Steps, on_progress: Progress | None) -> None:
                 on_progress(done, total)
 
 
-def _new(path: Path, key: Key | None) -> files.Connection:
-    """A new file to copy into. Pages get checksums only after its header asks for them."""
+def _create_target(path: Path, key: Key | None) -> files.Connection:
+    """Create a file to copy into, and write its header, which enables page checksums."""
     os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
     connection = files.open_new(path) if key is None else cipher.open_new(path, key)
     # exclusive: in a child, the end of the write only releases locks and takes no new ones
@@ -119,14 +119,14 @@ def _new(path: Path, key: Key | None) -> files.Connection:
         connection.rollback_is_silent = True
         connection.execute("CREATE TABLE header (one INTEGER)").fetchall()
     except FAILURES as error:
-        found = translate(error, path, system_errno(connection))
+        translated = translate(error, path, system_errno(connection))
         connection.close()
-        raise found from error
+        raise translated from error
     return connection
 
 
 def back_to_wal(path: Path, keys: cipher.Keys | None = None) -> None:
-    """Give a copy a write-ahead log, as stores have."""
+    """Switch a copy to WAL mode, which stores use."""
     with (
         typed_errors(path),
         closing(files.open_writer(path, durability="os", keys=keys)) as connection,
@@ -135,17 +135,17 @@ def back_to_wal(path: Path, keys: cipher.Keys | None = None) -> None:
 
 
 def clean(path: Path, key: Key | None) -> None:
-    """Rewrite a copy, so that it has no remains of data that was removed before."""
+    """Rewrite a copy, so that it holds no traces of removed data."""
     with typed_errors(path), closing(files.reader_with(path, key, read_only=False)) as connection:
         connection.execute("PRAGMA query_only=0").fetchall()
         compact(connection, path, encrypted=key is not None)
 
 
 def compact(connection: files.Connection, path: Path, *, encrypted: bool) -> None:
-    """Rewrite a draft's file without its free pages and their content; closes `connection`.
+    """Rewrite a staging file without its free pages and their content; closes `connection`.
 
-    VACUUM writes pages before the header that asks for checksums, so a second copy adds those. An
-    encrypted file has no checksums and keeps its key.
+    VACUUM writes pages before the header that enables checksums, so a second copy adds the
+    checksums. An encrypted file has no checksums and keeps its key.
     """
     dense = Path(f"{path}{_DENSE}")
     os.close(os.open(dense, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
@@ -158,10 +158,10 @@ def compact(connection: files.Connection, path: Path, *, encrypted: bool) -> Non
         return
     with (
         closing(files.open_raw(dense)) as source,
-        closing(_new(path, None)) as target,
-        closing(target.backup("main", source, "main")) as copying,
+        closing(_create_target(path, None)) as target,
+        closing(target.backup("main", source, "main")) as backup,
     ):
-        copying.step()
+        backup.step()
     discard(dense)
 
 

@@ -6,8 +6,8 @@ does for plain files. The two VFS cannot be stacked: over another VFS `PRAGMA ke
 encrypts nothing. So these files are opened with the cipher VFS itself, and each connection checks
 that.
 
-`key.json` beside the file says that it is encrypted, and has a keyed hash that tells a wrong key
-from a damaged file.
+`key.json` marks the file beside it as encrypted. Its keyed hash distinguishes a wrong key from a
+damaged file.
 
 Invariants: no content is written without the key; no key appears in an error, a log, the catalog or
 a file.
@@ -62,7 +62,7 @@ def _hash(key: Key, salt: str) -> str:
 
 
 def new_check(key: Key) -> KeyCheck:
-    """A check for a new file."""
+    """Create the key check for a new file."""
     salt = secrets.token_hex(16)
     return KeyCheck(CHECK_FORMAT, CIPHER, salt, _hash(key, salt))
 
@@ -74,27 +74,27 @@ def check_path(path: Path) -> Path:
 
 def read_check(path: Path) -> KeyCheck | None:
     """The key check of a store file; None if the file is not encrypted."""
-    place = check_path(path)
+    check_file = check_path(path)
     try:
-        content = place.read_bytes()
+        content = check_file.read_bytes()
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
         from pyesdb.sqlite.errors import translate
 
-        raise translate(error, place) from error
+        raise translate(error, check_file) from error
     try:
-        found = msgspec.json.decode(content, type=KeyCheck)
+        check = msgspec.json.decode(content, type=KeyCheck)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise Corrupt(
-            f"{place} is damaged ({error})" + advice(": restore it from a backup")
+            f"{check_file} is damaged ({error})" + advice(": restore it from a backup")
         ) from error
-    if found.format > CHECK_FORMAT or found.cipher != CIPHER:
+    if check.format > CHECK_FORMAT or check.cipher != CIPHER:
         raise NewerFormat(
-            f"{place} has format {found.format} ({found.cipher}), but this pyesdb supports "
+            f"{check_file} has format {check.format} ({check.cipher}), but this pyesdb supports "
             f"format {CHECK_FORMAT} ({CIPHER})" + UPGRADE
         )
-    return found
+    return check
 
 
 def write_check(path: Path, check: KeyCheck) -> None:
@@ -116,25 +116,25 @@ def remedy() -> str:
 def require(path: Path | None = None) -> None:
     """Raise AccessDenied, which names the remedy, if this process cannot encrypt."""
     if not available():
-        what = "encrypted stores" if path is None else f"{path} is encrypted: such stores"
+        subject = "encrypted stores" if path is None else f"{path} is encrypted: such stores"
         raise AccessDenied(
-            f"{what} need apsw with SQLite3 Multiple Ciphers, and the apsw of this Python "
+            f"{subject} need apsw with SQLite3 Multiple Ciphers, and the apsw of this Python "
             f"({apsw.apsw_version()}) does not include it"
             + advice(f": run `{remedy()}`, then start again")
         )
 
 
 def key_for(check: KeyCheck, keys: Keys | None, path: Path) -> Key:
-    """The key that fits; raises AccessDenied, which tells a missing key from a wrong one."""
+    """Return the matching key. Raises AccessDenied, which says if the key is missing or wrong."""
     require(path)
-    offered = () if keys is None else keys()
-    for key in offered:
+    candidates = () if keys is None else keys()
+    for key in candidates:
         if check.fits(key):
             return key
-    what = f"{path} is encrypted"
-    if not offered:
+    prefix = f"{path} is encrypted"
+    if not candidates:
         raise AccessDenied(
-            f"{what}, and no key was given for it"
+            f"{prefix}, and no key was given for it"
             + advice(
                 ': open the database with config={"encryption": {...}}; without its key it cannot '
                 "be read",
@@ -142,13 +142,13 @@ def key_for(check: KeyCheck, keys: Keys | None, path: Path) -> Key:
             )
         )
     raise AccessDenied(
-        f"{what}, and the key that was given is the wrong key (the file is not damaged)"
+        f"{prefix}, and the key that was given is the wrong key (the file is not damaged)"
         + advice(": use the key that it was encrypted with")
     )
 
 
 def opened(path: Path, keys: Keys | None, open_with: Callable[[Key | None], T]) -> T:
-    """Open a store file with the key that fits, None for a plain file.
+    """Open a store file by calling `open_with` with its key, or with None if it is not encrypted.
 
     Tries again if the file was replaced by one with another key after its key check was read.
     """
@@ -164,7 +164,7 @@ def opened(path: Path, keys: Keys | None, open_with: Callable[[Key | None], T]) 
 def connect(
     path: Path, key: Key, *, flags: int, uri: str = "", statements: int = 100
 ) -> Connection:
-    """A connection that reads and writes encrypted pages; `uri`: parameters of the file's name."""
+    """Open a connection to an encrypted file. `uri` holds the query parameters of its URI."""
     require()
     name = f"file:{quote(str(path))}?{uri}"
     connection = Connection(
@@ -194,7 +194,7 @@ def open_new(path: Path, key: Key) -> Connection:
 
 
 def parameters(key: Key) -> str:
-    """Parameters of a file name that make SQLite write the file under a key."""
+    """Return the URI parameters that make SQLite encrypt a file with this key."""
     return f"vfs={VFS}&cipher={CIPHER}&key=raw:{key.material.hex()}"
 
 

@@ -1,6 +1,6 @@
 """Connections to SQLite files that survive a fork. The library opens no others.
 
-They call SQLite under the lock of their thread (`forking.in_sqlite`), and a child can give them up.
+They call SQLite under the lock of their thread (`forking.in_sqlite`), and a child can abandon them.
 Invariant: a child never ends a transaction of its parent.
 """
 
@@ -20,11 +20,11 @@ from pyesdb.sqlite.forking import in_sqlite
 
 BUSY_MS = 5000
 """How long a statement waits for a lock of SQLite."""
-_STEPS, _SELDOM = 20_000, 1_000_000
+_FORK_CHECK_STEPS, _RARE_FORK_CHECK_STEPS = 20_000, 1_000_000
 """Number of SQLite's steps after which a statement checks whether a fork waits. The second value is
 for connections with short statements, because each check needs the interpreter's lock."""
-_TRIES = 3
-_PAGES = 1000
+_VACUUM_RESTARTS = 3
+_BACKUP_STEP_PAGES = 1000
 
 _lost: set[tuple[int, int]] = set()
 """Files that this process must not open, because SQLite assumes that it holds their locks."""
@@ -36,8 +36,8 @@ def is_open(path: Path) -> bool:
     Then it must not be opened in another way: closing any descriptor of a file drops all locks of
     the process on it.
     """
-    found = os.stat(path)
-    return descriptor_locks.in_use((found.st_dev, found.st_ino))
+    stat = os.stat(path)
+    return descriptor_locks.in_use((stat.st_dev, stat.st_ino))
 
 
 class AdaptingCursor(apsw.Cursor):
@@ -107,7 +107,7 @@ class Copying:
         """Copy this many pages, or all that are left; returns whether all are copied."""
         while True:
             with in_sqlite():
-                self._copy.step(_PAGES if pages < 0 else pages)
+                self._copy.step(_BACKUP_STEP_PAGES if pages < 0 else pages)
             if pages >= 0 or self._copy.done:
                 return self._copy.done
 
@@ -121,8 +121,8 @@ class Connection(apsw.Connection):
     """A connection to one of the library's files."""
 
     def __init__(self, *args: Any, **named: Any) -> None:
-        self._left = False
-        self._compiled = self.statement_bytes = 0
+        self._is_abandoned = False
+        self._compile_count = self.statement_bytes = 0
         """The memory of the cached statements, when it was last measured."""
         self.may_migrate = True
         """False if the file is known to have the newest format."""
@@ -131,16 +131,16 @@ class Connection(apsw.Connection):
         with in_sqlite():
             super().__init__(*args, **named)
             self.cursor_factory = Cursor
-            self.set_progress_handler(forking.pause_for_fork, _STEPS)
-            found = os.stat(self.filename)
-            self.file = found.st_dev, found.st_ino
+            self.set_progress_handler(forking.pause_for_fork, _FORK_CHECK_STEPS)
+            stat = os.stat(self.filename)
+            self.file = stat.st_dev, stat.st_ino
             """Device and inode."""
             forking.opened.add(self)
             descriptor_locks.enter(self, self.file)
         if self.file in _lost:
-            self._refuse_lost()
+            self._refuse_unusable_file()
 
-    def _refuse_lost(self) -> None:
+    def _refuse_unusable_file(self) -> None:
         name = self.filename
         self.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
         self.close()
@@ -155,10 +155,10 @@ class Connection(apsw.Connection):
         Without `adapting`, the caller also calls `formats.adapt` when the format may have changed.
         """
         self.cursor_factory = AdaptingCursor if adapting and self.may_migrate else apsw.Cursor
-        self.set_progress_handler(forking.pause_for_fork, _SELDOM)
+        self.set_progress_handler(forking.pause_for_fork, _RARE_FORK_CHECK_STEPS)
 
     def impatient(self, value_bytes: int) -> int:
-        """Let statements fail at a lock, and at a larger value. Returns what `patient` needs."""
+        """Fail on a lock or on a value above `value_bytes`. Returns the previous size limit."""
         self.set_busy_timeout(0)
         return self.limit(apsw.SQLITE_LIMIT_LENGTH, value_bytes)
 
@@ -175,28 +175,28 @@ class Connection(apsw.Connection):
         return descriptor_locks.hold(self.file, self.filename)
 
     def vacuum_into(self, target: Path, name: str = "") -> None:
-        """Write the database into the empty file `target`; `name`: the same with SQLite parameters.
+        """Write the database into the empty file `target`. `name` is its URI, if it needs one.
 
-        A fork interrupts the statement, which then starts again. After a few times it is no longer
+        A fork interrupts the statement, which then restarts. After a few restarts it is no longer
         interrupted, and the child cannot open this file.
         """
-        left, written = _TRIES, name or str(target)
+        restarts_left, destination = _VACUUM_RESTARTS, name or str(target)
 
-        def on_steps() -> bool:
-            return (left > 0 and forking.wanted()) or forking.pause_for_fork()
+        def on_progress() -> bool:
+            return (restarts_left > 0 and forking.wanted()) or forking.pause_for_fork()
 
-        self.set_progress_handler(on_steps, _STEPS)
+        self.set_progress_handler(on_progress, _FORK_CHECK_STEPS)
         try:
             while True:
                 try:
-                    self.execute("VACUUM INTO ?", (written,), can_cache=False).fetchall()
+                    self.execute("VACUUM INTO ?", (destination,), can_cache=False).fetchall()
                 except apsw.InterruptError:
-                    left -= 1
+                    restarts_left -= 1
                     os.truncate(target, 0)
                 else:
                     return
         finally:
-            self.set_progress_handler(forking.pause_for_fork, _STEPS)
+            self.set_progress_handler(forking.pause_for_fork, _FORK_CHECK_STEPS)
 
     def backup(  # pyright: ignore[reportIncompatibleMethodOverride]
         self, databasename: str, sourceconnection: apsw.Connection, sourcedatabasename: str
@@ -210,7 +210,7 @@ class Connection(apsw.Connection):
 
     def close(self, force: bool = False) -> None:  # noqa: FBT001, FBT002  (as in apsw)
         """See apsw."""
-        if self._left:  # a child continues an operation of its parent
+        if self._is_abandoned:  # a child continues an operation of its parent
             return
         with in_sqlite():
             self.release()
@@ -241,9 +241,9 @@ class Connection(apsw.Connection):
 
         `always` is for statements that may keep large parameters.
         """
-        compiled = self.cache_stats()["misses"]
-        if always or compiled != self._compiled:
-            self._compiled = compiled
+        compile_count = self.cache_stats()["misses"]
+        if always or compile_count != self._compile_count:
+            self._compile_count = compile_count
             self.statement_bytes = self.status(apsw.SQLITE_DBSTATUS_STMT_USED)[0]
 
     def release(self) -> None:
@@ -271,22 +271,22 @@ class Connection(apsw.Connection):
     # -- in a child
 
     def leave(self, *, quiet: bool) -> None:
-        """Give up a connection of the parent; see `forking.Inherited`."""
-        self._left = True
+        """Abandon a connection of the parent; see `forking.Inherited`."""
+        self._is_abandoned = True
         try:
-            self.exec_trace = _refuse
+            self.exec_trace = _refuse_statement
         except apsw.ConnectionClosedError:
             return
         if quiet:
             try:
-                writes = self.txn_state() == apsw.SQLITE_TXN_WRITE
-                if not writes or self.rollback_is_silent:
+                is_writing = self.txn_state() == apsw.SQLITE_TXN_WRITE
+                if not is_writing or self.rollback_is_silent:
                     self.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
                     self.shut()
                     return
             except apsw.Error:  # a statement is running
                 pass
-        self.shut = _keep
+        self.shut = _skip_close
         _lost.add(self.file)
         forking.immortal(self)
 
@@ -294,10 +294,10 @@ class Connection(apsw.Connection):
 Connection.shut = apsw.Connection.close  # pyright: ignore[reportAttributeAccessIssue]
 
 
-def _keep() -> None:
+def _skip_close() -> None:
     """Replaces a close that would roll back the transaction of the parent."""
 
 
-def _refuse(*_: object) -> bool:
+def _refuse_statement(*_: object) -> bool:
     """Rejects statements when a child continues an operation of its parent."""
     raise Forked

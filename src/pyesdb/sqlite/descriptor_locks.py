@@ -1,11 +1,11 @@
 """Locks on the files of an open store that nothing else in the process can drop.
 
 SQLite's locks belong to the process. If other code of the process opens and closes a store's file
-(the `sqlite3` module, a plain `open()`), all of them are dropped. Then that program, or one of
-another process, takes itself for the last user, moves the log into the file and deletes it, and
-later commits go to a deleted file. So while a store is open, two more locks are held that belong to
-a descriptor (F_OFD_SETLK): one on the bytes that every reader of the file locks, one on
-the byte that every user of the log's index locks (sqlite.org/src/file/src/os_unix.c).
+(the `sqlite3` module, a plain `open()`), all of them are dropped. Another program's connection then
+assumes that it is the last one, checkpoints the log and deletes it, so later commits go to a
+deleted file. Therefore an open store holds two more locks, which belong to a descriptor
+(F_OFD_SETLK): one on the bytes that every reader of the file locks, and one on the byte that every
+user of the log's index locks (sqlite.org/src/file/src/os_unix.c).
 
 Their descriptors are closed only when the process has no other connection to the file, because
 closing them drops SQLite's own locks. Invariant: no lock outlives the connections.
@@ -25,10 +25,10 @@ Key = tuple[int, int]
 """Device and inode of a database."""
 
 _SHARED, _SHARED_BYTES = 0x40000002, 510
-_USED = 128
+_INDEX_IN_USE_BYTE = 128
 _SET: int | None = getattr(fcntl, "F_OFD_SETLK", None)
 _IS_MACOS = sys.platform == "darwin"
-"""Its `struct flock` has the range before the type, and that of Linux has it after the type."""
+"""In `struct flock`, the range precedes the type on macOS, and follows it on Linux."""
 
 
 class _File:
@@ -37,7 +37,7 @@ class _File:
     def __init__(self) -> None:
         self.connections: WeakConnections[Inherited] = WeakConnections()
         self.descriptors: dict[str, int] = {}
-        """By name of the file. They may be unlocked: see `leave`."""
+        """Descriptors by file name. They may be unlocked: see `leave`."""
         self.held = False
         """Whether `hold` was called since the last `leave` that released the locks."""
         self.locked = False
@@ -73,19 +73,19 @@ def hold(key: Key, path: str) -> bool:
             return file.locked
         # without a log, or without free descriptors, SQLite's own locks have to suffice
         with suppress(OSError):
-            index = _opened(file, f"{path}-shm")
+            index = _get_descriptor(file, f"{path}-shm")
             file.held = True
             # A read-only connection reads an index without a lock if no process uses it, because a
-            # crash may have left it. A lock held here would make SQLite take it for a valid one.
-            used = _is_locked(index, _USED)
-            if used:
-                _lock(index, fcntl.F_RDLCK, _USED, 1)
-            _lock(_opened(file, path), fcntl.F_RDLCK, _SHARED, _SHARED_BYTES)
-            file.locked = used
+            # crash may have left it. A lock held here would make SQLite treat it as valid.
+            index_in_use = _is_locked(index, _INDEX_IN_USE_BYTE)
+            if index_in_use:
+                _lock(index, fcntl.F_RDLCK, _INDEX_IN_USE_BYTE, 1)
+            _lock(_get_descriptor(file, path), fcntl.F_RDLCK, _SHARED, _SHARED_BYTES)
+            file.locked = index_in_use
         return file.locked
 
 
-def _opened(file: _File, name: str) -> int:
+def _get_descriptor(file: _File, name: str) -> int:
     if name not in file.descriptors:
         file.descriptors[name] = os.open(name, os.O_RDONLY | os.O_CLOEXEC)
     return file.descriptors[name]
@@ -94,7 +94,7 @@ def _opened(file: _File, name: str) -> int:
 def leave(connection: Inherited, key: Key) -> None:
     """Release the locks before the last connection closes, as it may need exclusive access.
 
-    If another one is opened before `left`, its `hold` locks the same descriptors again.
+    If another connection is opened before `left`, its `hold` locks the same descriptors again.
     """
     with _mutex:
         file = _files.get(key)
@@ -102,9 +102,8 @@ def leave(connection: Inherited, key: Key) -> None:
             file.connections.discard(connection)
             if not file.connections:
                 file.held = file.locked = False
-                for (
-                    descriptor
-                ) in file.descriptors.values():  # not by closing: a child may have a copy
+                # Unlock explicitly, because a child may have a copy of the descriptor.
+                for descriptor in file.descriptors.values():
                     with suppress(OSError):  # a system without such locks has granted none
                         _lock(descriptor, fcntl.F_UNLCK, 0, 0)
 
@@ -121,23 +120,23 @@ def left(key: Key) -> None:
 
 def _lock(descriptor: int, kind: int, first: int, count: int) -> None:
     if _SET is not None:
-        fcntl.fcntl(descriptor, _SET, _asked(kind, first, count))
+        fcntl.fcntl(descriptor, _SET, _pack_flock(kind, first, count))
 
 
 def _is_locked(descriptor: int, byte: int) -> bool:
     """Whether a byte is locked by any process, including SQLite in this one."""
-    get: int = fcntl.F_OFD_GETLK
-    found = fcntl.fcntl(descriptor, get, _asked(fcntl.F_WRLCK, byte, 1))
-    return struct.unpack_from("20xh" if _IS_MACOS else "h", found)[0] != fcntl.F_UNLCK
+    command: int = fcntl.F_OFD_GETLK
+    flock = fcntl.fcntl(descriptor, command, _pack_flock(fcntl.F_WRLCK, byte, 1))
+    return struct.unpack_from("20xh" if _IS_MACOS else "h", flock)[0] != fcntl.F_UNLCK
 
 
-def _asked(kind: int, first: int, count: int) -> bytes:
+def _pack_flock(kind: int, first: int, count: int) -> bytes:
     if _IS_MACOS:
         return struct.pack("qqihh", first, count, 0, kind, os.SEEK_SET)
     return struct.pack("hhqqi4x", kind, os.SEEK_SET, first, count, 0)
 
 
-def _forget(_: object) -> None:
+def _close_in_child(_: object) -> None:
     """In a child: close the descriptors; the parent keeps the locks."""
     global _mutex
     _mutex = new_rlock()
@@ -148,4 +147,4 @@ def _forget(_: object) -> None:
             os.close(descriptor)
 
 
-in_child(_forget)
+in_child(_close_in_child)

@@ -56,19 +56,19 @@ def system_errno(connection: apsw.Connection) -> int:
 
 
 def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> PyesdbError:  # noqa: PLR0911 (one closed match)
-    """The library's error for one of SQLite or the system; it names the file.
+    """Convert an error of SQLite or the system to a library error that names the file.
 
-    `system_errno`: that of the connection which failed. SQLite's own code reports only a full disk,
-    not a quota or a size limit.
+    `system_errno` comes from the connection that failed. SQLite's own code reports only a full
+    disk, not a quota or a size limit.
     """
     match error:
         case (
             apsw.ConnectionClosedError() | apsw.CursorClosedError() | apsw.VFSFileClosedError()
         ) if inherited():
             return Forked()  # a child continued an operation of its parent
-        case _ if full := _no_room(error, system_errno):
-            what, remedy = _FULL[full]
-            return DiskFull(f"{what} at {path}: nothing was stored; {remedy}")
+        case _ if errno := _disk_full_errno(error, system_errno):
+            problem, remedy = _DISK_FULL[errno]
+            return DiskFull(f"{problem} at {path}: nothing was stored; {remedy}")
         case apsw.CorruptError() | apsw.NotADBError():
             restore = advice_for(path, "restore a backup of this store")
             return Corrupt(f"{path} is damaged ({error})" + restore)
@@ -82,25 +82,27 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
             )
         case apsw.ReadOnlyError() | apsw.PermissionsError() | apsw.AuthError() | PermissionError():
             return AccessDenied(f"{path} cannot be written: check its owner and mode ({error})")
-        case apsw.CantOpenError() if other := _out_of_reach(path):
-            return AccessDenied(f"{other} cannot be opened" + advice(": check its owner and mode"))
+        case apsw.CantOpenError() if unreadable_file := _find_unreadable_file(path):
+            return AccessDenied(
+                f"{unreadable_file} cannot be opened" + advice(": check its owner and mode")
+            )
         case OSError(errno=30):
             return AccessDenied(f"{path} is on a read-only file system: open with read_only=True")
         case apsw.BusyError() | apsw.LockedError():
             return Unavailable(f"{path} is in use by another program ({error}): try again")
         case apsw.IOError() | apsw.CantOpenError() | OSError() | MemoryError() | apsw.NoMemError():
-            return Unavailable(f"{_hindrance(error, path)}, then try again")
+            return Unavailable(f"{_describe_failure(error, path)}, then try again")
         case _:
             return Fault(f"{path}: {type(error).__name__}: {error}")
 
 
 def index_is_not_ready(error: BaseException | None) -> bool:
-    """Whether a read-only connection has met an index of the log that a writer has yet to fill."""
+    """Whether a read-only connection failed because no writer has built the log's index yet."""
     codes = apsw.SQLITE_READONLY_RECOVERY, apsw.SQLITE_READONLY_CANTINIT
     return getattr(error, "extendedresult", 0) in codes
 
 
-def _out_of_reach(path: Path | str) -> str:
+def _find_unreadable_file(path: Path | str) -> str:
     """The first file of a store that this user may not read; "" if there is none."""
     for name in (f"{path}", f"{path}-wal", f"{path}-shm"):
         if os.path.exists(name) and not os.access(name, os.R_OK):
@@ -108,47 +110,47 @@ def _out_of_reach(path: Path | str) -> str:
     return ""
 
 
-_FULL = {
+_DISK_FULL = {
     ENOSPC: ("the disk is full", "free some space"),
     EDQUOT: ("the disk quota is exceeded", "remove files of this user, or raise the quota"),
     EFBIG: ("the file size limit is reached", "raise the limit (ulimit -f)"),
 }
-"""What happened and what helps, by system error number."""
+"""The problem and its remedy, by errno."""
 
-_SYNCS = (apsw.SQLITE_IOERR_FSYNC, apsw.SQLITE_IOERR_DIR_FSYNC)
+_SYNC_ERRORS = (apsw.SQLITE_IOERR_FSYNC, apsw.SQLITE_IOERR_DIR_FSYNC)
 """Errors of a sync. What was written before it may be stored, so they never mean a full disk."""
 
 
-def _no_room(error: BaseException, system_errno: int) -> int:
-    """The key of `_FULL` that an error belongs to; 0: none."""
+def _disk_full_errno(error: BaseException, system_errno: int) -> int:
+    """Return the error's key in `_DISK_FULL`, or 0 if it has none."""
     match error:
         case apsw.FullError():
             return ENOSPC
         case OSError():
-            found = error.errno or 0
+            errno = error.errno or 0
         case apsw.IOError() | apsw.CantOpenError():
-            kind = getattr(error, "extendedresult", 0)
-            if kind == apsw.SQLITE_IOERR_SHMSIZE:  # for the index of the log
-                return system_errno if system_errno in _FULL else ENOSPC
-            found = 0 if kind in _SYNCS else system_errno
+            code = getattr(error, "extendedresult", 0)
+            if code == apsw.SQLITE_IOERR_SHMSIZE:  # for the index of the log
+                return system_errno if system_errno in _DISK_FULL else ENOSPC
+            errno = 0 if code in _SYNC_ERRORS else system_errno
         case _:
             return 0
-    return found if found in _FULL else 0
+    return errno if errno in _DISK_FULL else 0
 
 
-def _hindrance(error: BaseException, path: Path | str) -> str:
+def _describe_failure(error: BaseException, path: Path | str) -> str:
     match error:
         case OSError(errno=23 | 24):
-            what = f"{path} cannot be opened ({error.strerror})"
+            problem = f"{path} cannot be opened ({error.strerror})"
             remedy = "close files, or raise their limit (ulimit -n)"
         case apsw.CantOpenError():
-            what = f"{path} cannot be opened ({error})"
+            problem = f"{path} cannot be opened ({error})"
             remedy = (
                 "check that the file exists, and check its mode and the limit of open files "
                 "(ulimit -n)"
             )
         case MemoryError() | apsw.NoMemError():
-            what, remedy = f"there is no memory left to work with {path}", "free some"
+            problem, remedy = f"there is no memory left to work with {path}", "free some"
         case _:
-            what, remedy = f"{path} could not be read or written ({error})", "check the disk"
-    return f"{what}: nothing was stored; {remedy}"
+            problem, remedy = f"{path} could not be read or written ({error})", "check the disk"
+    return f"{problem}: nothing was stored; {remedy}"

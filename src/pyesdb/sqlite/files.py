@@ -4,7 +4,7 @@ Encrypted files (`cipher.py`) are created by a connection of their own; the ciph
 their pages.
 
 Invariants: opening a missing file never creates it; no connection deletes the write-ahead log of
-another file by its path (so: persistent WAL).
+another file (`_persist_wal`).
 """
 
 import ctypes
@@ -42,8 +42,8 @@ from pyesdb.telemetry.log import logger
 MACHINE = 2
 """The machine version of a new file if the catalog records none. Older files get it at once.
 
-A release with a later version leaves this as it is, because nodes of both releases must make the
-same file. `Applier.due` raises it: to today's version outside a cluster, and otherwise to the
+Later releases must not change this value, because nodes of all releases must create the same file.
+`Applier.due` upgrades the file: to the newest version outside a cluster, and otherwise to the
 version that `cluster.admin.upgrade` has set.
 """
 
@@ -51,7 +51,7 @@ VFS = "cksmvfs"
 CHECKSUM_BYTES = 8
 STATEMENTS = 400
 WRITER_KIB, READER_KIB = 2000, 1000
-"""The page cache with which a connection begins."""
+"""The initial size of a connection's page cache."""
 LOG_PAGES = 4000
 """Length of a log at which a checkpoint runs."""
 LOG_KEPT = 64 << 20
@@ -59,7 +59,7 @@ LOG_KEPT = 64 << 20
 _LOG_HEADER = 32
 _INDEX_S, _INDEX_POLL_S = 2.0, 0.005
 """How long a read-only connection waits while a writer fills the index of the log."""
-_WRITE, _ALONE = "mode=rw", "immutable=1"
+_WRITE, _IMMUTABLE = "mode=rw", "immutable=1"
 
 _vfs_lock = new_lock()
 _vfs_loaded = False
@@ -78,11 +78,12 @@ def load_vfs() -> None:
 
 
 def _persist_wal(connection: Connection) -> None:
+    """Keep the log at a close. SQLite deletes it by path, which may now be another file's."""
     keep = ctypes.c_int(1)
     connection.file_control("main", apsw.SQLITE_FCNTL_PERSIST_WAL, ctypes.addressof(keep))
 
 
-def _keep_plans(connection: Connection) -> None:
+def _stabilize_plans(connection: Connection) -> None:
     """Make query plans independent of bound values; otherwise each new LIMIT is planned again."""
     connection.config(apsw.SQLITE_DBCONFIG_ENABLE_QPSG, 1)
 
@@ -102,10 +103,10 @@ def open_writer(path: Path, *, durability: str, keys: cipher.Keys | None = None)
 
     `keys` open an encrypted file; raises AccessDenied if none of them fits.
     """
-    return cipher.opened(path, keys, lambda key: _writer(path, key, durability))
+    return cipher.opened(path, keys, lambda key: _connect_writer(path, key, durability))
 
 
-def _writer(path: Path, key: Key | None, durability: str) -> Connection:
+def _connect_writer(path: Path, key: Key | None, durability: str) -> Connection:
     load_vfs()
     flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_NOMUTEX
     with typed_errors(path):
@@ -117,7 +118,7 @@ def _writer(path: Path, key: Key | None, durability: str) -> Connection:
             if connection.readonly("main"):  # SQLite falls back to this without write permission
                 raise AccessDenied(f"{path} cannot be written: check its owner and mode")
             _persist_wal(connection)
-            _keep_plans(connection)
+            _stabilize_plans(connection)
             connection.set_busy_timeout(BUSY_MS)
             synchronous = "FULL" if durability == "fsync" else "NORMAL"
             set_pragmas(
@@ -174,22 +175,22 @@ def never_written(path: Path) -> bool:
     """Whether a file was never opened for writing since its creation: its log has no index.
 
     If SQLite may not create the index, it reads such a file as one that never changes. It takes no
-    lock, does not see later writes, and may read pages of several moments when a checkpoint
+    lock, does not see later writes, and may read inconsistent pages when a checkpoint
     replaces them.
     """
     return not Path(f"{path}-shm").exists()
 
 
 def reader_with(path: Path, key: Key | None, *, read_only: bool) -> Connection:
-    """A connection for reading with the key that fits; None for a plain file."""
+    """Open a read connection with the file's key, which is None for an unencrypted file."""
     if not read_only:
-        return _reader(path, key, _WRITE)
-    end = time.monotonic() + _INDEX_S
+        return _connect_reader(path, key, _WRITE)
+    deadline = time.monotonic() + _INDEX_S
     while True:  # SQLite's busy timeout does not wait for this
         try:
-            return _reader(path, key, _mode(path))
+            return _connect_reader(path, key, _read_only_mode(path))
         except Unavailable as error:
-            if not index_is_not_ready(error.__cause__) or time.monotonic() > end:
+            if not index_is_not_ready(error.__cause__) or time.monotonic() > deadline:
                 raise
         time.sleep(_INDEX_POLL_S)
 
@@ -199,9 +200,11 @@ def open_without_checkpoint(
 ) -> Connection:
     """A connection for reading that does not move the log into the file when it closes.
 
-    Not `checked`: it also reads pages that do not match their checksums.
+    With `checked=False`, it also reads pages that do not match their checksums.
     """
-    connection = cipher.opened(path, keys, lambda key: _reader(path, key, _WRITE, checked=checked))
+    connection = cipher.opened(
+        path, keys, lambda key: _connect_reader(path, key, _WRITE, checked=checked)
+    )
     connection.keep_log()
     return connection
 
@@ -210,24 +213,26 @@ def open_without_log(
     path: Path, keys: cipher.Keys | None = None, *, checked: bool = True
 ) -> Connection:
     """A connection that reads a file as if it had no log."""
-    return cipher.opened(path, keys, lambda key: _reader(path, key, _ALONE, checked=checked))
+    return cipher.opened(
+        path, keys, lambda key: _connect_reader(path, key, _IMMUTABLE, checked=checked)
+    )
 
 
-def _mode(path: Path) -> str:
-    """The mode in which SQLite reads a file without creating or changing any."""
-    live = not never_written(path)
+def _read_only_mode(path: Path) -> str:
+    """Choose the URI parameters with which SQLite reads without creating or changing any file."""
+    has_index = not never_written(path)
     wal = Path(f"{path}-wal")
-    logged = wal.stat().st_size if wal.exists() else 0
+    wal_bytes = wal.stat().st_size if wal.exists() else 0
     # a log with only a header, beside an index left by a crash, blocks SQLite for ten seconds
-    if logged and (not live or logged == _LOG_HEADER):
+    if wal_bytes and (not has_index or wal_bytes == _LOG_HEADER):
         raise Unavailable(
             f"{path} has a write-ahead log without its index: open the database once without "
             "read_only"
         )
-    return "mode=ro&readonly_shm=1" if live else _ALONE
+    return "mode=ro&readonly_shm=1" if has_index else _IMMUTABLE
 
 
-def _reader(path: Path, key: Key | None, mode: str, *, checked: bool = True) -> Connection:
+def _connect_reader(path: Path, key: Key | None, mode: str, *, checked: bool = True) -> Connection:
     load_vfs()
     name = quote(str(path))
     read_only = mode != _WRITE
@@ -246,7 +251,7 @@ def _reader(path: Path, key: Key | None, mode: str, *, checked: bool = True) -> 
         with closed_on_error(connection):
             if not read_only:
                 _persist_wal(connection)
-            _keep_plans(connection)
+            _stabilize_plans(connection)
             connection.set_busy_timeout(BUSY_MS)
             if not checked:
                 connection.execute("PRAGMA checksum_verification=OFF").fetchall()
@@ -272,17 +277,17 @@ def empty_log_at_the_end(connection: Connection) -> None:
 
 
 def check_format(connection: Connection, path: Path) -> None:
-    """Refuse a file of a newer format, or one that is no store."""
-    found = connection.execute("PRAGMA user_version").get
-    if found in formats.FORMATS:
-        connection.may_migrate = found == FIRST_FORMAT
+    """Refuse a file of a newer format, or one that is not a store."""
+    format_ = connection.execute("PRAGMA user_version").get
+    if format_ in formats.FORMATS:
+        connection.may_migrate = format_ == FIRST_FORMAT
         return
-    if isinstance(found, int) and found > FORMAT:
+    if isinstance(format_, int) and format_ > FORMAT:
         raise NewerFormat(
-            f"{path} has format {found}, but this pyesdb supports format {FORMAT}" + UPGRADE
+            f"{path} has format {format_}, but this pyesdb supports format {FORMAT}" + UPGRADE
         )
     advice = advice_for(path, "restore a backup")
-    raise Corrupt(f"{path} is not a pyesdb store (format {found})" + advice)
+    raise Corrupt(f"{path} is not a pyesdb store (format {format_})" + advice)
 
 
 def _require_checksums(connection: Connection, path: Path) -> None:
@@ -307,7 +312,7 @@ def open_new(path: Path) -> Connection:
 def template() -> bytes:
     """The content of an empty store file. Copying it is faster than creating tables.
 
-    It has no write-ahead log yet: writes to a copy go directly to their place.
+    It has no write-ahead log yet: writes to a copy go directly into the file.
     """
     with TemporaryDirectory(prefix="pyesdb-template-") as folder:
         path = Path(folder, "template.db")
@@ -320,8 +325,8 @@ def template() -> bytes:
 
 
 @lru_cache(maxsize=2)
-def _migrated(content: bytes, format_: int) -> bytes:
-    """The template in a format. Copying it is faster than migrating each new file."""
+def _migrate_template(content: bytes, format_: int) -> bytes:
+    """Convert the template to a format. Copying it is faster than migrating each new file."""
     if format_ == FIRST_FORMAT:
         return content
     with TemporaryDirectory(prefix="pyesdb-template-") as folder:
@@ -383,7 +388,7 @@ def draft(
     with typed_errors(path):
         for suffix in ("-wal", "-shm"):
             Path(f"{path}{suffix}").unlink(missing_ok=True)
-        _write_new(path, _migrated(template(), format_) if key is None else b"")
+        _write_new(path, _migrate_template(template(), format_) if key is None else b"")
         flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_NOMUTEX
         if key is None:
             connection = Connection(str(path), flags=flags, vfs=VFS)
@@ -404,7 +409,7 @@ def draft(
 
 
 def finish_draft(connection: Connection) -> None:
-    """Move everything into the draft's file, so that no log is left when it is closed."""
+    """Move everything into the staging file, so that no log is left when it is closed."""
     if connection.execute("PRAGMA journal_mode").get == "wal":
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
     else:

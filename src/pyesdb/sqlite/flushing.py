@@ -1,4 +1,4 @@
-"""Makes files durable that Python writes."""
+"""Syncs the files that Python writes."""
 
 import fcntl
 import os

@@ -24,7 +24,7 @@ FORMATS = (FIRST_FORMAT, *_MIGRATIONS)
 
 def format_of(connection: apsw.Connection) -> int:
     """The format of a connection's file."""
-    return _number(connection, "PRAGMA user_version")
+    return _query_int(connection, "PRAGMA user_version")
 
 
 def format_for(machine: int) -> int:
@@ -47,9 +47,9 @@ def migrate(connection: apsw.Connection, target: int) -> None:
 def adapt(connection: apsw.Connection) -> bool:
     """Create or drop the temporary views of format 1, as the file needs; returns whether it did."""
     needed = format_of(connection) == FIRST_FORMAT
-    if needed == bool(_number(connection, statement("format_1_views_exist"))):
+    if needed == bool(_query_int(connection, statement("format_1_views_exist"))):
         return False
-    query_only = _number(connection, "PRAGMA query_only")
+    query_only = _query_int(connection, "PRAGMA query_only")
     _run(connection, "PRAGMA query_only=0")
     try:
         _run(connection, statement("format_1_views_dropped"))
@@ -66,6 +66,6 @@ def _run(connection: apsw.Connection, text: str) -> list[tuple[Any, ...]]:
         return apsw.Cursor(connection).execute(text, can_cache=False).fetchall()
 
 
-def _number(connection: apsw.Connection, text: str) -> int:
-    found = _run(connection, text)[0][0]
-    return found if isinstance(found, int) else 0
+def _query_int(connection: apsw.Connection, text: str) -> int:
+    value = _run(connection, text)[0][0]
+    return value if isinstance(value, int) else 0

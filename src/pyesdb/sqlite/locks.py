@@ -23,8 +23,8 @@ from pyesdb.sqlite.errors import translate, typed_errors
 from pyesdb.sqlite.forking import in_child
 
 _GATE, _LOCK = 0, 1
-_TAKEN = (errno.EACCES, errno.EAGAIN)
-_LOOK_S = 0.05
+_BUSY_ERRNOS = (errno.EACCES, errno.EAGAIN)
+_POLL_S = 0.05
 """How often a thread checks whether another thread of its process has released the lock."""
 
 
@@ -42,8 +42,8 @@ class LockFile:
         self._owner: object = None
         # `with` on the lock itself: a signal can interrupt the `with` of a Condition half-way
         self._mutex = new_lock()
-        self._free: threading.Condition | None = None
-        """Made when a thread first waits, because a process keeps a lock file for every store."""
+        self._release_condition: threading.Condition | None = None
+        """Created at the first wait, because a process keeps a lock file for every store."""
         self._queue: list[object] = []
         """Threads of this process that wait in `acquire`, in order of arrival."""
         self._opening = new_lock()
@@ -64,19 +64,17 @@ class LockFile:
             descriptor = self._fd
             try:
                 fcntl.lockf(self._open() if descriptor < 0 else descriptor, kind, count, byte)
-            except (
-                PyesdbError
-            ):  # it cannot be opened; some of these errors are subclasses of OSError
+            except PyesdbError:  # the open failed; some of these errors subclass OSError
                 raise
             except OSError as error:
-                if error.errno in _TAKEN:
+                if error.errno in _BUSY_ERRNOS:
                     return False
                 if error.errno == errno.EBADF:  # closed meanwhile
                     raise
                 if error.errno != errno.EDEADLK:
                     raise translate(error, self.path) from error
                 # The kernel sees processes, not stores: two processes that wait for each other's
-                # *different* stores look like a deadlock, but are none.
+                # *different* stores appear deadlocked, but are not.
                 time.sleep(0.001)
             else:
                 return True
@@ -94,21 +92,23 @@ class LockFile:
         if self._lock(_GATE, fcntl.LOCK_EX | fcntl.LOCK_NB, 2):  # both bytes, or none
             self._lock(_GATE, fcntl.LOCK_UN)
             return True
-        self._disown()
+        self._clear_owner()
         return False
 
     def acquire(self, owner: object) -> None:
         """Wait for the lock in order of arrival. Not for event loops or the main thread."""
-        place = object()
+        ticket = object()
         with self._mutex:
-            self._queue.append(place)
+            self._queue.append(ticket)
             try:
-                while self._owner is not None or self._queue[0] is not place:
-                    self._free = self._free or threading.Condition(self._mutex)
-                    self._free.wait(_LOOK_S)
+                while self._owner is not None or self._queue[0] is not ticket:
+                    self._release_condition = self._release_condition or threading.Condition(
+                        self._mutex
+                    )
+                    self._release_condition.wait(_POLL_S)
                 self._owner = owner
             finally:
-                self._queue.remove(place)
+                self._queue.remove(ticket)
         try:
             self._lock(_GATE, fcntl.LOCK_EX)
             self._lock(_LOCK, fcntl.LOCK_EX)
@@ -120,11 +120,11 @@ class LockFile:
     def in_place(self) -> bool:
         """Whether the locked file is still the one at its path."""
         try:
-            found = os.stat(self.path)
+            path_stat = os.stat(self.path)
         except FileNotFoundError:
             return False
-        own = os.fstat(self._fd)
-        return (found.st_dev, found.st_ino) == (own.st_dev, own.st_ino)
+        open_stat = os.fstat(self._fd)
+        return (path_stat.st_dev, path_stat.st_ino) == (open_stat.st_dev, open_stat.st_ino)
 
     @property
     def is_open(self) -> bool:
@@ -144,7 +144,7 @@ class LockFile:
             except (OSError, ValueError):  # closed meanwhile: no lock is held any more
                 if not self._closed:
                     raise
-            self._disown()
+            self._clear_owner()
 
     def close_if_unused(self) -> None:
         """Close the descriptor unless a thread of this process holds the lock or waits for it.
@@ -154,77 +154,77 @@ class LockFile:
         """
         with self._mutex:
             if self._owner is None:
-                self._shut()
+                self._close_descriptor()
 
     def release_and_close(self, owner: object) -> None:
         """`release`, then `close_if_unused`."""
         self.release(owner)
         self.close_if_unused()
 
-    def _disown(self) -> None:
+    def _clear_owner(self) -> None:
         with self._mutex:
             self._owner = None
-            if self._queue and self._free:
-                self._free.notify_all()
+            if self._queue and self._release_condition:
+                self._release_condition.notify_all()
 
     def try_shared(self) -> bool:
         """Take the lock in shared mode (used for the lock file of the database)."""
         return self._lock(_LOCK, fcntl.LOCK_SH | fcntl.LOCK_NB)
 
     def share(self, owner: object) -> None:
-        """Keep the lock of `owner` in shared mode, without a moment in which it is free."""
+        """Downgrade the lock of `owner` to shared mode atomically."""
         self._lock(_LOCK, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        self._disown()
+        self._clear_owner()
 
     def make_writable(self) -> None:
-        """Open a file again for writing that was opened for reading. A shared lock is kept.
+        """Reopen a read-only lock file for writing, and take its shared lock again.
 
-        It is free for a moment, because record locks end when the process closes any descriptor of
-        the file.
+        The lock is free for a moment, because record locks end when the process closes any
+        descriptor of the file.
         """
         if self.writable:
             return
         with self._opening:
             self.writable = True
-            former, self._fd = self._fd, -1
-        if former >= 0:
-            os.close(former)
+            previous_fd, self._fd = self._fd, -1
+        if previous_fd >= 0:
+            os.close(previous_fd)
             self.try_shared()
 
     def holder(self) -> int | None:
         """The pid that holds the lock, if another process does (F_GETLK)."""
-        return self._conflict(fcntl.F_WRLCK)
+        return self._conflicting_pid(fcntl.F_WRLCK)
 
     def exclusive_holder(self) -> int | None:
-        """The pid of another process that holds the lock exclusively; 0 if it cannot be told."""
-        return self._conflict(fcntl.F_RDLCK)
+        """The pid of another process that holds the lock exclusively; 0 if it is unknown."""
+        return self._conflicting_pid(fcntl.F_RDLCK)
 
-    def _conflict(self, wanted: int) -> int | None:
-        """The pid of a process whose lock prevents one of a kind."""
-        linux = sys.platform.startswith("linux")
-        layout = "hhqqi4x" if linux else "qqihh"
-        values = (wanted, os.SEEK_SET, _LOCK, 1, 0)
-        if not linux:
-            values = (_LOCK, 1, 0, wanted, os.SEEK_SET)
+    def _conflicting_pid(self, lock_type: int) -> int | None:
+        """The pid of a process whose lock conflicts with a lock of this type."""
+        is_linux = sys.platform.startswith("linux")
+        layout = "hhqqi4x" if is_linux else "qqihh"
+        values = (lock_type, os.SEEK_SET, _LOCK, 1, 0)
+        if not is_linux:
+            values = (_LOCK, 1, 0, lock_type, os.SEEK_SET)
         with self._mutex:  # so that it is not closed meanwhile
-            found = fcntl.fcntl(self._open(), fcntl.F_GETLK, struct.pack(layout, *values))
-        answer = struct.unpack(layout, found)
-        kind, pid = (answer[0], answer[4]) if linux else (answer[3], answer[2])
+            flock = fcntl.fcntl(self._open(), fcntl.F_GETLK, struct.pack(layout, *values))
+        fields = struct.unpack(layout, flock)
+        kind, pid = (fields[0], fields[4]) if is_linux else (fields[3], fields[2])
         return None if kind == fcntl.F_UNLCK else pid
 
     def holders(self) -> list[int]:
-        """The pids of all other processes that hold the lock, as far as the system tells them."""
+        """The pids of all other processes that hold the lock, as far as the system lists them."""
         first = self.holder()
         if first is None:
             return []
-        found = {first}
+        pids = {first}
         with suppress(OSError, ValueError, IndexError), open("/proc/locks", "rb") as file:
             inode = os.stat(self.path).st_ino
             for line in file:  # 1: POSIX  ADVISORY  READ 4711 08:01:1234 1 1
                 words = line.split()
                 if words[1] == b"POSIX" and int(words[5].split(b":")[2]) == inode:
-                    found.add(int(words[4]))
-        return [first, *sorted(found - {first, os.getpid()})]
+                    pids.add(int(words[4]))
+        return [first, *sorted(pids - {first, os.getpid()})]
 
     def read(self) -> bytes:
         """The content of the file, which describes the holder to people."""
@@ -239,18 +239,18 @@ class LockFile:
             os.ftruncate(descriptor, len(content))
 
     def close(self) -> None:
-        """Release all locks and close the file for good."""
+        """Release all locks and close the file permanently."""
         self._closed = True
-        self._shut()
+        self._close_descriptor()
 
-    def _shut(self) -> None:
+    def _close_descriptor(self) -> None:
         descriptor, self._fd = self._fd, -1  # first: another file may get the number at once
         if descriptor >= 0:
             os.close(descriptor)
 
 
 class NoLockFile(LockFile):
-    """In place of a lock file, if no other process may write to the store."""
+    """A lock that does nothing, for a store to which no other process may write."""
 
     def __init__(self) -> None:
         super().__init__(Path())
@@ -272,7 +272,7 @@ class NoLockFile(LockFile):
 _all: WeakSet[LockFile] = WeakSet()
 
 
-def _forget(_: object) -> None:
+def _close_in_child(_: object) -> None:
     """In a child: close all descriptors before it takes a lock, which a later close would drop.
 
     The parent keeps its locks.
@@ -281,7 +281,7 @@ def _forget(_: object) -> None:
         lock.close()
 
 
-in_child(_forget)
+in_child(_close_in_child)
 
 
 def command_of(pid: int) -> str:

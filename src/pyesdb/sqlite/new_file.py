@@ -18,18 +18,18 @@ _NO_LINKS = (errno.EPERM, errno.ENOTSUP, errno.EOPNOTSUPP, errno.EMLINK)
 
 
 def checked_path(path: object) -> Path:
-    """A path that a user gave; raises RequestError."""
-    given: object = path.__fspath__() if isinstance(path, PathLike) else path
-    if not isinstance(given, str):
+    """Validate a user's path and make it absolute. Raises RequestError."""
+    text: object = path.__fspath__() if isinstance(path, PathLike) else path
+    if not isinstance(text, str):
         raise RequestError(f"path must be a str or a path, not {path!r:.60}")
-    if not given or "\0" in given:
-        raise RequestError(f"path {given!r:.60} does not name a file. Specify the path of a file")
-    check_local_file(given)
-    return Path(os.path.abspath(given))
+    if not text or "\0" in text:
+        raise RequestError(f"path {text!r:.60} does not name a file. Specify the path of a file")
+    check_local_file(text)
+    return Path(os.path.abspath(text))
 
 
 def check_new(target: Path) -> None:
-    """Raise RequestError unless a file can appear there."""
+    """Raise RequestError if `target` exists, or its directory does not."""
     if os.path.lexists(target):
         raise taken(target)
     if not target.parent.is_dir():

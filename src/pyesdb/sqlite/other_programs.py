@@ -1,4 +1,4 @@
-"""Repairs the checksums of pages that another SQLite program wrote, after telling them from damage.
+"""Distinguishes pages that another SQLite program wrote from damage, and repairs their checksums.
 
 Such a program does not know page checksums. It writes pages into the file at a commit, at a
 checkpoint or when it closes last, and each page keeps the checksum of its previous content, or has
@@ -35,8 +35,8 @@ _WRITE = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_MAIN_DB
 _LEAF_OF_TABLE = 13
 _SMALLEST_PAGE = 512
 _CHECKSUM = struct.Struct("<II")
-_WRITER = struct.Struct(">24xI64xII")
-_CREATED = re.compile(r"CREATE (?:UNIQUE )?(?:TABLE|INDEX) (?:IF NOT EXISTS )?(\w+)")
+_LAST_WRITER_FIELDS = struct.Struct(">24xI64xII")
+_CREATED_NAME = re.compile(r"CREATE (?:UNIQUE )?(?:TABLE|INDEX) (?:IF NOT EXISTS )?(\w+)")
 _WORDS = (4096 - CHECKSUM_BYTES) // 4
 
 
@@ -60,8 +60,10 @@ class Misfit(NamedTuple):
 
     def byte_changed(self) -> bool:
         """Whether a single changed byte explains the checksum. Then the page is damaged."""
-        first, second = (now - then for now, then in zip(self.sums, self.found, strict=True))
-        return not first or not second or _of_one_byte(first, second)
+        first, second = (
+            correct - stored for correct, stored in zip(self.sums, self.found, strict=True)
+        )
+        return not first or not second or _is_one_byte_change(first, second)
 
 
 def misfits(path: Path) -> dict[int, Misfit]:
@@ -71,32 +73,32 @@ def misfits(path: Path) -> dict[int, Misfit]:
     load_vfs()
     with (
         typed_errors(path),
-        _opened(path, VFS, _READ) as checked,
-        _opened(path, "", _READ) as plain,
+        _open_raw_file(path, VFS, _READ) as checksum_file,
+        _open_raw_file(path, "", _READ) as plain_file,
     ):
-        size, total = pages.sizes(checked)
+        size, total = pages.sizes(checksum_file)
         with in_sqlite():
-            total = min(total, plain.xFileSize() // size)
+            total = min(total, plain_file.xFileSize() // size)
         return {
-            number: _misfit(_page(plain, size, number))
+            number: _misfit(_read_page(plain_file, size, number))
             for number in range(1, total + 1)
-            if pages.wrong(checked, number, size)
+            if pages.wrong(checksum_file, number, size)
         }
 
 
 def has_checksums(path: Path) -> bool:
     """Whether the header reserves the end of each page for a checksum; no program changes that."""
-    with typed_errors(path), _opened(path, "", _READ) as file:
-        return pages.asks_for_checksums(_page(file, _SMALLEST_PAGE, 1))
+    with typed_errors(path), _open_raw_file(path, "", _READ) as file:
+        return pages.asks_for_checksums(_read_page(file, _SMALLEST_PAGE, 1))
 
 
 def fit(path: Path, found: Mapping[int, Misfit]) -> None:
     """Write correct checksums into pages whose content is unchanged since `misfits`. Durable."""
-    with typed_errors(path), _opened(path, "", _WRITE) as file:
+    with typed_errors(path), _open_raw_file(path, "", _WRITE) as file:
         size, _ = pages.sizes(file)
         for number, page in found.items():
             with in_sqlite():
-                if _digest(_page(file, size, number)) == page.digest:
+                if _digest(_read_page(file, size, number)) == page.digest:
                     file.xWrite(_CHECKSUM.pack(*page.sums), number * size - CHECKSUM_BYTES)
         with in_sqlite():
             file.xSync(apsw.SQLITE_SYNC_FULL)
@@ -104,26 +106,26 @@ def fit(path: Path, found: Mapping[int, Misfit]) -> None:
 
 def rows_of(path: Path, numbers: list[int]) -> list[tuple[int, int]]:
     """The first and last rowid of each page that is a leaf of a table."""
-    found: list[tuple[int, int]] = []
-    with typed_errors(path), _opened(path, "", _READ) as file:
+    ranges: list[tuple[int, int]] = []
+    with typed_errors(path), _open_raw_file(path, "", _READ) as file:
         size, _ = pages.sizes(file)
         for number in numbers:
-            page = _page(file, size, number)
+            page = _read_page(file, size, number)
             count = int.from_bytes(page[3:5])
             if page[0] == _LEAF_OF_TABLE and 0 < count <= size // 4:
-                found.append((_rowid(page, 0), _rowid(page, count - 1)))
-    return found
+                ranges.append((_rowid(page, 0), _rowid(page, count - 1)))
+    return ranges
 
 
 @contextmanager
-def _opened(path: Path, vfs: str, flags: int) -> Generator[apsw.VFSFile]:
+def _open_raw_file(path: Path, vfs: str, flags: int) -> Generator[apsw.VFSFile]:
     with in_sqlite():
-        opened = apsw.VFSFile(vfs, str(path), [flags, 0])
-    with below(opened) as file:
+        raw_file = apsw.VFSFile(vfs, str(path), [flags, 0])
+    with below(raw_file) as file:
         yield file
 
 
-def _page(file: apsw.VFSFile, size: int, number: int) -> bytes:
+def _read_page(file: apsw.VFSFile, size: int, number: int) -> bytes:
     with in_sqlite():
         return file.xRead(size, (number - 1) * size)
 
@@ -133,22 +135,24 @@ def same_schema(connection: Connection) -> bool:
 
     An index, a table or statistics that a person has added do not affect the store.
     """
-    with in_sqlite(), closing(apsw.Connection(":memory:")) as made:
-        made.execute(statement("schema")).fetchall()
-        formats.migrate(made, formats.format_of(connection))
-        wanted = _schema(made)
-    found = _schema(connection)
-    return wanted <= found and not any(kind == "trigger" for kind, _, _ in found)
+    with in_sqlite(), closing(apsw.Connection(":memory:")) as reference:
+        reference.execute(statement("schema")).fetchall()
+        formats.migrate(reference, formats.format_of(connection))
+        expected = _schema(reference)
+    actual = _schema(connection)
+    return expected <= actual and not any(kind == "trigger" for kind, _, _ in actual)
 
 
 def added_roots(connection: Connection) -> dict[str, int]:
     """The root page of each table and index that another program has added."""
     # not the schema of a new store, because a store creates some tables at their first use
-    ours = {name for text in texts().values() for name in _CREATED.findall(text)}
+    own_names = {name for text in texts().values() for name in _CREATED_NAME.findall(text)}
     rows = connection.execute(
         "SELECT name, iif(sql IS NULL, tbl_name, name), rootpage FROM sqlite_schema WHERE rootpage"
     ).fetchall()
-    return {str(name): cast(int, root) for name, declared, root in rows if declared not in ours}
+    return {
+        str(name): cast(int, root) for name, declared, root in rows if declared not in own_names
+    }
 
 
 def added_pages(connection: Connection) -> set[object]:
@@ -164,9 +168,9 @@ def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bo
     SQLite keeps root pages at the start of the file. So for a new table, it moves a page of the
     store away, and changes the pointer to that page.
     """
-    with typed_errors(path), _opened(path, "", _READ) as file:
+    with typed_errors(path), _open_raw_file(path, "", _READ) as file:
         size, total = pages.sizes(file)
-        content = _page(file, size, number)
+        content = _read_page(file, size, number)
     misfit, weights = _misfit(content), _weights((size - CHECKSUM_BYTES) // 4)
     changes: set[tuple[int, ...]] = {(0, 0)}
     for start in range(size - CHECKSUM_BYTES - 3):
@@ -176,14 +180,18 @@ def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bo
                 places = zip(range(start, start + 4), pointer, root.to_bytes(4), strict=True)
                 words = [(at // 4, (new - old) << 8 * (at % 4)) for at, new, old in places]
                 changes.add(tuple(sum(w[at] * by for at, by in words) % _MODULUS for w in weights))
-    first, second = (now - then for now, then in zip(misfit.sums, misfit.found, strict=True))
+    first, second = (
+        correct - stored for correct, stored in zip(misfit.sums, misfit.found, strict=True)
+    )
     return any(((first - a) % _MODULUS, (second - b) % _MODULUS) in changes for a, b in changes)
 
 
 def has_header_of_other_sqlite(path: Path) -> bool:
     """Whether the header validly names another release of SQLite as its last writer."""
-    with typed_errors(path), _opened(path, "", _READ) as file:
-        changes, valid_for, release = _WRITER.unpack_from(_page(file, _SMALLEST_PAGE, 1))
+    with typed_errors(path), _open_raw_file(path, "", _READ) as file:
+        changes, valid_for, release = _LAST_WRITER_FIELDS.unpack_from(
+            _read_page(file, _SMALLEST_PAGE, 1)
+        )
     is_valid = changes == valid_for and release // 1_000_000 == 3
     return is_valid and release != apsw.SQLITE_VERSION_NUMBER
 
@@ -191,11 +199,11 @@ def has_header_of_other_sqlite(path: Path) -> bool:
 def runs_nothing(connection: Connection) -> bool:
     """Whether a file has no triggers and no virtual tables, which no store has.
 
-    They would run in the process that opens it, and the file may be a stranger's.
+    They would run in the process that opens it, and the file may come from an untrusted source.
     """
-    found = _schema(connection)
+    schema = _schema(connection)
     return not any(
-        kind == "trigger" or sql.upper().startswith("CREATE VIRTUAL") for kind, _, sql in found
+        kind == "trigger" or sql.upper().startswith("CREATE VIRTUAL") for kind, _, sql in schema
     )
 
 
@@ -218,11 +226,11 @@ def _digest(content: bytes) -> bytes:
 
 def _rowid(page: bytes, cell: int) -> int:
     """The rowid of a cell. It follows the size of the content; both are SQLite varints."""
-    at = int.from_bytes(page[8 + 2 * cell : 10 + 2 * cell])
-    while page[at] & 0x80:
-        at += 1
+    offset = int.from_bytes(page[8 + 2 * cell : 10 + 2 * cell])
+    while page[offset] & 0x80:
+        offset += 1
     value = 0
-    for byte in page[at + 1 : at + 10]:
+    for byte in page[offset + 1 : offset + 10]:
         value = value << 7 | byte & 0x7F
         if not byte & 0x80:
             break
@@ -240,11 +248,11 @@ def _weights(count: int) -> tuple[list[int], list[int]]:
     for word in range(count - 2, -1, -2):
         first[word], second[word] = even
         first[word + 1], second[word + 1] = odd
-        even, odd = _later(even), _later(odd)
+        even, odd = _advance_sums(even), _advance_sums(odd)
     return first, second
 
 
-def _later(sums: tuple[int, int]) -> tuple[int, int]:
+def _advance_sums(sums: tuple[int, int]) -> tuple[int, int]:
     """How two more words change the sums, apart from their own values."""
     first = sum(sums) % _MODULUS
     return first, (first + sums[1]) % _MODULUS
@@ -257,12 +265,12 @@ def _sums(content: bytes) -> tuple[int, int]:
     return sum(map(mul, words, first)) % _MODULUS, sum(map(mul, words, second)) % _MODULUS
 
 
-def _of_one_byte(first: int, second: int) -> bool:
+def _is_one_byte_change(first: int, second: int) -> bool:
     """Whether one changed byte can cause these differences of the two sums."""
-    for one, two in zip(*_weights(_WORDS), strict=True):
-        if (first * two - second * one) % _MODULUS:
+    for first_weight, second_weight in zip(*_weights(_WORDS), strict=True):
+        if (first * second_weight - second * first_weight) % _MODULUS:
             continue
-        weight, difference = (one, first) if one % 2 else (two, second)
+        weight, difference = (first_weight, first) if first_weight % 2 else (second_weight, second)
         word = difference * pow(weight, -1, _MODULUS) % _MODULUS
         for size in (word, _MODULUS - word):
             if size.to_bytes(4).count(0) == 3:

@@ -33,17 +33,17 @@ def damaged(
     """Damaged pages (numbered from 1), each with what is wrong; at most `most`.
 
     `on_pages` is called with (done, total) pages. A page that a checkpoint is writing may look
-    damaged, and one that a power cut tore in a checkpoint is intact in the log. So suspects are
-    read again in the end, after `settle`, a checkpoint. Raises Unavailable, Corrupt. An encrypted
-    file has no checksums: the cipher authenticates each page that a query reads.
+    damaged, and a page that a power cut tore during a checkpoint is intact in the log. So suspect
+    pages are read again after `settle` has run a checkpoint. Raises Unavailable, Corrupt. An
+    encrypted file has no checksums: the cipher authenticates each page that a query reads.
     """
     if cipher.check_path(path).exists():
         return []
     load_vfs()
     with typed_errors(path):
         with in_sqlite():
-            opened = apsw.VFSFile(VFS, str(path), [_FLAGS, 0])
-        with below(opened) as file:
+            raw_file = apsw.VFSFile(VFS, str(path), [_FLAGS, 0])
+        with below(raw_file) as file:
             size, total = sizes(file)
             suspects: list[int] = []
             for number in range(1, total + 1):
@@ -54,28 +54,30 @@ def damaged(
                 if number % _STEP == 0:
                     on_pages(number, total)
             on_pages(total, total)
-            return _again(file, suspects, settle)
+            return _recheck(file, suspects, settle)
 
 
-def _again(
-    file: apsw.VFSFile, suspects: list[int], settle: Callable[[], None]
+def _recheck(
+    file: apsw.VFSFile, suspects: list[int], checkpoint: Callable[[], None]
 ) -> list[tuple[int, str]]:
-    """Read suspects again, until a running checkpoint had time to finish."""
-    found: list[tuple[int, str]] = []
+    """Read the suspect pages again a few times, so that a running checkpoint can finish."""
+    problems: list[tuple[int, str]] = []
     size, total = sizes(file)
     if suspects or file.xFileSize() < total * size:
-        settle()
+        checkpoint()
     for _ in range(_TRIES):
         size, total = sizes(file)  # a scavenge may have shortened it
-        found = [(n, what) for n in suspects if n <= total and (what := wrong(file, n, size))]
+        problems = [
+            (n, problem) for n in suspects if n <= total and (problem := wrong(file, n, size))
+        ]
         missing = total - file.xFileSize() // size
         if missing > 0:
-            found = [(n, what) for n, what in found if n <= total - missing]
-            found.append((total, f"the file ends {missing} pages earlier than its header says"))
-        if not found:
+            problems = [(n, problem) for n, problem in problems if n <= total - missing]
+            problems.append((total, f"the file ends {missing} pages earlier than its header says"))
+        if not problems:
             return []
         time.sleep(_PAUSE_S)
-    return found
+    return problems
 
 
 def sizes(file: apsw.VFSFile) -> tuple[int, int]:
@@ -92,17 +94,17 @@ def sizes(file: apsw.VFSFile) -> tuple[int, int]:
 
 
 def wrong(file: apsw.VFSFile, number: int, size: int) -> str:
-    """What is wrong with a page (from 1), "" for nothing; `file` belongs to the checksum VFS."""
+    """Return the problem of a page (numbered from 1), or "". `file` must use the checksum VFS."""
     try:
         with in_sqlite():
-            got = file.xRead(size, (number - 1) * size)
+            content = file.xRead(size, (number - 1) * size)
     except apsw.IOError as error:
         if getattr(error, "extendedresult", 0) == apsw.SQLITE_IOERR_DATA:
             return "it does not match its checksum"
         return f"{UNREADABLE} ({error})"
-    if len(got) != size:
+    if len(content) != size:
         return "it is cut off"
-    if number == 1 and not asks_for_checksums(got):
+    if number == 1 and not asks_for_checksums(content):
         return "its header is damaged"
     return ""
 

@@ -32,31 +32,31 @@ def rewrite(source: Path, keys: cipher.Keys | None, target: Path, key: Key) -> N
     cipher.check_encrypted(target)
     cipher.write_check(target, cipher.new_check(key))
     with typed_errors(target):
-        with closing(files.open_writer(target, durability="fsync", keys=lambda: [key])) as made:
-            made.execute("PRAGMA journal_mode=WAL").fetchall()
-            made.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        with closing(files.open_writer(target, durability="fsync", keys=lambda: [key])) as writer:
+            writer.execute("PRAGMA journal_mode=WAL").fetchall()
+            writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
         files.sync(target)
         files.sync(target.parent)
 
 
 def rewrite_draft(path: Path, keys: cipher.Keys | None, key: Key) -> None:
-    """Change the key of a draft, which no other process has open."""
-    aside = path.parent / "rekeyed"
+    """Change the key of a staging file, which no other process has open."""
+    temp_dir = path.parent / "rekeyed"
     with typed_errors(path):
-        aside.mkdir(mode=0o700)
-    rewrite(path, keys, aside / path.name, key)
+        temp_dir.mkdir(mode=0o700)
+    rewrite(path, keys, temp_dir / path.name, key)
     with typed_errors(path):
         for name in (f"{path.name}-wal", f"{path.name}-shm"):
             path.with_name(name).unlink(missing_ok=True)
-        for found in sorted(aside.iterdir()):
-            os.rename(found, path.with_name(found.name))
-        aside.rmdir()
+        for file in sorted(temp_dir.iterdir()):
+            os.rename(file, path.with_name(file.name))
+        temp_dir.rmdir()
 
 
 def summary(path: Path, keys: cipher.Keys | None) -> list[object]:
-    """Facts in which two files of one history agree. Reads every page; raises Corrupt."""
+    """Return the values that a file and its copy must share. Reads every page; raises Corrupt."""
     with closing(files.open_reader(path, keys=keys)) as connection, typed_errors(path):
-        found: list[object] = [files.identity_of(connection)]
+        values: list[object] = [files.identity_of(connection)]
         for query in (statement("last_state"), statement("last_event_state"), _CHECK):
-            found += connection.execute(query).fetchall()
-        return found
+            values += connection.execute(query).fetchall()
+        return values

@@ -1,12 +1,11 @@
-"""Replaces a store's directory by another one in two renames, and finishes or undoes it after a
-crash.
+"""Replaces a store's directory in two renames, and finishes or undoes that after a crash.
 
     swap/<id>.new   complete and durable before the first rename
     swap/<id>.old   the replaced directory; deleted in the end
 
 The write-ahead log and its index move with the directory, so a connection to the old file never
 sees the log of the new one. The process that replaces a directory holds the store's lock file.
-Readers may come between the two renames, and wait then.
+A reader that arrives between the two renames waits.
 
 Invariant: except after a crash, one of the two directories is always back in place within a moment.
 """
@@ -21,19 +20,19 @@ from pathlib import Path
 from pyesdb.model.system_entries import is_system_entry
 from pyesdb.sqlite import files
 
-_LOOK_S = 0.002
-_PATIENCE_S = 1.0
+_POLL_S = 0.002
+_TIMEOUT_S = 1.0
 
 
 @lru_cache(maxsize=256)  # building a path takes longer than looking it up
-def _place(folder: Path, state: str) -> Path:
+def _swap_path(folder: Path, state: str) -> Path:
     return folder.parent.parent / "swap" / f"{folder.name}.{state}"
 
 
 def begin(folder: Path) -> Path:
     """Create an empty directory for the new files, after finishing an interrupted replacement."""
     finish(folder)
-    new = _place(folder, "new")
+    new = _swap_path(folder, "new")
     new.parent.mkdir(mode=0o700, exist_ok=True)
     new.mkdir(mode=0o700)
     return new
@@ -41,7 +40,7 @@ def begin(folder: Path) -> Path:
 
 def replace(folder: Path, hook: Callable[[str], None]) -> None:
     """Replace `folder` by the new directory, which is durable, and delete the old one."""
-    new, old = _place(folder, "new"), _place(folder, "old")
+    new, old = _swap_path(folder, "new"), _swap_path(folder, "old")
     files.sync(new.parent)
     files.sync(new.parent.parent)
     os.rename(folder, old)
@@ -55,19 +54,19 @@ def replace(folder: Path, hook: Callable[[str], None]) -> None:
 
 def pending(folder: Path) -> bool:
     """Whether a replacement is in progress or was interrupted."""
-    return _place(folder, "old").exists() or _place(folder, "new").exists()
+    return _swap_path(folder, "old").exists() or _swap_path(folder, "new").exists()
 
 
 def finish(folder: Path) -> None:
     """Finish an interrupted replacement: put one directory in place and delete the other one."""
-    new, old = _place(folder, "new"), _place(folder, "old")
+    new, old = _swap_path(folder, "new"), _swap_path(folder, "old")
     if old.exists() and not folder.exists():
         os.rename(new if new.exists() else old, folder)
         files.sync(folder.parent)
         files.sync(new.parent)
-    for left in (new, old):
-        if left.exists():
-            shutil.rmtree(left)
+    for leftover in (new, old):
+        if leftover.exists():
+            shutil.rmtree(leftover)
 
 
 def unfinished(base: Path) -> list[str]:
@@ -84,9 +83,9 @@ def wait(file: Path) -> bool:
 
     A directory that exists without the file is not being replaced: its file is lost.
     """
-    end = time.monotonic() + _PATIENCE_S
+    deadline = time.monotonic() + _TIMEOUT_S
     while not file.exists():
-        if not _place(file.parent, "old").exists() or time.monotonic() >= end:
+        if not _swap_path(file.parent, "old").exists() or time.monotonic() >= deadline:
             return file.exists()
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_S)
     return True

@@ -76,11 +76,12 @@ def _limit_process(cpu_s: float) -> None:
     """Limit memory, and the CPU time from now on.
 
     A signal also ends a single slow function call, which SQLite's progress handler cannot do.
+    Neither Python's start nor a busy machine uses up the time. The heap limit also works on macOS.
     """
     apsw.hard_heap_limit(limits.SQL_MEMORY_BYTES_MAX)
     with suppress(ValueError, OSError):  # macOS may refuse this limit, or a lower one is set
-        most = 2 * limits.SQL_MEMORY_BYTES_MAX  # SQLite's heap, and Python's copy of a row
-        resource.setrlimit(resource.RLIMIT_DATA, (most, most))
+        max_bytes = 2 * limits.SQL_MEMORY_BYTES_MAX  # SQLite's heap, and Python's copy of a row
+        resource.setrlimit(resource.RLIMIT_DATA, (max_bytes, max_bytes))
     signal.signal(OUT_OF_TIME, signal.SIG_DFL)  # the parent may ignore or block the signal
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [OUT_OF_TIME])
     signal.setitimer(signal.ITIMER_PROF, cpu_s)
@@ -115,33 +116,34 @@ def _check(sql: str, parameters: Parameters) -> tuple[str, ...]:
     """Compile the statement in a database that has nothing but two empty views.
 
     A statement that compiles there names no internal table. SQLite's authorizer cannot ensure that,
-    because it is not asked about the columns of USING or NATURAL JOIN. Returns the column names.
+    because it is not asked about the columns of USING or NATURAL JOIN, and a common table
+    expression can take the name of a trusted view. Returns the column names.
     """
-    empty = apsw.Connection(":memory:")
+    connection = apsw.Connection(":memory:")
     for view, names in VIEWS.items():
         nulls = ", ".join(f"NULL AS {name}" for name in names)
-        empty.execute(f"CREATE TEMP VIEW {view} AS SELECT {nulls}")
-    refused = _restrict(empty)
+        connection.execute(f"CREATE TEMP VIEW {view} AS SELECT {nulls}")
+    refusals = _restrict(connection)
     columns: list[str] = []
 
-    def compiled(cursor: apsw.Cursor, first: str, _: object) -> bool:
-        if not cursor.is_explain and _NO_STATEMENT.fullmatch(sql, len(first)):
+    def on_compiled(cursor: apsw.Cursor, first_statement: str, _: object) -> bool:
+        if not cursor.is_explain and _NO_STATEMENT.fullmatch(sql, len(first_statement)):
             columns.extend(name for name, _ in cursor.get_description())
         return False  # do not run it
 
-    empty.exec_trace = compiled
+    connection.exec_trace = on_compiled
     try:
-        empty.execute(sql, parameters)
+        connection.execute(sql, parameters)
     except KeyError as error:
         raise InvalidSql(f"The statement has the parameter {error}, but no value for it.") from None
     except apsw.ExecTraceAbort:
         pass
     except apsw.Error:
-        if not refused:
+        if not refusals:
             raise
-        raise InvalidSql(refused[0]) from None
+        raise InvalidSql(refusals[0]) from None
     finally:
-        empty.close()
+        connection.close()
     if not columns:
         raise InvalidSql(_ONE_SELECT)
     return tuple(columns)
@@ -149,21 +151,21 @@ def _check(sql: str, parameters: Parameters) -> tuple[str, ...]:
 
 def _restrict(connection: apsw.Connection) -> list[str]:
     """Allow only SELECT with SQLite's core functions. Returns a list that collects the refusals."""
-    listed = connection.execute("PRAGMA function_list").fetchall()
-    functions = {name for name, is_core, *_ in listed if is_core} - _UNSAFE_FUNCTIONS
+    rows = connection.execute("PRAGMA function_list").fetchall()
+    functions = {name for name, is_core, *_ in rows if is_core} - _UNSAFE_FUNCTIONS
     functions.add("text_if_json")  # for the views; `_check` refuses a statement that names it
-    refused: list[str] = []
+    refusals: list[str] = []
 
     def authorize(action: int, table: str | None, name: str | None, *_: object) -> int:
         if action == apsw.SQLITE_FUNCTION:
             if name in functions:
                 return apsw.SQLITE_OK
-            refused.append(f"The function {name}() is not allowed.")
+            refusals.append(f"The function {name}() is not allowed.")
         elif action in (apsw.SQLITE_SELECT, apsw.SQLITE_RECURSIVE) or (
             action == apsw.SQLITE_READ and not str(table).lower().startswith(("sqlite_", "pragma_"))
         ):
             return apsw.SQLITE_OK
-        refused.append(_ONE_SELECT)
+        refusals.append(_ONE_SELECT)
         return apsw.SQLITE_DENY
 
     connection.drop_modules(_TABLE_FUNCTIONS)
@@ -171,7 +173,7 @@ def _restrict(connection: apsw.Connection) -> list[str]:
     connection.limit(apsw.SQLITE_LIMIT_LENGTH, limits.SQL_RESULT_BYTES_MAX)
     connection.limit(apsw.SQLITE_LIMIT_COLUMN, limits.SQL_COLUMNS_MAX)
     connection.authorizer = authorize
-    return refused
+    return refusals
 
 
 def _read(path: Path, request: Request, columns: tuple[str, ...]) -> SqlResult:
@@ -190,14 +192,14 @@ def _read(path: Path, request: Request, columns: tuple[str, ...]) -> SqlResult:
         connection.execute(views)
         connection.execute(definition.replace("CREATE VIEW", "CREATE TEMP VIEW", 1))
         if not request.identity.items() <= files.identity_of(connection).items():
-            raise _changed(path)
+            raise _file_changed_error(path)
         head = connection.execute(statement("head")).get
         _restrict(connection)
         rows, truncated = _fetch(connection.execute(request.sql, request.parameters), columns)
     finally:
         connection.close()
     if unlocked and not files.never_written(path):
-        raise _changed(path)
+        raise _file_changed_error(path)
     return SqlResult(columns, rows, truncated, head)
 
 
@@ -210,7 +212,7 @@ def _text_if_json(*columns: Any) -> str | bytes:
         return data
 
 
-def _changed(path: Path) -> Unavailable:
+def _file_changed_error(path: Path) -> Unavailable:
     return Unavailable(f"{path} was replaced or opened for writing meanwhile. Try again.")
 
 

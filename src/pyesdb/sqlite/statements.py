@@ -1,4 +1,4 @@
-"""Named SQL statements, read once from the .sql files of this room."""
+"""Named SQL statements, read once from the .sql files of this package."""
 
 import re
 from functools import lru_cache
@@ -25,14 +25,14 @@ more than 64 rows are no faster alone, and slower beside a busy thread (measured
 @lru_cache(maxsize=1)
 def texts() -> dict[str, str]:
     """The texts of all statements by name."""
-    found: dict[str, str] = {}
+    statements: dict[str, str] = {}
     for name in FILES:
         parts = _NAME.split((files("pyesdb.sqlite") / f"{name}.sql").read_text("utf-8"))
         for key, text in zip(parts[1::2], parts[2::2], strict=True):
-            if key in found:
+            if key in statements:
                 raise KeyError(f"two statements are named {key}")
-            found[key] = text.strip().rstrip(";")
-    return found
+            statements[key] = text.strip().rstrip(";")
+    return statements
 
 
 def statement(name: str) -> str:

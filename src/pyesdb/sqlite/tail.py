@@ -1,15 +1,14 @@
-"""Checks the end of a write-ahead log for lost commits, and makes its frames durable before new
-ones follow.
+"""Checks a write-ahead log for lost commits, and syncs its frames before new ones are appended.
 
-After a crash SQLite reads a log up to the first frame with a wrong checksum, and takes the rest for
+After a crash SQLite reads a log up to the first frame with a wrong checksum, and treats the rest as
 a write that the crash interrupted. In a log that is synced at every COMMIT, only the last write can
 be interrupted. So if a complete COMMIT follows a bad frame, and another frame follows that, the bad
 frame was valid once and was damaged later. SQLite would silently drop the acknowledged commits
 after it. (Format of the log: sqlite.org/fileformat2.html#walformat.)
 
-Limits: damage in the last COMMIT (and in the 24 bytes before the last page of the one before) looks
-like an interrupted write. So does a log that was not synced before a power cut (durability "os"),
-if the store's durability is set to "fsync" before the next write.
+Limits: damage in the last COMMIT, or in the 24 bytes before the last page of the previous COMMIT,
+looks like an interrupted write. So does a log that was not synced before a power cut (durability
+"os"), if the store's durability is set to "fsync" before the next write.
 
 Invariant: a log is never reported as damaged because another process writes to it.
 """
@@ -30,12 +29,12 @@ from pyesdb.sqlite.forking import yield_to_fork
 
 _HEADER, _FRAME = 32, 24
 _LITTLE, _BIG = 0x377F0682, 0x377F0683
-_GAP = 8
+_MAX_GAP_FRAMES = 8
 """How many successive frames may be damaged beyond recognition."""
 _CHUNK = 1 << 20
-_AHEAD = 256 << 10
+_ZERO_BYTES = 256 << 10
 _ZEROS = bytes(4096)
-ZERO_PAGES = _AHEAD // len(_ZEROS)
+ZERO_PAGES = _ZERO_BYTES // len(_ZEROS)
 """How many pages use up the zeros of one `write_zeros`."""
 PAGES_WRITTEN = apsw.SQLITE_DBSTATUS_CACHE_WRITE
 """The counter of `Connection.status` for the pages that a connection has written."""
@@ -61,15 +60,15 @@ class _Log(NamedTuple):
     def follows(self, frame: bytes, before: bytes) -> bool:
         """Whether a frame is complete and follows the one whose checksum is `before`."""
         content = frame[:8] + frame[_FRAME:]
-        return self.mine(frame) and _sum(content, self.order, before) == frame[16:24]
+        return self.mine(frame) and _checksum(content, self.order, before) == frame[16:24]
 
 
 def check(connection: apsw.Connection, path: Path) -> None:
     """Raise Corrupt if acknowledged commits follow a damaged frame of the log.
 
-    For a store whose COMMITs are synced; `connection` is outside a transaction. After any error,
-    its close leaves the log as it is: otherwise it could move the readable frames into the file and
-    cut off the rest.
+    The store's COMMITs must be synced, and `connection` must be outside a transaction. After any
+    error, the connection closes without a checkpoint, which would move the readable frames into the
+    file and discard the rest.
     """
     log = Path(f"{path}-wal")
     connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
@@ -79,7 +78,7 @@ def check(connection: apsw.Connection, path: Path) -> None:
 
 
 def check_unused(path: Path) -> None:
-    """Do the same for a log that no process uses, by reading all of it.
+    """Like `check`, for a log that no process uses. It reads the whole log.
 
     SQLite does not tell a read-only connection where the log ends.
     """
@@ -90,13 +89,13 @@ def check_unused(path: Path) -> None:
 
 def _check(path: Path, log: Path, end_of_log: Callable[[], int]) -> None:
     while True:
-        seen = _header(log), end_of_log()
-        if not seen[0]:  # without a header, a log that was written and emptied seems unchanged
+        before = _header(log), end_of_log()
+        if not before[0]:  # without a header, a log that was written and emptied seems unchanged
             return
-        if seen[1] < 0 or not _damaged(log, seen[1]):
+        if before[1] < 0 or not _damaged(log, before[1]):
             return
         end = end_of_log()
-        if seen == (_header(log), end):  # the log was not written or restarted meanwhile
+        if before == (_header(log), end):  # the log was not written or restarted meanwhile
             raise Corrupt(
                 f"{path}-wal is damaged in frame {end + 1}, and commits follow it"
                 + advice_for(path, "restore a backup of this store")
@@ -113,7 +112,7 @@ def _header(log: Path) -> bytes:
 
 
 def write_again(connection: apsw.Connection, path: Path) -> None:
-    """Make durable what SQLite has read of the log, because it may never have reached the disk.
+    """Rewrite and sync the frames that SQLite has read, which may never have reached the disk.
 
     After a failed fsync, Linux marks the pages as clean: they are readable but never written, and
     the next fsync succeeds. So the next process finds a COMMIT that failed, and appends to it;
@@ -138,28 +137,28 @@ def _copy_in_place(path: Path, frames: int) -> None:
     descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
     try:
         log = _open(descriptor)
-        left, at = 0 if log is None else _HEADER + frames * log.size, 0
-        while content := os.pread(descriptor, min(_CHUNK, left - at), at):
-            at += os.pwrite(descriptor, content, at)
+        end, offset = 0 if log is None else _HEADER + frames * log.size, 0
+        while content := os.pread(descriptor, min(_CHUNK, end - offset), offset):
+            offset += os.pwrite(descriptor, content, offset)
         flush(descriptor)
     finally:
         os.close(descriptor)
 
 
 def write_zeros(log: str, size: int) -> int:
-    """Write zeros behind the end of a log of `size` bytes; returns its new size.
+    """Write zeros past the end of a log of `size` bytes; returns its new size.
 
     A file that grows is synced twice: its content, then its size. After this, COMMITs overwrite
-    zeros until they are used up. SQLite takes them for the end of the log. Only within a write
-    transaction, because otherwise another program may write to this place.
+    zeros until they are used up. SQLite treats the zeros as the end of the log. Call this only
+    within a write transaction, because otherwise another program may write at the same offset.
     """
     descriptor = os.open(log, os.O_RDWR | os.O_CLOEXEC)
     try:
-        # page by page: Linux may keep a large write as one piece of its cache, and then each later
-        # COMMIT into it counts as large as the piece
-        for place in range(size, size + _AHEAD, len(_ZEROS)):
-            os.pwrite(descriptor, _ZEROS, place)
-        return size + _AHEAD
+        # Write page by page. Linux may cache a large write as one unit, and then counts the whole
+        # unit as written at each later COMMIT into it.
+        for offset in range(size, size + _ZERO_BYTES, len(_ZEROS)):
+            os.pwrite(descriptor, _ZEROS, offset)
+        return size + _ZERO_BYTES
     finally:
         os.close(descriptor)
 
@@ -198,16 +197,20 @@ def _recovered_end(path: Path) -> int:
 def pages_in_log(connection: apsw.Connection, path: Path) -> set[int]:
     """Pages that SQLite reads from the log, so that their content in the file does not matter."""
     with typed_errors(path):
-        _, frames, moved = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
-        if not isinstance(frames, int) or not isinstance(moved, int) or frames <= moved:
+        _, frames, checkpointed = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
+        if (
+            not isinstance(frames, int)
+            or not isinstance(checkpointed, int)
+            or frames <= checkpointed
+        ):
             return set()
         descriptor = os.open(f"{path}-wal", os.O_RDONLY | os.O_CLOEXEC)
         try:
             log = _open(descriptor)
             if log is None:
                 return set()
-            places = (_HEADER + number * log.size for number in range(moved, frames))
-            return {int.from_bytes(os.pread(descriptor, 4, place)) for place in places}
+            offsets = (_HEADER + number * log.size for number in range(checkpointed, frames))
+            return {int.from_bytes(os.pread(descriptor, 4, offset)) for offset in offsets}
         finally:
             os.close(descriptor)
 
@@ -227,25 +230,25 @@ def _damaged(path: Path, end: int) -> bool:
 
 
 def _commit_follows(log: _Log, end: int) -> bool:
-    """Whether a COMMIT that another write followed comes after a bad frame."""
+    """Whether a bad frame is followed by a COMMIT, and that COMMIT by another write."""
     last, bad = log.frame(end - 1)[16:24] if end else log.checksum, end
     while log.follows(frame := log.frame(bad), last):
         if any(frame[4:8]):
             return False  # SQLite could accept this COMMIT and does not: the log is restarting
         last, bad = frame[16:24], bad + 1
-    near = ((n, log.frame(n)) for n in range(bad, bad + _GAP))
-    number, frame = next(((n, found) for n, found in near if log.mine(found)), (bad, b""))
+    nearby = ((n, log.frame(n)) for n in range(bad, bad + _MAX_GAP_FRAMES))
+    number, frame = next(((n, data) for n, data in nearby if log.mine(data)), (bad, b""))
     while log.mine(frame):
         number += 1
-        following = log.frame(number)
-        if any(frame[4:8]) and log.follows(following, frame[16:24]):
+        next_frame = log.frame(number)
+        if any(frame[4:8]) and log.follows(next_frame, frame[16:24]):
             return True
-        frame = following
+        frame = next_frame
     return False
 
 
 def _open(descriptor: int) -> _Log | None:
-    header = _corrected(os.pread(descriptor, _HEADER, 0))
+    header = _correct_header(os.pread(descriptor, _HEADER, 0))
     if header is None:
         return None
     order = "<" if int.from_bytes(header[:4]) == _LITTLE else ">"
@@ -253,7 +256,7 @@ def _open(descriptor: int) -> _Log | None:
     return _Log(descriptor, order, size, header[16:24], header[24:32])
 
 
-def _corrected(header: bytes) -> bytes | None:
+def _correct_header(header: bytes) -> bytes | None:
     """A header that matches its checksum, possibly after correcting one bit; else None.
 
     Its sequence number (bytes 12-15) is not corrected: there a partially written header differs
@@ -262,10 +265,10 @@ def _corrected(header: bytes) -> bytes | None:
     if len(header) < _HEADER or _is_valid(header):
         return header if len(header) == _HEADER else None
     for bit in (*range(96), *range(128, 256)):
-        other = bytearray(header)
-        other[bit // 8] ^= 1 << bit % 8
-        if _is_valid(bytes(other)):
-            return bytes(other)
+        candidate = bytearray(header)
+        candidate[bit // 8] ^= 1 << bit % 8
+        if _is_valid(bytes(candidate)):
+            return bytes(candidate)
     return None
 
 
@@ -273,14 +276,14 @@ def _is_valid(header: bytes) -> bool:
     magic = int.from_bytes(header[:4])
     if magic not in (_LITTLE, _BIG):
         return False
-    return _sum(header[:24], "<" if magic == _LITTLE else ">", bytes(8)) == header[24:32]
+    return _checksum(header[:24], "<" if magic == _LITTLE else ">", bytes(8)) == header[24:32]
 
 
-def _sum(content: bytes, order: str, before: bytes) -> bytes:
+def _checksum(content: bytes, order: str, before: bytes) -> bytes:
     """Continue SQLite's checksum of a log from the value `before`; it is stored big-endian."""
     first, second = struct.unpack(">II", before)
     words = struct.unpack(f"{order}{len(content) // 4}I", content)
-    for one, two in zip(words[::2], words[1::2], strict=True):
-        first = (first + one + second) & 0xFFFFFFFF
-        second = (second + two + first) & 0xFFFFFFFF
+    for even_word, odd_word in zip(words[::2], words[1::2], strict=True):
+        first = (first + even_word + second) & 0xFFFFFFFF
+        second = (second + odd_word + first) & 0xFFFFFFFF
     return struct.pack(">II", first, second)
