@@ -4,9 +4,9 @@
 old file and the new write-ahead log. SQLite opens such a copy without an error, although events or
 index rows are missing. So the lock file of a store records the inodes of its files. If they differ
 and the write-ahead log is not empty, the store was copied in use, or restored from a snapshot of a
-file system. It is then verified once, and refused if it is not whole.
+file system. It is then verified once, and refused if it is inconsistent.
 
-Invariant: a copy that is whole is never refused.
+Invariant: a consistent copy is never refused.
 """
 
 import os
@@ -26,7 +26,7 @@ from pyesdb.store.reader import Reader
 from pyesdb.telemetry.log import logger
 
 _COPIED = b"copied"
-"""Recorded instead of the inodes while a copy is not verified, or if it is not whole."""
+"""Recorded instead of the inodes while a copy is not verified, or if it is inconsistent."""
 _HEADER = 32
 """The bytes of a write-ahead log without frames."""
 
@@ -38,29 +38,29 @@ class CopyCheck:
         self._path = path
         self._lock = lock
         self._keys = keys
-        self._known: tuple[int, Corrupt | None] = 0, None
+        self._last_result: tuple[int, Corrupt | None] = 0, None
         """The inode of the file that was examined last, and its error if it is refused."""
 
     def check(self) -> None:
-        """Raise Corrupt for a copy that is not whole. Called before a connection is opened."""
+        """Raise Corrupt for an inconsistent copy. Called before a connection is opened."""
         if self._lock is None:
             return
         try:
             inode = os.stat(self._path).st_ino
-            known, wrong = self._known
-            if inode != known:
-                wrong = self._examine(self._lock, inode)
-                self._known = inode, wrong
+            checked_inode, corruption = self._last_result
+            if inode != checked_inode:
+                corruption = self._examine(self._lock, inode)
+                self._last_result = inode, corruption
         except (*FAILURES, PyesdbError) as error:  # opening the file reports the error
             logger.debug("%s: cannot tell whether it was copied: %s", self._path, error)
             return
-        if wrong is not None:
-            raise wrong
+        if corruption is not None:
+            raise corruption
 
     def _examine(self, lock: LockFile, inode: int) -> Corrupt | None:
         """The error of the file, or None. Several threads and processes may do this at once."""
-        recorded, found = lock.read(), self._inodes(inode, lock)
-        if recorded == _COPIED or (recorded not in (b"", found) and self._has_log()):
+        recorded, current = lock.read(), self._inodes(inode, lock)
+        if recorded == _COPIED or (recorded not in (b"", current) and self._has_log()):
             self._write(lock, _COPIED)
             if problem := self._problem():
                 lock.close_if_unused()
@@ -70,8 +70,8 @@ class CopyCheck:
                     "DIRECTORY`, or while no process has the database open. To read the contents "
                     "of this copy, open it with read_only=True"
                 )
-        if recorded != found:
-            self._write(lock, found)
+        if recorded != current:
+            self._write(lock, current)
         lock.close_if_unused()
         return None
 
@@ -83,7 +83,7 @@ class CopyCheck:
     def _inodes(self, inode: int, lock: LockFile) -> bytes:
         """The inodes of the file, its directory and its lock file.
 
-        A single one could be the same on another file system.
+        A single inode could be the same on another file system.
         """
         others = os.stat(self._path.parent).st_ino, os.stat(lock.path).st_ino
         return b"files %d %d %d" % (inode, *others)
@@ -95,10 +95,10 @@ class CopyCheck:
             return False
 
     def _problem(self) -> str:
-        """The first problem of the copy; "" if it is whole."""
+        """The first problem of the copy; "" if it is consistent."""
         logger.info("%s was copied while it was in use: it is verified once", self._path)
         try:
-            if self._newest_without_log() > self._newest(files.open_without_checkpoint):
+            if self._last_entry_without_log() > self._last_entry(files.open_without_checkpoint):
                 return "its log is older than its file"
             with closing(files.open_without_checkpoint(self._path, self._keys)) as connection:
                 reader = Reader(self._path, read_only=False, connection=connection)
@@ -107,18 +107,18 @@ class CopyCheck:
             return str(error)
         return "" if result.ok else result.problems[0].what
 
-    def _newest_without_log(self) -> int:
+    def _last_entry_without_log(self) -> int:
         """The number of the last entry in the file alone, without its write-ahead log.
 
         0 if that cannot be read: a power cut may have torn a page that the log still has.
         """
         try:
-            return self._newest(files.open_without_log)
+            return self._last_entry(files.open_without_log)
         except Corrupt:
             return 0
 
-    def _newest(self, opening: Callable[[Path, Keys | None], files.Connection]) -> int:
-        """The number of the last entry that a connection made by `opening` sees."""
-        with closing(opening(self._path, self._keys)) as connection:
+    def _last_entry(self, connect: Callable[[Path, Keys | None], files.Connection]) -> int:
+        """The number of the last entry that a connection made by `connect` sees."""
+        with closing(connect(self._path, self._keys)) as connection:
             reader = Reader(self._path, read_only=False, connection=connection)
             return last_state(reader, Findings(self._path)).seq

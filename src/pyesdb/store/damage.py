@@ -22,17 +22,17 @@ class _Note(msgspec.Struct):
 def record(path: Path, reason: str) -> None:
     """Record why the file at a path is damaged."""
     with suppress(OSError):  # on a full or read-only disk only this process reports the damage
-        place = path.parent / NAME
-        draft = place.with_suffix(f".{os.getpid()}")
-        draft.write_bytes(msgspec.json.encode(_Note(reason, path.stat().st_ino)))
-        os.replace(draft, place)
+        note_path = path.parent / NAME
+        temp_path = note_path.with_suffix(f".{os.getpid()}")
+        temp_path.write_bytes(msgspec.json.encode(_Note(reason, path.stat().st_ino)))
+        os.replace(temp_path, note_path)
 
 
 def recorded(path: Path) -> str:
     """The recorded damage of the file at a path; "" if there is none."""
     try:
-        found = msgspec.json.decode((path.parent / NAME).read_bytes(), type=_Note)
-        return found.reason if found.inode == path.stat().st_ino else ""
+        note = msgspec.json.decode((path.parent / NAME).read_bytes(), type=_Note)
+        return note.reason if note.inode == path.stat().st_ino else ""
     except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
         return ""
 

@@ -1,7 +1,7 @@
 """Finds what a scavenge leaves: unused names, texts in recorded answers, and events that a
 subscription still needs.
 
-These are read only. The machine checks each item again before it erases it.
+This module only reads. The machine checks each item again before it erases it.
 """
 
 from pathlib import Path
@@ -17,7 +17,7 @@ from pyesdb.store.reader import Reader
 _NAMES = 1000
 _RECORDS = 2000
 _STREAMS = 1000
-"""Streams whose events are examined in `holders`. Mostly the same subscriptions need them all."""
+"""How many streams `holders` examines. Usually the same subscriptions hold back all streams."""
 Key = tuple[bytes, bytes]
 Ids = tuple[int, int, int]
 """The ids of a stream, a type and a tag."""
@@ -29,13 +29,13 @@ def unused_names(reader: Reader, after: Ids) -> tuple[Forget | None, Ids]:
         tuple(row[0] for row in reader.all(name, id_, _NAMES))
         for name, id_ in zip(("unused_streams", "unused_types", "unused_tags"), after, strict=True)
     )
-    following = _last(streams), _last(types), _last(tags)
+    next_ids = _resume_after(streams), _resume_after(types), _resume_after(tags)
     if not (streams or types or tags):
-        return None, following
-    return with_digest(Forget, uuid7_bytes(), streams, types, tags, ()), following
+        return None, next_ids
+    return with_digest(Forget, uuid7_bytes(), streams, types, tags, ()), next_ids
 
 
-def _last(ids: tuple[int, ...]) -> int:
+def _resume_after(ids: tuple[int, ...]) -> int:
     """Where to continue: after the last id, or past all ids if there are no more."""
     return ids[-1] if len(ids) == _NAMES else POSITION_MAX
 
@@ -85,10 +85,10 @@ def removed(reader: Reader) -> tuple[int, bool]:
 
 def holders(reader: Reader) -> tuple[str, ...]:
     """The subscriptions that still need hidden events, so that a scavenge keeps them."""
-    found: dict[str, None] = {}
+    names: dict[str, None] = {}
     with reader.transaction():
         needed = NeededEvents(reader.all)
         for id_, name in reader.all("streams_to_sweep", 0, _STREAMS):
             for row in reader.all("events_to_sweep", id_, 0, 1):
-                found.update(dict.fromkeys(needed.by(name, row[1], record_of(row))))
-    return tuple(sorted(found))
+                names.update(dict.fromkeys(needed.by(name, row[1], record_of(row))))
+    return tuple(sorted(names))

@@ -1,4 +1,4 @@
-"""One read connection, and a cache of the names that its rows have numbers for."""
+"""One read connection, and a cache of the names of streams and types."""
 
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
@@ -14,7 +14,7 @@ from pyesdb.store.cache_sizes import LARGE
 
 T = TypeVar("T")
 NAMES_MAX = 200_000
-"""Names of streams in memory."""
+"""The maximum number of cached stream names."""
 
 
 class Reader:
@@ -32,7 +32,7 @@ class Reader:
         """`held`: its users are always `in_sqlite`. `connection`: use one that is already open."""
         # checked before opening, because another process may open the file meanwhile
         self.immutable = read_only and files.never_written(path)
-        """Whether SQLite takes the file for immutable. Then this connection never sees a change."""
+        """Whether SQLite treats the file as immutable. Then this connection never sees a change."""
         self.read_only = read_only
         self.connection = connection or files.open_reader(path, read_only=read_only, keys=keys)
         if held:
@@ -53,12 +53,12 @@ class Reader:
         return self.immutable and not files.never_written(path)
 
     def at_once(self, question: Callable[["Reader"], T], value_bytes: int) -> T:
-        """Call a question, whose statements fail at a lock, and at a value of more bytes."""
-        before = self.connection.impatient(value_bytes)
+        """Run a query without blocking. It fails on a lock, or on a value above `value_bytes`."""
+        previous_limit = self.connection.impatient(value_bytes)
         try:
             return question(self)
         finally:
-            self.connection.patient(before)
+            self.connection.patient(previous_limit)
 
     def all(self, name: str, *args: Any) -> list[tuple[Any, ...]]:
         """All rows of a named statement with these parameters."""
@@ -70,16 +70,16 @@ class Reader:
 
     def find(self, name: str, keys: Sequence[Any]) -> list[tuple[Any, ...]]:
         """All rows of a named statement that ends in `IN (?)`, for any number of keys."""
-        found: list[tuple[Any, ...]] = []
+        result: list[tuple[Any, ...]] = []
         for start in range(0, len(keys), ROWS):
-            part = keys[start : start + ROWS]
-            found += self.execute(rows(name, len(part)), part).fetchall()
-        return found
+            chunk = keys[start : start + ROWS]
+            result += self.execute(rows(name, len(chunk)), chunk).fetchall()
+        return result
 
     def erased(self, name: str, stream: str) -> list[tuple[Any, ...]]:
-        """A statement about a stream whose name was erased: its number and its end are left."""
-        found = erased_name(stream, dict(self.all("meta")))
-        return [] if found is None else self.all(name, found)
+        """Run a named statement for a stream whose name was erased. Its id and its end remain."""
+        placeholder = erased_name(stream, dict(self.all("meta")))
+        return [] if placeholder is None else self.all(name, placeholder)
 
     def stream_name(self, id_: int) -> str:
         """A stream's name for a message, or its number when the name cannot be read."""
@@ -118,17 +118,17 @@ class NameCache:
         return len(self.streams) + len(self.types)
 
     def load(self, reader: Reader, stream_ids: set[int], type_ids: set[int]) -> None:
-        """Load the names of these streams and types, and no others: there may be any number.
+        """Load the names of these streams and types only, because a store may have very many.
 
         The placeholder of an erased name is not cached, because an append restores the name.
         """
         if len(self.streams) > NAMES_MAX:
             self.streams = {}
         missing = [id_ for id_ in stream_ids if id_ not in self.streams]
-        self.streams.update(_in_use(reader.find("stream_names", missing)))
+        self.streams.update(_without_erased(reader.find("stream_names", missing)))
         missing = [id_ for id_ in type_ids if id_ not in self.types]
-        self.types.update(_in_use(reader.find("types_at", missing)))
+        self.types.update(_without_erased(reader.find("types_at", missing)))
 
 
-def _in_use(found: list[tuple[Any, ...]]) -> dict[int, str]:
-    return {id_: name for id_, name in found if not name.startswith(MARK)}
+def _without_erased(name_rows: list[tuple[Any, ...]]) -> dict[int, str]:
+    return {id_: name for id_, name in name_rows if not name.startswith(MARK)}

@@ -58,13 +58,13 @@ _READER_KEPT_S = 10.0
 """How long a small store keeps a read connection that it needed beside its write connection."""
 _BRIEF_STREAMS = 500
 """Checking this many streams for expired events counts as a brief read."""
-_OF_THE_FILE = Corrupt, NewerFormat, StoreFailed
+_FILE_ERRORS = Corrupt, NewerFormat, StoreFailed
 
 
 class StoreRuntime:
     """One store in this process: its write queue, its read connections and its signals.
 
-    `on_moved(runtime)` gives the error for a file that is gone or replaced. `on_open(runtime)` is
+    `on_moved(runtime)` returns the error for a file that is gone or replaced. `on_open(runtime)` is
     called when files are opened, `on_wait(runtime)` when a waiter begins to wait. With `log` its
     commands go through that log, which other nodes share; without it the file is the log.
     """
@@ -97,25 +97,25 @@ class StoreRuntime:
         self.origin = Origin(store_id, incarnation)
         self.ended: PyesdbError | None = None
         self.unsealed = 0
-        """The position in the catalog of the recovery that the store's log knows of."""
+        """The catalog position of the last recovery that the store's log has recorded."""
         self.failure = ""
         """The last error of the file. See `current_failure` for whether it still applies."""
         self.damaged = False
         """Whether the failure is damage of the file."""
         self.used = time.monotonic()
         """When a caller last used it (monotonic seconds). Background work does not count."""
-        self._made = self.used
+        self._created_at = self.used
         self.written = -inf
         """When a replica last applied an entry other than the end of a period."""
         self._reads = 0
         self.counted_in: set[StoreRuntime] = set()
-        """It adds itself to this set whenever `operations` grows."""
+        """The store adds itself to this set whenever `operations` grows."""
         self.on_failure: Callable[[StoreRuntime], None] = lambda _: None
         """Called on any thread after an error of its file or its log."""
         self.sizes = LARGE
         self._must_close = False
-        """Whether it is to be small, but holds resources that only a close frees."""
-        self._collided = -_READER_KEPT_S
+        """Whether the store should be small, but holds resources that only a close frees."""
+        self._last_collision = -_READER_KEPT_S
         """When a read last found the write connection in use (monotonic seconds)."""
         self.has_max_age: bool | None = None
         """Whether it has streams with a max_age; None: not known yet."""
@@ -125,18 +125,18 @@ class StoreRuntime:
         """Whether its settings were compared with the catalog since its files were opened."""
         self.catalog_position = -1
         """The position of the catalog with which its settings were last compared."""
-        self._expired = 0.0
+        self._last_expiry = 0.0
         """When `expire_if_used` ran last (monotonic seconds)."""
-        self._tidying: PostedCall | None = None
+        self._tidy_call: PostedCall | None = None
         """The `Tidy` command that is queued."""
-        self._polled = 0
+        self._polled_entry = 0
         """The last entry of which `poll` has notified waiters."""
         self._on_open = on_open
         self._on_commit = on_commit
         """Called with the store's id after each commit. The node may add to this list later."""
         self._copy_check = copy_check
         self._mutex = new_lock()
-        self._configuring = new_lock()
+        self._config_mutex = new_lock()
         self.changes = Changes(lambda: on_wait(self))
         self._shares_log = log is not None
         self.barrier_run = BarrierRun()
@@ -144,7 +144,7 @@ class StoreRuntime:
             path,
             self._durability(config),
             incarnation,
-            self._opening,
+            self._on_connect,
             keys,
             database,
             self.changes.head,
@@ -154,19 +154,21 @@ class StoreRuntime:
         self._lock = lock
         self.clock = self.applier.log_clock
         """The clock of this store."""
-        moved = partial(on_moved, self)
+        moved_error = partial(on_moved, self)
         self.queue: WriteQueue | Proposer
         if log is None:
-            held = lock or NoLockFile()
-            self.queue = WriteQueue(self.applier, held, pool, moved, self._applied)
+            write_lock = lock or NoLockFile()
+            self.queue = WriteQueue(self.applier, write_lock, pool, moved_error, self._on_applied)
         else:
-            self.queue = Proposer(self.applier, log, pool.run, moved, self._applied_shared, now_us)
-        self.queue.on_error = self._failed
+            self.queue = Proposer(
+                self.applier, log, pool.run, moved_error, self._on_replica_applied, now_us
+            )
+        self.queue.on_error = self._on_error
         self.readers = ReaderPool(
             path,
             incarnation,
             lambda: on_moved(self),
-            self._opening,
+            self._on_connect,
             read_only=read_only,
             shared=shared,
             keys=keys,
@@ -177,28 +179,28 @@ class StoreRuntime:
         self.names = NameCache()
 
     def _durability(self, config: StoreConfig) -> str:
-        """How COMMITs are written. Entries of a shared log are synced there, by a majority.
+        """The durability of COMMITs. A replica needs no sync, because a majority syncs its log.
 
-        What a power cut takes from the file is read from the log again.
+        Entries that the file loses in a power cut are read from the log again.
         """
         return "os" if self._shares_log else config.durability
 
-    def _opening(self) -> None:
+    def _on_connect(self) -> None:
         """Called before and after a connection is opened."""
         self._on_open(self)
         self._copy_check.check()
 
     def configure(self, config: StoreConfig, control: Control) -> bool:
-        """Take the settings of the catalog. The next command writes them into the file.
+        """Adopt the settings of the catalog. The next command writes them into the file.
 
-        Returns False if these or newer ones are known already.
+        Returns False if the store already has these settings or newer ones.
         """
-        with self._configuring:
-            known = self.applier.control
-            if known is not None and known.revision >= control.revision:
+        with self._config_mutex:
+            current = self.applier.control
+            if current is not None and current.revision >= control.revision:
                 return False
             self.config = config
-            self.has_max_age, self._expired = None, 0.0
+            self.has_max_age, self._last_expiry = None, 0.0
             self.applier.durability = self._durability(config)
             self.readers.synced = self._durability(config) == "fsync"
             self.applier.control = control
@@ -207,23 +209,23 @@ class StoreRuntime:
     def catch_up(self, timeout_s: float) -> None:
         """Apply everything that was committed before this call, on any node.
 
-        The file of a local store has it already.
+        A local store is always up to date.
         """
         if self._shares_log:
             try:
                 self.queue.submit(self.queue.barrier(), timeout_s)
             except OutcomeUnknown as error:
-                raise self._not_confirmed() from error
+                raise self._unconfirmed_error() from error
 
     async def catch_up_async(self, timeout_s: float, loop: AbstractEventLoop) -> None:
-        """Do the same without blocking `loop`, the running one."""
+        """Like `catch_up`, without blocking the running `loop`."""
         if self._shares_log:
             try:
                 await self.queue.submit_async(self.queue.barrier(), timeout_s, loop)
             except OutcomeUnknown as error:
-                raise self._not_confirmed() from error
+                raise self._unconfirmed_error() from error
 
-    def _not_confirmed(self) -> LeaderUnavailable:
+    def _unconfirmed_error(self) -> LeaderUnavailable:
         """The error for a barrier whose outcome is unknown: its caller has sent nothing."""
         return LeaderUnavailable(
             f"This node cannot confirm that its copy of store {self.store_id!r} is up to date, "
@@ -233,7 +235,7 @@ class StoreRuntime:
     def barrier(self) -> None:
         """Commit an empty command. The catalog's settings are then recorded in the file, too.
 
-        Everything that was committed before this call, on any node, is applied here then.
+        On return, this node has applied everything that any node committed before the call.
         """
         self.queue.submit(self.queue.barrier(), self.config.timeout)
 
@@ -261,7 +263,7 @@ class StoreRuntime:
         if self.damaged or not self._shares_log:
             return self.failure
         problem = self.problem
-        return message_of(problem) if isinstance(problem, _OF_THE_FILE) else ""
+        return message_of(problem) if isinstance(problem, _FILE_ERRORS) else ""
 
     @property
     def log_state(self) -> State:
@@ -276,23 +278,21 @@ class StoreRuntime:
 
     @property
     def needs_copy(self) -> bool:
-        """Whether a replicated store must be copied from another node, because this copy is damaged
-        or too old for what its log still has.
-        """
+        """Whether this replica must be replaced, because it is damaged or too old for its log."""
         return (self.damaged and self._shares_log) or self.queue.needs_copy
 
     @property
     def halted(self) -> bool:
-        """Whether a replicated store does not follow its log here, so that others have more."""
+        """Whether this replica has stopped following its log, so that others may be ahead."""
         return (self.damaged and self._shares_log) or self.queue.halted
 
     def sync(self) -> None:
-        """Make durable what was committed before this call, also without "fsync"."""
+        """Make all earlier commits durable, even if the durability is not "fsync"."""
         log = Path(f"{self.path}-wal")
         with typed_errors(log), suppress(FileNotFoundError):  # without a log, all is in the file
             files.sync(log)
 
-    def _applied(self, entry: Entry) -> None:
+    def _on_applied(self, entry: Entry) -> None:
         """Notify consumers of an entry, before its calls are answered.
 
         So a change to a subscription is in effect when its call returns.
@@ -305,42 +305,42 @@ class StoreRuntime:
                 logger.exception("notifying the consumers of store %s failed", self.store_id)
         for listener in self._on_commit:
             listener(self.store_id)
-        if self.applier.owes and self._tidying is None:
+        if self.applier.owes and self._tidy_call is None:
             self._tidy()
 
     def _tidy(self) -> None:
-        """Propose the next step of large work. The one after it follows when this is applied.
+        """Propose the next step of incremental work. Applying it triggers the following step.
 
-        Called by the leader. The command waits in the queue like that of any caller.
+        Called by the leader. The command is queued like any other.
         """
-        self._tidying = call = PostedCall(with_digest(Tidy, uuid7_bytes()), self._tidied)
+        self._tidy_call = call = PostedCall(with_digest(Tidy, uuid7_bytes()), self._on_tidied)
         try:
             self.queue.post(call)
-        except PyesdbError:  # the store closes; the next process that writes to it goes on
-            self._tidying = None
+        except PyesdbError:  # the store is closing; its next writer resumes the work
+            self._tidy_call = None
 
-    def _tidied(self, call: PostedCall) -> None:
-        if call is not self._tidying:
+    def _on_tidied(self, call: PostedCall) -> None:
+        if call is not self._tidy_call:
             return
-        self._tidying = None
-        if not isinstance(call.outcome, Done):  # the next entry of a caller begins again
+        self._tidy_call = None
+        if not isinstance(call.outcome, Done):  # a caller's next entry restarts the work
             return
         if self.applier.owes:
             self._tidy()
         else:  # subscriptions deliver again
             self.changes.groups.notify_all()
 
-    def _applied_shared(self, entry: Entry) -> None:
-        """Do the same for an entry that any node may have proposed."""
+    def _on_replica_applied(self, entry: Entry) -> None:
+        """Like `_on_applied`, for an entry that any node may have proposed."""
         if not (entry.commands and isinstance(entry.commands[-1], Close)):
             self.written = time.monotonic()
         self.barrier_run.on_applied(entry)
         self.changes.external.notify()
-        self._applied(entry)
+        self._on_applied(entry)
 
-    def _failed(self, error: BaseException) -> None:
-        """Remember an error of a command if it is one of the file."""
-        if isinstance(error, _OF_THE_FILE):
+    def _on_error(self, error: BaseException) -> None:
+        """Report a command's error, and remember it if it concerns the file."""
+        if isinstance(error, _FILE_ERRORS):
             self._set_failure(error)
         else:
             self.on_failure(self)
@@ -349,7 +349,7 @@ class StoreRuntime:
         """Remember an error of the file. Damage is logged once, and reported to other processes."""
         if self.failure != str(error):
             self.failure = message_of(error)
-            if self._shares_log:  # what follows may be seen on another node only
+            if self._shares_log:  # later events may be visible only on another node
                 self.changes.notify_all()
             if isinstance(error, Corrupt):
                 self.damaged = True
@@ -359,7 +359,7 @@ class StoreRuntime:
         self.on_failure(self)
 
     def give_up_copy(self, why: str) -> None:
-        """Let the node replace its copy of a replicated store, which was found to be damaged."""
+        """Mark this replica as damaged, so that the node replaces it."""
         self._set_failure(Corrupt(f"{self.path} is damaged: {why}"))
 
     def clear_failure(self) -> None:
@@ -393,17 +393,17 @@ class StoreRuntime:
     def submit_async(
         self, command: Command, timeout_s: float, loop: AbstractEventLoop
     ) -> Awaitable[Outcome]:
-        """Do the same without blocking `loop`, the running one.
+        """Like `submit`, without blocking the running `loop`.
 
         Cancelling withdraws the command if it is still queued.
         """
         self.used = time.monotonic()
         return self.queue.submit_async(command, timeout_s, loop)
 
-    # -- questions
+    # -- queries
 
     def ask(self, question: Callable[[Reader], T]) -> T:
-        """Call a question with a read connection. An error of the file is remembered."""
+        """Run a query on a read connection. An error that concerns the file is remembered."""
         self.used = time.monotonic()
         answer = self.peek(question)
         self._must_close = self.sizes is SMALL  # see `shrink`
@@ -412,7 +412,7 @@ class StoreRuntime:
         return answer
 
     def ask_briefly(self, question: Callable[[Reader], T]) -> T:
-        """Do the same for a question that reads one page at most, and runs no code of the user.
+        """Like `ask`, for a query that reads at most one page and runs no user code.
 
         A small store answers it with the write connection, and so needs no second connection.
         """
@@ -421,7 +421,7 @@ class StoreRuntime:
         self.counted_in.add(self)
         try:
             return self.readers.read(question, self._lend if self.sizes is SMALL else None)
-        except _OF_THE_FILE as error:
+        except _FILE_ERRORS as error:
             self._set_failure(error)
             raise
 
@@ -434,11 +434,11 @@ class StoreRuntime:
             return []
         results = read_with_writer(self.queue, self.applier, self.path, question)
         if not results:
-            self._collided = time.monotonic()
+            self._last_collision = time.monotonic()
         return results
 
     def ask_at_once(self, question: Callable[[Reader], T], value_bytes: int) -> T:
-        """Do the same, or raise NotAtOnceError; see `ReaderPool.read_at_once`."""
+        """Like `ask_briefly`, but may raise NotAtOnceError; see `ReaderPool.read_at_once`."""
         self.used = time.monotonic()
         self._reads += 1
         self.counted_in.add(self)
@@ -459,11 +459,11 @@ class StoreRuntime:
             raise
 
     def peek(self, question: Callable[[Reader], T], *, is_brief: bool = False) -> T:
-        """Like `ask` or `ask_briefly`, but not as a use of the store: an idle one closes soon."""
+        """Like `ask` or `ask_briefly`, but it does not keep an idle store open."""
         lend = self._read_with_writer if is_brief and self.sizes is SMALL else None
         try:
             return self.readers.read(question, lend)
-        except _OF_THE_FILE as error:
+        except _FILE_ERRORS as error:
             self._set_failure(error)
             raise
 
@@ -471,7 +471,7 @@ class StoreRuntime:
 
     @property
     def may_be_written(self) -> bool:
-        """Whether another process may be in the middle of a commit; True if it cannot be told."""
+        """Whether another process may be in the middle of a commit; True if that is unknown."""
         try:
             return self._lock is None or self._lock.holder() is not None
         except (PyesdbError, OSError):
@@ -483,10 +483,10 @@ class StoreRuntime:
             lambda reader: (answers.applied(reader), answers.head(reader)), is_brief=True
         )
         self.changes.head.seen(position)
-        if applied > self._polled:
+        if applied > self._polled_entry:
             if applied > self.applier.newest:  # else the applier has notified the waiters
                 self.changes.external.notify()
-            self._polled = applied  # last, so that the next poll notifies after an interrupt
+            self._polled_entry = applied  # last, so that the next poll notifies after an interrupt
 
     def end(self, error: PyesdbError) -> None:
         """Let new calls raise `error`, and wake all waiters."""
@@ -521,13 +521,13 @@ class StoreRuntime:
         """
         if self.ended is not None:
             return
-        began = time.monotonic()
+        started_at = time.monotonic()
         self._check_max_age()
-        expired = partial(answers.has_expired, now=now_us(), max_age=self.config.max_age)
-        if self.has_max_age and self.peek(expired, is_brief=self._has_few_streams()):
+        has_expired = partial(answers.has_expired, now=now_us(), max_age=self.config.max_age)
+        if self.has_max_age and self.peek(has_expired, is_brief=self._has_few_streams()):
             with suppress(StoreFrozen):  # in a frozen store nothing expires
                 self.expire(self.config.timeout)
-        self._expired = began
+        self._last_expiry = started_at
 
     def _has_few_streams(self) -> bool:
         return self.peek(answers.state, is_brief=True).streams <= _BRIEF_STREAMS
@@ -582,7 +582,9 @@ class StoreRuntime:
     @property
     def needs_expiry(self) -> bool:
         """Whether it may have a max_age and was used since `expire_if_used` ran last."""
-        return self.has_max_age is not False and self.used > self._expired and self.ended is None
+        return (
+            self.has_max_age is not False and self.used > self._last_expiry and self.ended is None
+        )
 
     # -- idle stores
 
@@ -593,14 +595,16 @@ class StoreRuntime:
 
     @property
     def descriptors(self) -> int:
-        """How many it has: file and log per connection, the log's index, and those for locks."""
-        of_readers = self.readers.peak + self.readers.open
+        """The store's descriptors: file and log per connection, the log's index, and locks."""
+        reader_descriptors = self.readers.peak + self.readers.open
         has_lock = self._lock is not None and (self.sizes is LARGE or self._lock.is_open)
-        return 3 + max(2, 2 * self.applier.open + of_readers) + has_lock + 3 * self._must_close
+        return (
+            3 + max(2, 2 * self.applier.open + reader_descriptors) + has_lock + 3 * self._must_close
+        )
 
     @property
     def memory(self) -> int:
-        """An estimate of the bytes that it takes while it is open."""
+        """An estimate of the store's memory while it is open, in bytes."""
         return (
             STORE_BYTES + self.applier.memory + self.readers.memory + self.names.count * NAME_BYTES
         )
@@ -625,8 +629,9 @@ class StoreRuntime:
     def shrink(self) -> bool:
         """Free what exceeds the sizes. Returns False if this must be repeated later.
 
-        A store that was large is closed, because only that frees its statements and descriptors.
-        So is a store after long work such as a backup, whose descriptors SQLite keeps until then.
+        A store that was large is closed, because only that frees its statements and descriptors. A
+        store is also closed after long work such as a backup, because SQLite keeps that work's
+        descriptors until then.
         """
         if self.sizes is LARGE:
             return True
@@ -636,12 +641,15 @@ class StoreRuntime:
             self.names = NameCache()
         if self._shares_log or not (self.readers.open and self.applier.open):
             return True
-        return time.monotonic() > self._collided + _READER_KEPT_S and self.readers.close_if_idle()
+        return (
+            time.monotonic() > self._last_collision + _READER_KEPT_S
+            and self.readers.close_if_idle()
+        )
 
     @property
     def was_used(self) -> bool:
         """Whether a caller has ever used it. Otherwise it has only followed its log."""
-        return self.used > self._made
+        return self.used > self._created_at
 
     @property
     def last_active(self) -> float:
@@ -688,7 +696,11 @@ class StoreRuntime:
                 self.has_max_age = self.readers.read_at_once(answers.has_retention, 1 << 20)
 
     def _empty_log(self) -> None:
-        """As the leader: do the syncs of a close first, without holding the interpreter lock."""
+        """As the leader: do the syncs of a close first, without holding the interpreter lock.
+
+        Only replicas and small stores do this. Others leave the checkpoint to the close, which
+        skips it if another process has the file open.
+        """
         lock = self._lock or NoLockFile()
         try:
             with suppress(PyesdbError):  # the store must close even without a free descriptor
@@ -697,7 +709,7 @@ class StoreRuntime:
         finally:
             lock.release(self.applier)
 
-    # -- the end
+    # -- closing
 
     def close(self, error: PyesdbError) -> None:
         """Finish the calls in flight, and let new ones raise `error`."""
@@ -714,7 +726,7 @@ class StoreRuntime:
         self.readers.refuse(error)
 
     def dispose(self, error: PyesdbError) -> None:
-        """Close the write queue and the read connections. Never on the thread that leads."""
+        """Close the write queue and the read connections. The leader must not call this."""
         with self._mutex:
             self.queue.close(error)
             self.readers.close(error)

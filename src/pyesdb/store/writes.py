@@ -1,4 +1,4 @@
-"""The old place of `Append`, which pickles of the first released version name."""
+"""Re-exports `Append`, because pickles of the first release refer to this module."""
 
 from pyesdb.model.appends import Append
 

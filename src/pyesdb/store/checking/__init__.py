@@ -1,1 +1,1 @@
-"""`verify`: checks of a store's file. `events` and `tables` check it, `problems` has the report."""
+"""Verifies and repairs a store's file."""

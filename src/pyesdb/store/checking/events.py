@@ -22,7 +22,7 @@ from pyesdb.store.checking.problems import COPY, REINDEX, RESTORE, Findings, OnS
 from pyesdb.store.reader import Reader
 
 Row = tuple[Any, ...]
-_BYTES = 4 << 20
+_PAGE_BYTES = 4 << 20
 _ROWS = 2000
 _ROWS_MAX = 20_000
 POSITION, STREAM, VERSION, TYPE, ID, CREATED, TIME = range(7)
@@ -36,7 +36,7 @@ class Tally:
         self.events = 0
         self.bytes = 0
         self.marks: dict[int, bytes] = {}
-        """Chains by entry number, of the entries whose number is a multiple of 1000."""
+        """The hash chain of every 1000th entry, by entry number."""
         self.complete = True
         """False if a part could not be read. Then the counters are not compared."""
 
@@ -58,36 +58,36 @@ class EventCheck:
         self.clock = clock
         self.tally = Tally()
         self.paths: tuple[str, ...] = ()
-        self._created = 0
+        self._last_created = 0
         self._state = State()
         self._after = begins  # the store's first position is the next one
-        self._broken = False  # whether the events before the next page could not be read
+        self._follows_damage = False  # whether the events before the next page were unreadable
 
     def run(self, on_step: OnStep) -> Tally:
         """Check all events; `on_step` gets the number of positions after each page."""
         while self._after < self.until:
             before = self._after
-            self._page()
+            self._check_next_page()
             on_step(self._after - before)
         return self.tally
 
     # -- pages
 
-    def _page(self) -> None:
+    def _check_next_page(self) -> None:
         with self.reader.transaction():
-            rows, damaged_after = self._rows()
+            rows, damaged_after = self._fetch_rows()
             if rows:
                 self._check(rows)
                 self._after = rows[-1][POSITION]
-                self._broken = False
+                self._follows_damage = False
             if damaged_after is not None:
-                self._skip(damaged_after)
+                self._skip_unreadable(damaged_after)
             elif not rows:
-                self._gap(self._after, self.until + 1, 0)
+                self._check_gap(self._after, self.until + 1, 0)
                 self._after = self.until
 
-    def _rows(self) -> tuple[list[Row], int | None]:
-        """The next rows up to the end of an append, and the position after which one is damaged."""
+    def _fetch_rows(self) -> tuple[list[Row], int | None]:
+        """Return the next rows up to an append's end, and the last position before any damage."""
         rows: list[Row] = []
         size = 0
         cursor = self.reader.connection.cursor()
@@ -95,8 +95,8 @@ class EventCheck:
             for row in cursor.execute(statement("verify_events"), (self._after, self.until)):
                 rows.append(row)
                 size += len(row[DATA]) + len(row[METADATA]) + len(row[TAGS])
-                full = size >= _BYTES or len(rows) >= _ROWS
-                if (full and row[DIGEST] is not None) or len(rows) >= _ROWS_MAX:
+                is_full = size >= _PAGE_BYTES or len(rows) >= _ROWS
+                if (is_full and row[DIGEST] is not None) or len(rows) >= _ROWS_MAX:
                     break
         except FAILURES:
             last = rows[-1][POSITION] if rows else self._after
@@ -107,22 +107,22 @@ class EventCheck:
             cursor.close()
         return rows, None
 
-    def _skip(self, start: int) -> None:
-        """Skip what cannot be read: double the step until a row is readable, then bisect."""
+    def _skip_unreadable(self, start: int) -> None:
+        """Skip unreadable events: double the step until a row is readable, then bisect."""
         step = 1
-        while start + step < self.until and not self._readable(start + step):
+        while start + step < self.until and not self._is_readable(start + step):
             step *= 2
         low, high = start + step // 2, min(start + step, self.until)
         while low + 1 < high:
             middle = (low + high) // 2
-            low, high = (low, middle) if self._readable(middle) else (middle, high)
+            low, high = (low, middle) if self._is_readable(middle) else (middle, high)
         self.tally.complete = False
-        self._broken = True
+        self._follows_damage = True
         self._after = high
         where = f"position {start + 1}" if high <= start + 1 else f"positions {start + 1}-{high}"
         self.found.add("unreadable events", where, "the events cannot all be read", RESTORE)
 
-    def _readable(self, after: int) -> bool:
+    def _is_readable(self, after: int) -> bool:
         cursor = self.reader.connection.cursor()
         try:
             cursor.execute(statement("verify_events"), (after, self.until)).fetchone()
@@ -136,23 +136,23 @@ class EventCheck:
 
     def _check(self, rows: list[Row]) -> None:
         first, last = self._after, rows[-1][POSITION]
-        pruned = {row[0]: row[1:] for row in self._ask("verify_pruned_of", first, last)}
+        pruned = {row[0]: row[1:] for row in self._query("verify_pruned_of", first, last)}
         payloads: list[tuple[str, str, int]] = []
-        self.paths = indexed(dict(self._ask("meta")))
-        previous, partial = first, self._broken
-        for group in _appends(rows):
-            lost = self._append(group, pruned.get(group[-1][POSITION]), partial=partial)
+        self.paths = indexed(dict(self._query("meta")))
+        previous, partial = first, self._follows_damage
+        for group in _group_by_append(rows):
+            scavenged = self._check_append(group, pruned.get(group[-1][POSITION]), partial=partial)
             if not partial:
-                self._gap(previous, group[0][POSITION], lost)
+                self._check_gap(previous, group[0][POSITION], scavenged)
             previous, partial = group[-1][POSITION], False
             for row in group:
-                self._order(row)
+                self._check_order(row)
                 payloads += self._payloads(row)
         self.tally.events += len(rows)
-        self._places(first, last)
-        self._indexed(first, last, payloads)
+        self._check_versions(first, last)
+        self._check_indexes(first, last, payloads)
 
-    def _ask(self, name: str, *args: Any) -> list[Row]:
+    def _query(self, name: str, *args: Any) -> list[Row]:
         """The rows of a statement. If they cannot be read, add a problem and return none."""
         try:
             return self.reader.all(name, *args)
@@ -161,34 +161,34 @@ class EventCheck:
             self.found.add(
                 f"unreadable: {name}",
                 f"positions {self._after + 1}-{self.until}",
-                f"{_ASKED.get(name, 'a table')} cannot be read there ({error})",
+                f"{_TABLES_BY_STATEMENT.get(name, 'a table')} cannot be read there ({error})",
                 RESTORE,
             )
             return []
 
-    def _append(self, group: list[Row], pruned: Row | None, *, partial: bool) -> int:
+    def _check_append(self, group: list[Row], pruned: Row | None, *, partial: bool) -> int:
         """Check one append; returns how many of its first events a scavenge has removed."""
-        digest, whole = group[-1][DIGEST], len(group)
-        wanted = digest
+        digest, original_count = group[-1][DIGEST], len(group)
+        expected_digest = digest
         if pruned is not None:
-            first, end, recorded, wanted = pruned
-            whole = end - first + 1
-            if recorded != digest:
-                what = "the digest differs from the one that a scavenge recorded"
-                self.found.add("pruned", self._place(group), what, RESTORE)
+            first, end, recorded_digest, expected_digest = pruned
+            original_count = end - first + 1
+            if recorded_digest != digest:
+                message = "the digest differs from the one that a scavenge recorded"
+                self.found.add("pruned", self._location(group), message, RESTORE)
         records = self._records(group)
-        self.tally.bytes += sum(map(encoded_bytes, records)) + array_bytes(whole)
+        self.tally.bytes += sum(map(encoded_bytes, records)) + array_bytes(original_count)
         if partial:
             return 0
         if digest is None:
-            what = "the end of this append is missing"
-            self.found.add("no digest", self._place(group), what, RESTORE)
-        elif not _one_append(group) or wanted != _digest_of(group, records):
-            what = "the events are not what was appended: their digest differs"
-            self.found.add("digest", self._place(group), what, RESTORE)
-        return whole - len(group)
+            message = "the end of this append is missing"
+            self.found.add("no digest", self._location(group), message, RESTORE)
+        elif not _is_one_append(group) or expected_digest != _digest_of(group, records):
+            message = "the events are not what was appended: their digest differs"
+            self.found.add("digest", self._location(group), message, RESTORE)
+        return original_count - len(group)
 
-    def _place(self, group: list[Row]) -> str:
+    def _location(self, group: list[Row]) -> str:
         first, last = group[0], group[-1]
         return (
             f"stream {self.reader.stream_name(first[STREAM])}, "
@@ -216,25 +216,25 @@ class EventCheck:
             self.found.add("tags", f"position {row[POSITION]}", "its tags are not a list", RESTORE)
             return ()
 
-    def _gap(self, before: int, behind: int, lost: int) -> None:
+    def _check_gap(self, before: int, after: int, lost: int) -> None:
         """Check that the positions without an event are those that a scavenge recorded."""
-        missing = behind - before - 1
+        missing = after - before - 1
         if missing == lost:
             return
-        gone = self._ask("verify_gone", before, behind)
-        if gone and gone[0][0] != missing - lost:
+        pruned = self._query("verify_gone", before, after)
+        if pruned and pruned[0][0] != missing - lost:
             self.found.add(
                 "missing events",
-                f"positions {before + 1}-{behind - 1}",
-                f"{missing - lost - gone[0][0]} events are missing, and no scavenge removed them",
+                f"positions {before + 1}-{after - 1}",
+                f"{missing - lost - pruned[0][0]} events are missing, and no scavenge removed them",
                 RESTORE,
             )
 
-    def _order(self, row: Row) -> None:
+    def _check_order(self, row: Row) -> None:
         position, created, entry = row[POSITION], row[CREATED], row[ENTRY]
-        if not self._created <= created <= self.clock:
+        if not self._last_created <= created <= self.clock:
             self.found.add("created", f"position {position}", "`created` is not in order", RESTORE)
-        self._created = max(self._created, min(created, self.clock))
+        self._last_created = max(self._last_created, min(created, self.clock))
         if entry is None:
             return
         try:
@@ -242,18 +242,18 @@ class EventCheck:
         except msgspec.MsgspecError as error:
             self.found.add("entry", f"position {position}", f"its state: {error}", RESTORE)
             return
-        before = self._state
+        previous = self._state
         if (
             state.position != position
             or state.clock != created
-            or state.seq <= before.seq
-            or state.commands <= before.commands
-            or state.streams < before.streams
+            or state.seq <= previous.seq
+            or state.commands <= previous.commands
+            or state.streams < previous.streams
         ):
             self.found.add(
                 "entry",
                 f"position {position}, entry {state.seq}",
-                f"the state of the entry does not follow that of entry {before.seq}",
+                f"the state of the entry does not follow that of entry {previous.seq}",
                 RESTORE,
             )
         if state.seq % 1000 == 0:
@@ -262,37 +262,39 @@ class EventCheck:
 
     # -- streams and indexes that lead to the events
 
-    def _places(self, first: int, last: int) -> None:
-        for position, stream, version, name, swept, before in self._ask(
+    def _check_versions(self, first: int, last: int) -> None:
+        for position, stream, version, name, swept, previous_position in self._query(
             "verify_streams_of", first, last
         ):
-            where = f"stream {name!r}, version {version}, position {position}"
+            location = f"stream {name!r}, version {version}, position {position}"
             if name is None:
-                what = f"the row of its stream {stream} is missing"
+                message = f"the row of its stream {stream} is missing"
             elif version < swept:
-                what = f"a scavenge removed all versions below {swept}, but this one exists"
-            elif before is None:
-                what = f"version {version - 1} is missing before it"
+                message = f"a scavenge removed all versions below {swept}, but this one exists"
+            elif previous_position is None:
+                message = f"version {version - 1} is missing before it"
             else:
-                what = f"version {version - 1} comes after it, at position {before}"
-            self.found.add("versions", where, what, RESTORE)
+                message = f"version {version - 1} comes after it, at position {previous_position}"
+            self.found.add("versions", location, message, RESTORE)
 
-    def _indexed(self, first: int, last: int, payloads: list[tuple[str, str, int]]) -> None:
+    def _check_indexes(self, first: int, last: int, payloads: list[tuple[str, str, int]]) -> None:
         for name in ("verify_not_by_stream", "verify_not_by_type"):
-            for (position,) in self._ask(name, first, last):
+            for (position,) in self._query(name, first, last):
                 index = name.removeprefix("verify_not_")
                 self.found.add(
                     f"index event_{index}", f"position {position}, index event_{index}",
                     "the event is not in the index", COPY,
                 )  # fmt: skip
-        for position, tag in self._ask("verify_not_by_tag", first, last):
+        for position, tag in self._query("verify_not_by_tag", first, last):
             self.found.add(
                 "index event_tag", f"position {position}, index event_tag",
                 f"the event is not found by its tag {tag!r}", COPY,
             )  # fmt: skip
         if payloads:
-            there = {key for row in payloads for key in self._ask("verify_payload_row", *row)}
-            for path, _, position in sorted(set(payloads) - there):
+            index_rows = {
+                key for row in payloads for key in self._query("verify_payload_row", *row)
+            }
+            for path, _, position in sorted(set(payloads) - index_rows):
                 self.found.add(
                     "index event_payload", f"position {position}, index event_payload",
                     f"the event is not found by its {path!r}", REINDEX,
@@ -304,7 +306,7 @@ class EventCheck:
         return payload_rows(self.paths, row[DATA], row[POSITION])
 
 
-_ASKED = {
+_TABLES_BY_STATEMENT = {
     "verify_streams_of": "the index event_by_stream or the table stream",
     "verify_not_by_stream": "the index event_by_stream",
     "verify_not_by_type": "the index event_by_type",
@@ -316,8 +318,8 @@ _ASKED = {
 }
 
 
-def _appends(rows: list[Row]) -> Iterator[list[Row]]:
-    """The events of each append: up to the one with a digest."""
+def _group_by_append(rows: list[Row]) -> Iterator[list[Row]]:
+    """Group rows by append. Only the last event of an append has a digest."""
     group: list[Row] = []
     for row in rows:
         group.append(row)
@@ -328,7 +330,7 @@ def _appends(rows: list[Row]) -> Iterator[list[Row]]:
         yield group
 
 
-def _one_append(group: list[Row]) -> bool:
+def _is_one_append(group: list[Row]) -> bool:
     """Whether the events are consecutive, of one stream, and stored at the same time."""
     first = group[0]
     return all(

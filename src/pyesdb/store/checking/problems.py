@@ -48,7 +48,7 @@ class Findings:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.unreadable = False
-        """Whether the store's own figures could not be read. Then nothing is compared with them."""
+        """True if the store's counters are unreadable. Then nothing is compared with them."""
         self._problems: list[Problem] = []
         self._counts: dict[str, int] = {}
         self._advice: dict[str, str] = {}
@@ -69,13 +69,13 @@ class Findings:
             self._problems.append(Problem(where, what, advice))
 
     def problems(self) -> tuple[Problem, ...]:
-        """All listed problems, with one more for each kind that has counted ones."""
-        more = [
+        """Return the listed problems, and a summary for each kind that has more than KEPT."""
+        summaries = [
             Problem(str(self.path), f"{count - KEPT:,} more like it: {kind}", self._advice[kind])
             for kind, count in self._counts.items()
             if count > KEPT
         ]
-        return (*self._problems, *more)
+        return (*self._problems, *summaries)
 
 
 OnStep = Callable[[int], None]

@@ -16,13 +16,13 @@ def ask(reader: Reader, found: Findings, name: str) -> list[tuple[Any, ...]]:
         return reader.all(name)
     except FAILURES as error:
         found.unreadable = True
-        what = f"the store's counters ({name}) cannot be read ({error})"
-        found.add("unreadable", "", what, RESTORE)
+        message = f"the store's counters ({name}) cannot be read ({error})"
+        found.add("unreadable", "", message, RESTORE)
         return []
 
 
 def last_state(reader: Reader, found: Findings) -> State:
-    """The newest state; one that cannot be read is a problem."""
+    """Return the newest state. An unreadable state is reported as a problem."""
 
     def decode(value: object) -> State:
         try:
@@ -40,8 +40,8 @@ def checked_head(reader: Reader, state: State, found: Findings) -> int:
         found.add("head", "table state", "its head differs from the one in its value", RESTORE)
     ((head,),) = ask(reader, found, "head") or [(state.position,)]
     if head != state.position:
-        what = f"the last position is {head}, but the last entry has {state.position}"
-        found.add("head", "the last state", what, RESTORE)
+        message = f"the last position is {head}, but the last entry has {state.position}"
+        found.add("head", "the last state", message, RESTORE)
     return max(head, state.position)
 
 

@@ -41,7 +41,7 @@ statement, and are checked here page by page."""
 
 
 class TableCheck:
-    """The checks of all tables but those of events, up to the bounds at the start of `verify`."""
+    """Checks all tables except the events, up to the bounds that `verify` read at its start."""
 
     def __init__(self, reader: Reader, found: Findings, on_step: OnStep, until: int) -> None:
         self.reader = reader
@@ -62,7 +62,7 @@ class TableCheck:
             try:
                 rows = self.reader.all(name, *key, *bounds, _ROWS)
             except FAILURES as error:
-                self._unreadable(name, error)
+                self._report_unreadable(name, error)
                 return count
             for row in rows:
                 check(row)
@@ -72,12 +72,12 @@ class TableCheck:
                 return count
             key = rows[-1][:width]
 
-    def _unreadable(self, name: str, error: BaseException) -> None:
+    def _report_unreadable(self, name: str, error: BaseException) -> None:
         self.complete = False
-        what = name.removeprefix("verify_")
+        table = name.removeprefix("verify_")
         self.found.add(
-            f"unreadable: {what}",
-            f"while reading {what}",
+            f"unreadable: {table}",
+            f"while reading {table}",
             f"a page cannot be read ({error}); the rows after it were not checked",
             RESTORE,
         )
@@ -88,45 +88,45 @@ class TableCheck:
         """Run `integrity_check` on the tables that do not grow with the events."""
         for table in _TABLES:
             try:
-                if table in ("stream_revision", "event_key") and not self._has(table):
+                if table in ("stream_revision", "event_key") and not self._has_table(table):
                     continue  # a file of an older format
-                found = self.reader.execute(f"PRAGMA integrity_check({table})").fetchall()
+                messages = self.reader.execute(f"PRAGMA integrity_check({table})").fetchall()
             except FAILURES as error:
-                self._unreadable(table, error)
+                self._report_unreadable(table, error)
                 continue
-            for (message,) in found:
+            for (message,) in messages:
                 if message != "ok":
                     self.found.add(f"table {table}", f"table {table}", str(message), RESTORE)
             self.on_step(0)
 
-    def _has(self, table: str) -> bool:
+    def _has_table(self, table: str) -> bool:
         return bool(self.reader.execute(f"PRAGMA table_info({table})").fetchall())
 
     # -- indexes of events
 
     def indexes(self) -> None:
         """Check that each row of an index of events leads to an event with the same values."""
-        self._walk("verify_by_stream", (0, -1), (self.until,), self._by_stream)
-        self._walk("verify_by_type", (0, 0), (self.until,), self._by_type)
+        self._walk("verify_by_stream", (0, -1), (self.until,), self._check_stream_index_row)
+        self._walk("verify_by_type", (0, 0), (self.until,), self._check_type_index_row)
         self.tags()
         self.payloads()
 
     def tags(self) -> None:
         """Check that each row of the index of tags leads to an event with the tag."""
-        self._walk("verify_by_tag", (0, 0), (self.until,), self._by_tag)
+        self._walk("verify_by_tag", (0, 0), (self.until,), self._check_tag_index_row)
 
-    def _by_stream(self, row: Row) -> None:
+    def _check_stream_index_row(self, row: Row) -> None:
         if row[3] is None:
             name = self.reader.stream_name(row[0])
             place = f"index event_by_stream, stream {name}, version {row[1]}, position {row[2]}"
             self.found.add("index event_by_stream", place, "there is no such event", COPY)
 
-    def _by_type(self, row: Row) -> None:
+    def _check_type_index_row(self, row: Row) -> None:
         if row[2] is None:
             place = f"index event_by_type, type {row[0]}, position {row[1]}"
             self.found.add("index event_by_type", place, "there is no such event", COPY)
 
-    def _by_tag(self, row: Row) -> None:
+    def _check_tag_index_row(self, row: Row) -> None:
         if not row[2]:
             place = f"index event_tag, tag {row[0]}, position {row[1]}"
             self.found.add("index event_tag", place, "there is no event with this tag", COPY)
@@ -140,7 +140,7 @@ class TableCheck:
                     meta = dict(self.reader.all("meta"))
                     rows = self._payload_page(key)
             except FAILURES as error:
-                self._unreadable("event_payload", error)
+                self._report_unreadable("event_payload", error)
                 return
             paths, unfinished = indexed(meta), unfinished_indexes(meta)
             for row in rows:
@@ -174,28 +174,28 @@ class TableCheck:
         def check(row: Row) -> None:
             id_, name, created, touched, state, first, swept, version = row
             end = swept - 1 if version is None else version
-            right = (
+            is_valid = (
                 state in (ACTIVE, DELETED, TOMBSTONED)
                 and 0 <= swept <= first <= end + 1
                 and (state == ACTIVE or first == end + 1)
                 and created <= min(touched, clock)
             )
-            if not right:
-                what = "its numbers contradict each other or its events"
-                self.found.add("stream", f"stream {name!r} (row {id_})", what, RESTORE)
+            if not is_valid:
+                message = "its numbers contradict each other or its events"
+                self.found.add("stream", f"stream {name!r} (row {id_})", message, RESTORE)
 
         return self._walk("verify_streams", (0,), (last,), check)
 
     def pruned(self) -> None:
-        """Check what scavenges recorded of the appends that lost events."""
+        """Check the records of the appends from which a scavenge removed events."""
 
         def check(row: Row) -> None:
-            position, stream, first, last, gone, name, swept, version, left = row
-            if gone:
-                right = name is not None and last < swept and left == 0
+            position, stream, first, last, is_gone, name, swept, version, remaining = row
+            if is_gone:
+                is_valid = name is not None and last < swept and remaining == 0
             else:
-                right = name is not None and version == last and left == last - swept + 1
-            if not right or first > last:
+                is_valid = name is not None and version == last and remaining == last - swept + 1
+            if not is_valid or first > last:
                 place = f"pruned append at position {position} (stream {name!r}, row {stream})"
                 self.found.add("pruned", place, "it contradicts the stream or its events", RESTORE)
 
@@ -223,10 +223,10 @@ class TableCheck:
 
         def check(row: Row) -> None:
             _, source, stream, version, metadata, state, last = row
-            if state != ACTIVE or version > last or not _decodes(metadata):
-                what = "its stream or its version does not exist, or its metadata is not JSON"
+            if state != ACTIVE or version > last or not _is_valid_metadata(metadata):
+                message = "its stream or its version does not exist, or its metadata is not JSON"
                 place = f"snapshot of {stream!r} by {source!r} at version {version}"
-                self.found.add("snapshot", place, what, FORGET)
+                self.found.add("snapshot", place, message, FORGET)
 
         self._walk("verify_snapshots", (0,), (), check)
 
@@ -243,13 +243,13 @@ class TableCheck:
                     "subscription", f"subscription {name!r}", f"it cannot be read: {error}", RESTORE
                 )
 
-        def owed(row: Row) -> None:
+        def report_orphan(row: Row) -> None:
             place = f"subscription row {row[0]}, position {row[1]}"
-            what = "its event does not exist, or it belongs to no subscription"
-            self.found.add("delivery", place, what, SUBSCRIPTION)
+            message = "its event does not exist, or it belongs to no subscription"
+            self.found.add("delivery", place, message, SUBSCRIPTION)
 
         self._walk("verify_subscriptions", (0,), (), check)
-        self._walk("verify_deliveries", (0, 0), (), owed)
+        self._walk("verify_deliveries", (0, 0), (), report_orphan)
 
     def event_keys(self) -> None:
         """Check that each key leads to an event, or to one that a scavenge has removed."""
@@ -259,7 +259,7 @@ class TableCheck:
                 place = f"event key {row[0].hex()}, position {row[2]}"
                 self.found.add("event_key", place, "there is no such event", RESTORE)
 
-        if self._has("event_key"):
+        if self._has_table("event_key"):
             self._walk("verify_event_keys", (b"", b""), (), check)
 
     def commands(self) -> int:
@@ -273,8 +273,8 @@ class TableCheck:
                 if isinstance(outcome, Appended):
                     last = max(last, *(result[3] for result in outcome.results), 0)
             except msgspec.MsgspecError as error:
-                what = f"its recorded outcome cannot be read: {error}"
-                self.found.add("command", f"command {row[0].hex()}", what, RESTORE)
+                message = f"its recorded outcome cannot be read: {error}"
+                self.found.add("command", f"command {row[0].hex()}", message, RESTORE)
 
         self._walk("verify_commands", (b"", b""), (), check)
         return last
@@ -287,7 +287,7 @@ def _has_payload(paths: tuple[str, ...], row: Row) -> bool:
     return (path, value, position) in payload_rows((path,), data, position)
 
 
-def _decodes(metadata: bytes) -> bool:
+def _is_valid_metadata(metadata: bytes) -> bool:
     try:
         return not metadata or isinstance(decode_json(metadata, "metadata"), dict)
     except PyesdbError:

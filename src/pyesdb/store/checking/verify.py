@@ -1,9 +1,9 @@
 """`verify`: checks that a store's file still has what was written, and says what to do if not.
 
-It reads in short transactions while writers go on, up to the head at its start. It writes in two
-cases only. Pages that another program wrote without checksums get them (`repair`). And a power cut
-in a checkpoint may tear a page that is whole in the write-ahead log. So a page that looks damaged
-is checked again after a checkpoint, which the next writer would run anyway.
+It reads in short transactions while writers continue, up to the head at its start. It writes in two
+cases only. It adds checksums to pages that another program wrote (`repair`). And it runs a
+checkpoint before it rechecks a page that looks damaged, because a power cut during a checkpoint may
+tear a page that is intact in the write-ahead log. The next writer would run that checkpoint anyway.
 
 Invariants:
 - Nothing else is written.
@@ -42,9 +42,10 @@ def verify_file(
     *,
     keys: Keys | None = None,
 ) -> VerifyResult:
-    """Verify a store's file at any path; `identity`: what its meta rows must say, if known.
+    """Verify a store's file at any path. `identity` has the expected rows of `meta`, if known.
 
-    Raises StoreFailed if there is no file, NewerFormat, and AccessDenied. The result has all else.
+    Raises StoreFailed if there is no file, NewerFormat, and AccessDenied. All other problems are
+    reported in the result.
     """
     if not path.exists():
         raise StoreFailed(f"{path} is missing" + advice_for(path, "restore it from a backup"))
@@ -58,7 +59,7 @@ def verify_file(
 
 
 def _open_checked(path: Path, keys: Keys | None) -> Reader:
-    """A connection; raises Corrupt if the log has commits that it cannot read."""
+    """Open a reader; raises Corrupt if the log has commits that it cannot read."""
     reader = Reader(path, read_only=False, keys=keys)
     with closed_on_error(reader.connection):
         tail.check(reader.connection, path)
@@ -67,12 +68,12 @@ def _open_checked(path: Path, keys: Keys | None) -> Reader:
 
 def unreadable(path: Path, error: Corrupt, on_progress: OnProgress | None) -> VerifyResult:
     """The result for a file that SQLite cannot open. Only its pages are checked."""
-    found = Findings(path)
-    found.add("file", "", str(error), RESTORE)
+    findings = Findings(path)
+    findings.add("file", "", str(error), RESTORE)
     progress = Progress(path.stat().st_size // 4096, on_progress)
-    _pages(path, found, progress)
+    _check_pages(path, findings, progress)
     progress.end()
-    return VerifyResult(ok=False, events=0, streams=0, entries=0, problems=found.problems())
+    return VerifyResult(ok=False, events=0, streams=0, entries=0, problems=findings.problems())
 
 
 def verify(
@@ -83,21 +84,21 @@ def verify(
 ) -> VerifyResult:
     """Verify the file of a read connection. Progress is (done, total) in steps without a unit.
 
-    Pages that another SQLite program wrote are repaired first, because their data may be whole.
+    Pages that another SQLite program wrote are repaired first, because their data may be intact.
     """
     if not reader.read_only:
         repaired(path)
-    found = Findings(path)
+    findings = Findings(path)
     with reader.transaction():
-        start = last_state(reader, found)
-        until = checked_head(reader, start, found)
-        (ids,) = ask(reader, found, "dictionary_ids") or [(start.streams, 0, 0)]
-        begins = _identity(reader, identity, found)
+        start = last_state(reader, findings)
+        until = checked_head(reader, start, findings)
+        (ids,) = ask(reader, findings, "dictionary_ids") or [(start.streams, 0, 0)]
+        begins = _check_identity(reader, identity, findings)
     steps = path.stat().st_size // 4096 + until - begins + 2 * start.events + ids[0]
     progress = Progress(steps, on_progress)
-    _pages(path, found, progress, lambda: _checkpoint(reader))
-    tally = EventCheck(reader, found, until, start.clock, begins).run(progress)
-    tables = TableCheck(reader, found, progress, until)
+    _check_pages(path, findings, progress, lambda: _checkpoint(reader))
+    tally = EventCheck(reader, findings, until, start.clock, begins).run(progress)
+    tables = TableCheck(reader, findings, progress, until)
     tables.structure()
     tables.indexes()
     streams = tables.streams(ids[0], start.clock)
@@ -108,19 +109,19 @@ def verify(
     tables.event_keys()
     last_recorded = tables.commands()
     with reader.transaction():  # it reads two rows, and an entry may update either
-        end = last_state(reader, found)
-    if last_recorded > end.position and not found.unreadable:
-        what = f"a command stored events up to position {last_recorded}, after the last entry"
-        found.add("head", "the last state", what, RESTORE)
-    if tally.complete and tables.complete and not found.unreadable:
-        _counters(reader, start, end, tally, streams, found)
+        end = last_state(reader, findings)
+    if last_recorded > end.position and not findings.unreadable:
+        message = f"a command stored events up to position {last_recorded}, after the last entry"
+        findings.add("head", "the last state", message, RESTORE)
+    if tally.complete and tables.complete and not findings.unreadable:
+        _check_counters(reader, start, end, tally, streams, findings)
     progress.end()
     return VerifyResult(
-        ok=not found.any,
+        ok=not findings.any,
         events=tally.events,
         streams=streams,
         entries=start.seq,
-        problems=found.problems(),
+        problems=findings.problems(),
     )
 
 
@@ -149,16 +150,18 @@ def _checkpoint(reader: Reader) -> None:
     try:
         reader.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
     except FAILURES as error:
-        found = translate(error, "the write-ahead log")
-        if isinstance(found, DiskFull):  # the file is incomplete now, but the log has what it lacks
-            raise found from error
-        logger.info(
-            "verify could not run a checkpoint: %s", error
-        )  # a read-only handle cannot run one
+        translated = translate(error, "the write-ahead log")
+        if isinstance(translated, DiskFull):  # the file is incomplete now, but the log has the rest
+            raise translated from error
+        # a read-only handle cannot run a checkpoint
+        logger.info("verify could not run a checkpoint: %s", error)
 
 
-def _pages(
-    path: Path, found: Findings, progress: Progress, checkpoint: Callable[[], None] = lambda: None
+def _check_pages(
+    path: Path,
+    findings: Findings,
+    progress: Progress,
+    checkpoint: Callable[[], None] = lambda: None,
 ) -> None:
     """Check the checksum of each page."""
     reported = 0
@@ -168,24 +171,24 @@ def _pages(
         progress(done - reported)
         reported = done
 
-    for number, what in pages.damaged(path, on_pages, KEPT, checkpoint):
-        found.add("page", f"page {number}", what, RESTORE)
+    for number, message in pages.damaged(path, on_pages, KEPT, checkpoint):
+        findings.add("page", f"page {number}", message, RESTORE)
 
 
-def _identity(reader: Reader, identity: Mapping[str, int | str], found: Findings) -> int:
+def _check_identity(reader: Reader, identity: Mapping[str, int | str], findings: Findings) -> int:
     """Check the identity in the file; returns the position after which it begins (mostly 0)."""
-    meta = dict(ask(reader, found, "meta"))
-    wanted = {"format": formats.format_of(reader.connection), **identity} if meta else {}
-    for key, value in wanted.items():
+    meta = dict(ask(reader, findings, "meta"))
+    expected = {"format": formats.format_of(reader.connection), **identity} if meta else {}
+    for key, value in expected.items():
         if meta.get(key) != value:
-            what = f"its {key} is {meta.get(key)!r}, and must be {value!r}"
-            found.add("identity", "table meta", what, IDENTITY)
+            message = f"its {key} is {meta.get(key)!r}, and must be {value!r}"
+            findings.add("identity", "table meta", message, IDENTITY)
     begins = meta.get("begins", 0)
     return begins if type(begins) is int else 0
 
 
-def _counters(
-    reader: Reader, start: State, end: State, tally: Tally, streams: int, found: Findings
+def _check_counters(
+    reader: Reader, start: State, end: State, tally: Tally, streams: int, findings: Findings
 ) -> None:
     """Compare what was counted with the counters of the state.
 
@@ -197,11 +200,11 @@ def _counters(
         for length, count in reader.all("verify_gone_sizes", start.position)
     )
     reclaimed = start.events + end.position - start.position - end.events
-    for name, counted, recorded, fewer in (
+    for name, counted, recorded, tolerance in (
         ("events", tally.events, start.events, reclaimed),
         ("bytes", start.bytes if reclaimed else size, start.bytes, 0),
         ("streams", streams, start.streams, 0),
     ):
-        if not recorded - fewer <= counted <= recorded:
-            what = f"the state counts {recorded:,} {name}, but there are {counted:,}"
-            found.add("counters", f"counter of {name}", what, COUNTERS)
+        if not recorded - tolerance <= counted <= recorded:
+            message = f"the state counts {recorded:,} {name}, but there are {counted:,}"
+            findings.add("counters", f"counter of {name}", message, COUNTERS)

@@ -1,4 +1,4 @@
-"""Commits entries into a store's file that is not in use: a draft, or a store being moved.
+"""Commits entries into a staging file, or into the file of a store that is being moved.
 
 Invariant: no other process has the file open. The caller holds the store's lock file, or the file
 is not at the store's path.
@@ -25,7 +25,7 @@ def commit_into(
 ) -> None:
     """Commit one entry durably into a file that is not open.
 
-    `durability` is the one with which its write-ahead log was written.
+    `durability` is the setting with which its write-ahead log was written.
     """
     applier = Applier(path, "fsync", keys=keys)
     applier.synced = durability == "fsync"
@@ -52,9 +52,9 @@ def last_end(path: Path) -> End:
 
 
 def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
-    """Whether a file has events that `other`, of the same store, has not and will not get.
+    """Whether a file has events that `other`, a file of the same store, lacks and will never get.
 
-    False if that cannot be seen: the file is damaged, the events were removed, or `other` is older.
+    False if that is unknown: the file is damaged, the events were removed, or `other` is older.
     """
     try:
         last = _newest_with_events(path, keys)
@@ -64,9 +64,9 @@ def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
             newest = newest_state(reader.all)
             if newest.seq < last.seq:
                 return False
-            found = [decode_state(row[0]) for row in reader.all("state_at", last.position)]
+            states = [decode_state(row[0]) for row in reader.all("state_at", last.position)]
             return newest.position < last.position or any(
-                state.chain != last.chain for state in found
+                state.chain != last.chain for state in states
             )
     except PyesdbError:
         return False
@@ -95,6 +95,6 @@ def incarnation_of(path: Path, keys: Keys | None = None, database: str | None = 
         identity = repairing(path, lambda: _identity_of(path, keys))
     except PyesdbError:
         return None
-    found = identity.get("incarnation")
-    mine = database in (None, identity.get("database"))
-    return found if mine and isinstance(found, int) else None
+    incarnation = identity.get("incarnation")
+    is_same_database = database in (None, identity.get("database"))
+    return incarnation if is_same_database and isinstance(incarnation, int) else None

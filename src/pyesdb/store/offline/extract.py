@@ -1,7 +1,7 @@
 """Copies selected events of a store into a new file, by applying them to the machine.
 
 The time of each entry in the new file is the `created` of its events. So ids, order, `created` and
-`time` stay the same, while versions and positions are numbered anew.
+`time` stay the same, while versions and positions are renumbered.
 
 Invariants:
 - An event that its stream hides (deleted, truncated, expired) is not in the copy.
@@ -56,17 +56,17 @@ def copy_selected(
     Retention and custom metadata of their streams are copied. Snapshots, subscriptions and tracked
     positions are not, because they refer to the source's versions and positions.
     """
-    with closing(_Builder(target, keys)) as building:
+    with closing(_Builder(target, keys)) as builder:
         read = AllRead(source, q.ReadAll(select=selector, until=until, system=True))
-        firsts: dict[str, int] = {}
+        first_versions: dict[str, int] = {}
         page = read.open()
         while page:
-            new = list({event.stream for event in page} - firsts.keys())
-            firsts.update(source.reader.find("first_visible", new))  # type: ignore[arg-type]
-            building.add([event for event in page if event.version >= firsts[event.stream]])
+            new_streams = list({event.stream for event in page} - first_versions.keys())
+            first_versions.update(source.reader.find("first_visible", new_streams))  # type: ignore[arg-type]
+            builder.add([event for event in page if event.version >= first_versions[event.stream]])
             page = read.next_page()
-        building.describe(source.reader)
-        building.commit()
+        builder.describe(source.reader)
+        builder.commit()
     _forget_commands(target, keys)
 
 
@@ -92,30 +92,32 @@ class _Builder:
         self._time: int = 0
         self._entries: list[Entry] = []
         self._size = 0
-        self._run: list[Record] = []
-        self._run_bytes = 0
+        self._pending_records: list[Record] = []
+        self._pending_bytes = 0
         self._stream: str = ""
-        self._last: dict[str, int] = {}
+        self._last_versions: dict[str, int] = {}
 
     def add(self, events: Iterable[RecordedEvent]) -> None:
         """Add the next events, in order."""
         for event in events:
             created = event._created  # pyright: ignore[reportPrivateUsage]
-            full = len(self._run) >= _APPEND_EVENTS or self._run_bytes >= _APPEND_BYTES
+            full = (
+                len(self._pending_records) >= _APPEND_EVENTS or self._pending_bytes >= _APPEND_BYTES
+            )
             if event.stream != self._stream or created != self._time or full:
                 self._end_append()
                 self._stream, self._time = event.stream, created
-            self._run.append(_record(event))
-            self._run_bytes += len(event.data)
+            self._pending_records.append(_to_record(event))
+            self._pending_bytes += len(event.data)
 
     def _end_append(self) -> None:
-        if not self._run:
+        if not self._pending_records:
             return
-        last = self._last.get(self._stream, -1)
-        self._last[self._stream] = last + len(self._run)
-        part = stream_append(self._stream, last, self._run)
+        last = self._last_versions.get(self._stream, -1)
+        self._last_versions[self._stream] = last + len(self._pending_records)
+        part = stream_append(self._stream, last, self._pending_records)
         self._propose(append_events(uuid7_bytes(), [part]), part.size)
-        self._run, self._run_bytes = [], 0
+        self._pending_records, self._pending_bytes = [], 0
 
     def _propose(self, command: Command, size: int) -> None:
         self._seq += 1
@@ -136,7 +138,7 @@ class _Builder:
         """Copy the retention and the custom metadata of the streams."""
         self._end_append()
         for name, max_age, max_count, custom in reader.all("described_streams"):
-            if name in self._last:
+            if name in self._last_versions:
                 changes = {"max_age": max_age, "max_count": max_count, "custom": custom}
                 self._propose(with_digest(SetStreamMetadata, uuid7_bytes(), name, changes), 200)
 
@@ -150,6 +152,6 @@ class _Builder:
         self._applier.close()
 
 
-def _record(event: RecordedEvent) -> Record:
+def _to_record(event: RecordedEvent) -> Record:
     _, _, _, _, kind, data, content_type, id_, _, time, metadata, _ = astuple(event)
     return kind, id_, time, content_type, data, metadata, event.tags

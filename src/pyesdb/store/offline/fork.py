@@ -1,9 +1,9 @@
-"""Forks a store's history: removes all events of a draft after a position, in one transaction.
+"""Forks a store's history: removes a staging file's events after a position, in one transaction.
 
-The events up to the position keep their versions, positions, ids and digests. What has no history
-of its own (deleted and truncated streams, their metadata, subscriptions) keeps its present state,
-if it existed at the position. Tracked positions are removed: they refer to removed events, and an
-importer that relied on them would skip events.
+The events up to the position keep their versions, positions, ids and digests. Data without a
+history of its own (deleted and truncated streams, their metadata, subscriptions) keeps its present
+state, if it existed at the position. Tracked positions are removed: they refer to removed events,
+and an importer that relied on them would skip events.
 
 Invariants:
 - No event after the position is left, and none up to it is lost.
@@ -35,7 +35,7 @@ Row = tuple[Any, ...]
 
 
 def cut(path: Path, position: int, keys: Keys | None = None) -> None:
-    """Remove all events of a draft after `position`."""
+    """Remove all events of a staging file after `position`."""
     with (
         typed_errors(path),
         closing(files.open_writer(path, durability="os", keys=keys)) as connection,
@@ -52,21 +52,21 @@ def cut(path: Path, position: int, keys: Keys | None = None) -> None:
 
 def _cut(tx: Tx, position: int) -> None:
     tx.index_recent()
-    begun = _begun(tx, position)
-    size = _tail_bytes(tx, begun, position)
+    split_events = _events_of_split_append(tx, position)
+    size = _tail_bytes(tx, split_events, position)
     split = tx.all("cut_pruned", position)
     for name in ("cut_events", "cut_event_tags", "cut_event_payloads", "cut_prunings"):
         tx.run(name, position)
     if tx.meta["machine"] >= KEYS_SINCE:
         tx.run("cut_event_keys", position)
-    left = _digest(begun) if begun else None
-    if left is not None:
-        tx.run("cut_digest", left, position)
-        size -= array_bytes(len(begun))
+    new_digest = _digest(split_events) if split_events else None
+    if new_digest is not None:
+        tx.run("cut_digest", new_digest, position)
+        size -= array_bytes(len(split_events))
     for end, stream, first, last, digest in split:  # the append that the cut divides, if any
         last -= end - position
-        tx.run("set_pruned", position, stream, first, last, left or digest, left)
-        size += array_bytes(len(begun)) if begun else 0
+        tx.run("set_pruned", position, stream, first, last, new_digest or digest, new_digest)
+        size += array_bytes(len(split_events)) if split_events else 0
         size -= array_bytes(last - first + 1)
     removed = _cut_streams(tx)
     for name in ("cut_types", "cut_tags", "cut_tracking"):
@@ -77,36 +77,36 @@ def _cut(tx: Tx, position: int) -> None:
     _set_state(tx, position, size, removed)
 
 
-def _begun(tx: Tx, position: int) -> list[Row]:
+def _events_of_split_append(tx: Tx, position: int) -> list[Row]:
     """The events up to `position` of an append that continues after it; else none."""
-    found = tx.all("cut_event_at", position)
-    if not found or found[0][2] is not None:
+    rows = tx.all("cut_event_at", position)
+    if not rows or rows[0][2] is not None:
         return []
-    stream, version = found[0][:2]
-    whole = tx.all("cut_whole_before", stream, version)[0][0]
-    return tx.all("cut_open_append", stream, -1 if whole is None else whole, version)
+    stream, version = rows[0][:2]
+    previous_end = tx.all("cut_whole_before", stream, version)[0][0]
+    return tx.all("cut_open_append", stream, -1 if previous_end is None else previous_end, version)
 
 
-def _tail_bytes(tx: Tx, begun: list[Row], after: int) -> int:
-    """The bytes that the store counts for the appends that end after a position, without `begun`.
+def _tail_bytes(tx: Tx, split_events: list[Row], after: int) -> int:
+    """Count the bytes of the appends that end after a position, excluding `split_events`.
 
     An append counts its events and the header of their array. A scavenge subtracts only the events.
     """
-    whole: dict[int, int] = dict(tx.all("cut_partial_sizes", after))  # pyright: ignore[reportAssignmentType, reportArgumentType]
+    original_counts: dict[int, int] = dict(tx.all("cut_partial_sizes", after))  # pyright: ignore[reportAssignmentType, reportArgumentType]
     size = sum(array_bytes(length) * count for length, count in tx.all("cut_gone_sizes", after))
-    length = len(begun)
+    length = len(split_events)
     while rows := tx.all("cut_tail", after, _EVENTS):
         for row in rows:
             length += 1
-            size += encoded_bytes(_record(row))
+            size += encoded_bytes(_to_record(row))
             if row[8] is not None:
-                size += array_bytes(whole.get(row[0], length))
+                size += array_bytes(original_counts.get(row[0], length))
                 length = 0
         after = rows[-1][0]
     return size
 
 
-def _record(row: Row) -> Record:
+def _to_record(row: Row) -> Record:
     tags = tuple(decode_json(row[7], "tags")) if row[7] else ()
     return row[1], row[2], row[3], row[4], row[5], row[6], tags
 
@@ -114,12 +114,12 @@ def _record(row: Row) -> Record:
 def _digest(append: list[Row]) -> bytes:
     """The digest of the part of an append that is left."""
     position, (created, stream, version) = append[0][0], append[0][9:]
-    content = events_digest([_record(row) for row in append])
+    content = events_digest([_to_record(row) for row in append])
     return stored_digest(content, stream, version, position, created, len(append))
 
 
 def _cut_streams(tx: Tx) -> int:
-    """Remove streams that began after the cut, and end the others there; returns how many went."""
+    """Remove the streams that began after the cut, and return their number. Shorten the others."""
     after = removed = 0
     states = [decode_state(row[0]).streams for row in tx.all("cut_state")]
     existing = max([tx.all("cut_last_stream")[0][0], *states])
@@ -141,9 +141,9 @@ def _cut_streams(tx: Tx) -> int:
 
 
 def _set_state(tx: Tx, position: int, size: int, removed: int) -> None:
-    """Set the state to the last entry that is whole, with the counters of what is left."""
-    found = tx.all("cut_state")
-    state = decode_state(found[0][0]) if found else State()
+    """Reset the state to the last complete entry, with counters for the remaining data."""
+    rows = tx.all("cut_state")
+    state = decode_state(rows[0][0]) if rows else State()
     state.clock = max(state.clock, tx.all("cut_last_created")[0][0])
     state.position = position
     state.events = tx.all("cut_count")[0][0]
@@ -153,6 +153,6 @@ def _set_state(tx: Tx, position: int, size: int, removed: int) -> None:
     tx.run("cut_marks", state.seq)
     tx.run("cut_records", state.clock)
     for id_, digest, outcome in tx.all("cut_doubtful_records", state.clock):
-        decided = decode_outcome(outcome)
-        if isinstance(decided, Appended) and any(r[3] > position for r in decided.results):
+        decoded = decode_outcome(outcome)
+        if isinstance(decoded, Appended) and any(r[3] > position for r in decoded.results):
             tx.run("drop_record", id_, digest)

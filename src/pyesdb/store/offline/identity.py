@@ -1,8 +1,8 @@
 """Gives a copied file the identity of another store, with a history of its own.
 
-That is an entry of its log, so no state of the copy equals any state of its source.
+The change is a log entry, so no state of the copy equals any state of its source.
 
-Invariant: only drafts are changed.
+Invariant: only staging files are changed.
 """
 
 from collections.abc import Mapping
@@ -18,7 +18,7 @@ from pyesdb.store.writing.applier import Control
 
 
 def begin_after(connection: files.Connection, position: int, now: int) -> None:
-    """Let the positions of an empty draft begin after `position`. `now`: its first time (us)."""
+    """Start the positions of an empty staging file after `position`, at the time `now` (us)."""
     connection.execute("BEGIN IMMEDIATE").fetchall()
     tx = Tx(connection)
     tx.begin(tx.state.seq + 1, now)
@@ -32,9 +32,9 @@ def begin_after(connection: files.Connection, position: int, now: int) -> None:
 def adopt(
     path: Path, identity: Mapping[str, int | str], control: Control, keys: Keys | None = None
 ) -> None:
-    """Write the identity and the settings of a store into a draft, durably. It may be done twice.
+    """Durably write a store's identity and settings into a staging file. Idempotent.
 
-    A seal is removed, which the file has if its source was being removed.
+    This also unseals the file, which is sealed if its source was being removed.
     """
     store = identity.get("database"), identity["incarnation"]
     command = required(Adopt, store, 0, dict(identity), *control)

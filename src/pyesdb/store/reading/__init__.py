@@ -1,1 +1,1 @@
-"""The read path: read connections, plans of selectors, pages of events, and single questions."""
+"""The read path: read connections, plans of selectors, pages of events, and single queries."""

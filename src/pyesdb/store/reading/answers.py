@@ -54,10 +54,10 @@ def answer(store: Source, clock: LogClock, query: q.Query[Any], reader: Reader) 
 
     `clock` is the clock of the store's log.
     """
-    found = _ANSWERS.get(query.__class__)
-    if found is None:
+    handler = _ANSWERS.get(query.__class__)
+    if handler is None:
         raise NewerFormat(f"this pyesdb does not know the query {query!r:.80}: upgrade pyesdb")
-    return found(reader, store, clock, query)
+    return handler(reader, store, clock, query)
 
 
 def sealing(reader: Reader) -> int:
@@ -72,10 +72,10 @@ def machine(reader: Reader) -> int:
 
 def version(reader: Reader, stream: str) -> StreamVersion:
     """A stream's last version; NO_STREAM if it is missing, deleted or tombstoned."""
-    found = reader.all("stream_at", stream)
-    if not found or found[0][1] != ACTIVE:
+    rows = reader.all("stream_at", stream)
+    if not rows or rows[0][1] != ACTIVE:
         return version_of(-1)
-    return found[0][3] - 1 if found[0][4] is None else found[0][4]
+    return rows[0][3] - 1 if rows[0][4] is None else rows[0][4]
 
 
 def position_until(reader: Reader, as_of: int | datetime | None) -> int | None:
@@ -90,21 +90,21 @@ def streams(
 ) -> tuple[list[str], str]:
     """The next names in order of code points, and the name to continue after ("" at the end)."""
     rows = [row[0] for row in reader.all("streams_listed", after, prefix, prefix + TOP, limit)]
-    following = rows[-1] if len(rows) == limit else ""
+    next_after = rows[-1] if len(rows) == limit else ""
     names = [name for name in rows if system or name[0] != "$" or name == "$events"]
-    return names, following
+    return names, next_after
 
 
 def stream_info(reader: Reader, stream: str) -> StreamInfo:
     """The facts about a stream, deleted or not; raises StreamNotFound."""
     with reader.transaction():
-        found = reader.all("stream_info", stream) or reader.erased("stream_info", stream)
-        if not found:
+        rows = reader.all("stream_info", stream) or reader.erased("stream_info", stream)
+        if not rows:
             raise StreamNotFound(f"there is no stream {stream!r}: check the name")
-        revision = _revision(reader, found[0])
-    custom = found[0][8]
+        revision = _revision(reader, rows[0])
+    custom = rows[0][8]
     decoded: dict[str, Any] = decode_json(custom, "custom") if custom else {}
-    fields = asdict(lists.stream_row(stream, found[0]))
+    fields = asdict(lists.stream_row(stream, rows[0]))
     stored = unless_equal(custom, decoded)
     return StreamInfo(**fields, custom=decoded, _custom=stored, revision=revision)
 
@@ -123,8 +123,8 @@ def _revision(reader: Reader, row: tuple[Any, ...]) -> int:
 
 def visible_from(reader: Reader, stream: str) -> int:
     """The first visible version of a stream. It never decreases."""
-    found = reader.all("visible_from", stream)
-    return found[0][0] if found else 0
+    rows = reader.all("visible_from", stream)
+    return rows[0][0] if rows else 0
 
 
 def last_touched(reader: Reader) -> int:
@@ -135,29 +135,31 @@ def last_touched(reader: Reader) -> int:
 def outcome(reader: Reader, command_id: bytes) -> q.Recorded:
     """The recorded outcome of a command id, and the names of the streams it appended to."""
     last = applied(reader)
-    found = [decode_outcome(row[0]) for row in reader.all("outcome", command_id)]
-    best = next((o for o in found if not isinstance(o, Refused)), found[0] if found else None)
+    outcomes = [decode_outcome(row[0]) for row in reader.all("outcome", command_id)]
+    best = next(
+        (o for o in outcomes if not isinstance(o, Refused)), outcomes[0] if outcomes else None
+    )
     if not isinstance(best, Appended):
         return q.Recorded(best, [], last)
     names: dict[Any, str] = dict(reader.find("stream_names", [r[0] for r in best.results]))  # type: ignore[arg-type]
-    found_names = (names.get(result[0], "") for result in best.results)
-    return q.Recorded(best, ["" if name.startswith(MARK) else name for name in found_names], last)
+    result_names = (names.get(result[0], "") for result in best.results)
+    return q.Recorded(best, ["" if name.startswith(MARK) else name for name in result_names], last)
 
 
 def tracked(reader: Reader, source: str) -> int | None:
     """The recorded position of a source; None if there is none."""
-    found = reader.all("tracked", source)
-    return found[0][0] if found else None
+    rows = reader.all("tracked", source)
+    return rows[0][0] if rows else None
 
 
-def _snapshot(row: tuple[Any, ...]) -> Snapshot:
+def _to_snapshot(row: tuple[Any, ...]) -> Snapshot:
     source, stream, version_, data, metadata, created = row
     return snapshot_of(source, stream, version_, data, metadata, to_datetime(created))
 
 
 def snapshots(reader: Reader, source: str | None, stream: str | None) -> list[Snapshot]:
     """All snapshots, by stream, source and version."""
-    return [_snapshot(row) for row in reader.all("all_snapshots", stream, source)]
+    return [_to_snapshot(row) for row in reader.all("all_snapshots", stream, source)]
 
 
 def snapshot_at(reader: Reader, source: str, stream: str, version_: int | None) -> Snapshot:
@@ -166,8 +168,8 @@ def snapshot_at(reader: Reader, source: str, stream: str, version_: int | None) 
         newest = newest_snapshot(reader, source, stream, None)
         if newest is not None:
             return newest
-    elif found := reader.all("snapshot_at", stream, source, version_):
-        return _snapshot(found[0])
+    elif rows := reader.all("snapshot_at", stream, source, version_):
+        return _to_snapshot(rows[0])
     at = "" if version_ is None else f" at version {version_}"
     raise SnapshotNotFound(f"there is no snapshot of {stream!r} by {source!r}{at}")
 
@@ -176,18 +178,18 @@ def snapshot_to_load(
     reader: Reader, source: str, stream: str, to_version: int | None
 ) -> Snapshot | None:
     """See `SnapshotToLoad`."""
-    found = newest_snapshot(reader, source, stream, to_version)
-    if found is None or found.version == to_version:
-        return found
+    snapshot = newest_snapshot(reader, source, stream, to_version)
+    if snapshot is None or snapshot.version == to_version:
+        return snapshot
     first = visible_from(reader, stream)
-    if first <= found.version + 1:
-        return found
+    if first <= snapshot.version + 1:
+        return snapshot
     logger.warning(
         "snapshot of %r by %r at version %d is not used: the events from there to version %d are "
         "hidden",
         stream,
         source,
-        found.version,
+        snapshot.version,
         first - 1,
     )
     return None
@@ -196,23 +198,23 @@ def snapshot_to_load(
 def newest_snapshot(reader: Reader, source: str, stream: str, most: int | None) -> Snapshot | None:
     """The newest snapshot up to a version (None: of any version)."""
     limit = POSITION_MAX if most is None else most
-    found = reader.all("newest_snapshot", stream, source, limit)
-    return _snapshot(found[0]) if found else None
+    rows = reader.all("newest_snapshot", stream, source, limit)
+    return _to_snapshot(rows[0]) if rows else None
 
 
 def stats(reader: Reader) -> StoreStats:
-    """The figures of a store, from counters that the machine keeps, so its size does not matter.
+    """Return a store's statistics from the machine's counters, without scanning its events.
 
     Snapshots and subscriptions are counted in their own indexes, which do not grow with events.
     """
     with reader.transaction():
-        found = state(reader)
+        counters = state(reader)
         snapshots_, subscriptions_ = reader.all("row_counts")[0]
     return StoreStats(
-        events=found.events,
-        streams=found.streams,
-        bytes=found.bytes,
-        position=found.position,
+        events=counters.events,
+        streams=counters.streams,
+        bytes=counters.bytes,
+        position=counters.position,
         snapshots=snapshots_,
         subscriptions=subscriptions_,
     )
@@ -303,8 +305,8 @@ _ANSWERS: dict[type, _Answer] = {
     b.ParkedPositions: _browsing(deliveries.parked_positions),
     b.ParkedPreviews: _browsing(deliveries.parked_previews),
 }
-"""How each query is answered. A table, because `match` asks the metaclass of structs for each case,
-and a short query took a quarter longer."""
+"""The handler of each query. A `match` would be slower, because it calls the metaclass of structs
+for each case."""
 
 BRIEF = frozenset(kind for kind in _ANSWERS if kind.__module__ == q.__name__) - {q.Snapshots}
 """The queries that read one page at most. Browsing continues until its deadline instead."""

@@ -1,8 +1,8 @@
 """Pages of a long read as columns, for a client in another process.
 
 SQLite joins the values of each column without holding the interpreter lock, so the server creates
-no row and no event. Any page that is unusual in some way is read again as rows (`read`), which also
-report every error.
+no row and no event. An unusual page is read again as rows (`read`), and that path reports any
+error.
 """
 
 from functools import cache
@@ -16,8 +16,8 @@ from pyesdb.sqlite.errors import FAILURES
 from pyesdb.sqlite.statements import statement
 from pyesdb.store.reader import NameCache, Reader
 
-_numbers = msgspec.json.Decoder(list[int]).decode
-_ids = msgspec.json.Decoder(set[int]).decode
+_decode_numbers = msgspec.json.Decoder(list[int]).decode
+_decode_ids = msgspec.json.Decoder(set[int]).decode
 
 
 class NoColumnsError(Exception):
@@ -42,11 +42,11 @@ class JoinedPage:
         row: tuple[Any, ...]
         try:
             (row,) = reader.at_once(lambda _: reader.execute(text, args).fetchall(), ANSWER_BYTES)
-        except FAILURES:  # above all, the events are too large
+        except FAILURES:  # usually because the events are too large
             raise NoColumnsError from None
         self._values: list[Any] = [value or b"" for value in row[:-1]]
         self.size = sum(map(len, self._values))
-        self._positions = _numbers(b"[%b]" % self._values[0])
+        self._positions = _decode_numbers(b"[%b]" % self._values[0])
         self.count = len(self._positions)
         self.last = tuple(int(value.rpartition(b",")[2] or 0) for value in self._values[:3])
 
@@ -54,10 +54,16 @@ class JoinedPage:
         """The page with the names of its streams and types. Raises NoColumnsError."""
         if self._positions != sorted(self._positions, reverse=backwards):
             raise NoColumnsError  # SQLite does not promise the order in which it joins rows
-        stream_ids, type_ids = _ids(b"[%b]" % self._values[1]), _ids(b"[%b]" % self._values[3])
+        stream_ids, type_ids = (
+            _decode_ids(b"[%b]" % self._values[1]),
+            _decode_ids(b"[%b]" % self._values[3]),
+        )
         names.load(reader, stream_ids, type_ids)
         try:
-            streams, types = _among(names.streams, stream_ids), _among(names.types, type_ids)
+            streams, types = (
+                _select_names(names.streams, stream_ids),
+                _select_names(names.types, type_ids),
+            )
         except KeyError:  # a scavenge has removed events and their names meanwhile
             raise NoColumnsError from None
         characters = sum(map(len, streams.values())) + sum(map(len, types.values()))
@@ -69,9 +75,9 @@ class JoinedPage:
 
 def join_at(reader: Reader, positions: list[int]) -> tuple[JoinedPage, int]:
     """The events at these positions, and the number of positions; see `read.fetch_at`."""
-    listed = msgspec.json.encode(positions).decode()
-    return JoinedPage(reader, "events_listed", listed), len(positions)
+    positions_json = msgspec.json.encode(positions).decode()
+    return JoinedPage(reader, "events_listed", positions_json), len(positions)
 
 
-def _among(names: dict[int, str], ids: set[int]) -> dict[int, str]:
+def _select_names(names: dict[int, str], ids: set[int]) -> dict[int, str]:
     return {id_: names[id_] for id_ in ids}

@@ -18,20 +18,20 @@ from pyesdb.store.reader import Reader
 
 T = TypeVar("T")
 Lend = Callable[[Callable[[Reader], T]], list[T]]
-"""Calls a question with the write connection. Returns [answer], or [] if that is in use."""
+"""Runs a query on the write connection. Returns [answer], or [] if the connection is in use."""
 
 
 class NotAtOnceError(Exception):
-    """A question needs more than `ReaderPool.read_at_once` does. `read` gives answer or error."""
+    """`ReaderPool.read_at_once` cannot answer the query. Call `read` for the answer or error."""
 
 
 class ReaderPool:
     """The read connections of a store.
 
-    `on_moved()` gives the error for a file that is gone or replaced. `on_open()` is called before
+    `on_moved()` returns the error for a file that is gone or replaced. `on_open()` is called before
     and after a connection is opened.
 
-    Invariant: an answer includes everything that was committed before the question was asked.
+    Invariant: an answer includes everything that was committed before the query began.
     """
 
     def __init__(
@@ -58,16 +58,16 @@ class ReaderPool:
         self._shared = shared
         self._idle: list[Reader] = []
         self._all: WeakSet[Reader] = WeakSet()
-        """All open connections. Weak, so that one that an interrupt lost is closed."""
+        """All open connections. The set is weak, so a connection leaked by an interrupt closes."""
         self.peak = 0
         """The most connections that were open at once since the store opened. SQLite closes their
         descriptors of the file only with the store's last connection."""
         self.sizes = LARGE
         self.synced = True
-        """Whether each COMMIT is synced. Only then can damage in the write-ahead log be told from a
-        COMMIT that a power cut interrupted."""
+        """Whether each COMMIT is synced. Only then can damage in the write-ahead log be
+        distinguished from a COMMIT that a power cut interrupted."""
         self._inode: tuple[int, int] | None = None
-        self._check: KeyCheck | None = None
+        self._key_check: KeyCheck | None = None
         """Identifies the key of the open file; None: it is not encrypted."""
         self._mutex = new_lock()
         self._closed: PyesdbError | None = None
@@ -75,16 +75,16 @@ class ReaderPool:
     def read(self, question: Callable[[Reader], T], lend: Lend[T] | None = None) -> T:
         """Call `question` with a connection that no other thread uses meanwhile.
 
-        It may be called twice, so it must not change its own inputs, or it belongs to a
-        `Repeatable`. Each statement is a transaction of its own. A question with several statements
-        takes its bounds (head, last version) from the first, because nothing below them changes.
+        It may be called twice, so it must not change its inputs unless it is a method of a
+        `Repeatable`. Each statement is its own transaction. A query with several statements takes
+        its bounds (head, last version) from the first, because nothing below them changes.
         """
         try:
             if lend is not None and self._closed is None and (answers := lend(question)):
                 return answers[0]
             return self._read(question)
         except Corrupt as error:
-            pages = self._repaired()
+            pages = self._try_repair()
             advanced = getattr(getattr(question, "__self__", None), "advances", False)
             if not pages or (advanced and pages < Pages.REPAIRED):
                 raise
@@ -100,28 +100,28 @@ class ReaderPool:
             reader = self._borrow()
             try:
                 with in_sqlite():
-                    found = question(reader)
+                    answer = question(reader)
             except FAILURES as error:
                 self._close(reader)
-                early = reader.read_only and index_is_not_ready(error)  # a new connection waits
-                if not (early or reader.torn(self._path)):
-                    raise self._error(error) from error
+                is_too_early = reader.read_only and index_is_not_ready(error)  # a reopen waits
+                if not (is_too_early or reader.torn(self._path)):
+                    raise self._translate_error(error) from error
             except PyesdbError:
-                self._give_back(reader)
+                self._release(reader)
                 if not reader.torn(self._path):
                     raise
             except BaseException:
                 self._close(reader)
                 raise
             else:
-                self._give_back(reader)
+                self._release(reader)
                 if not (reader.immutable and reader.torn(self._path)):
-                    return found
+                    return answer
 
     def read_at_once(self, question: Callable[[Reader], T], value_bytes: int) -> T:
-        """Do the same without opening, waiting or repairing, and without a larger value.
+        """Like `read`, but never open, wait, repair, or read a value above `value_bytes`.
 
-        Raises NotAtOnceError instead, and for every error.
+        Raises NotAtOnceError if any of these is needed, and in place of every other error.
         """
         try:
             if self._closed is not None or (self._shared and not self._is_in_place()):
@@ -135,17 +135,18 @@ class ReaderPool:
         except (*FAILURES, PyesdbError):
             raise NotAtOnceError from None
         finally:
-            self._give_back(reader)
+            self._release(reader)
 
     def _is_in_place(self) -> bool:
-        found = os.stat(self._name)
-        return (found.st_dev, found.st_ino) == self._inode
+        stat = os.stat(self._name)
+        return (stat.st_dev, stat.st_ino) == self._inode
 
     def check_log(self) -> None:
         """Raise Corrupt if commits follow a damaged frame of the log.
 
-        Other connections check this when they open. A read-only one reads up to the damage, so that
-        what is left can be read; but a copy, or a result of `verify`, must not hide it.
+        Other connections check this when they open. A read-only connection reads up to the damage,
+        so that the remaining data can be rescued. But a copy or a result of `verify` must not hide
+        the damage.
         """
         if self._read_only and self.synced and not self.read(lambda r: r.connection.hold()):
             tail.check_unused(self._path)
@@ -160,25 +161,25 @@ class ReaderPool:
             try:
                 return self._idle.pop()
             except IndexError:
-                return self._open_repaired()
+                return self._open_or_repair()
         except MovedError:
-            self._close_idle()  # they belong to the former file
+            self._close_idle()  # they belong to the previous file
             raise self._on_moved() from None
 
-    def _error(self, error: BaseException) -> PyesdbError:
-        """The error for the caller. A file that is being moved to the trash or back is no fault."""
+    def _translate_error(self, error: BaseException) -> PyesdbError:
+        """Return the caller's error. A move of the file to or from the trash is not a fault."""
         try:
-            there = self._stat() == self._inode
+            is_in_place = self._stat() == self._inode
         except MovedError:
-            there = False
-        return translate(error, self._path) if there else self._on_moved()
+            is_in_place = False
+        return translate(error, self._path) if is_in_place else self._on_moved()
 
-    def _give_back(self, reader: Reader) -> None:
-        fits = (
+    def _release(self, reader: Reader) -> None:
+        is_reusable = (
             reader.reusable and reader.inode == self._inode and reader.read_only == self._read_only
         )
         has_room = reader.sizes is self.sizes and len(self._idle) < self.sizes.idle_readers
-        if has_room and self._closed is None and fits:
+        if has_room and self._closed is None and is_reusable:
             self._idle.append(reader)
             if self._closed is not None:  # closed meanwhile, which may have missed this connection
                 self._close_idle()
@@ -192,7 +193,7 @@ class ReaderPool:
 
     def _stat(self) -> tuple[int, int]:
         try:
-            found = os.stat(self._name)
+            stat = os.stat(self._name)
         except FileNotFoundError:
             # Another process may have been replacing it, by two renames.
             if replace_directory.wait(self._path):
@@ -200,25 +201,25 @@ class ReaderPool:
             raise MovedError from None
         except OSError as error:
             raise translate(error, self._path) from error
-        return found.st_dev, found.st_ino
+        return stat.st_dev, stat.st_ino
 
     def _check_file(self) -> None:
         """Raise MovedError if another process has removed the store, which moves its file.
 
         Whether a new file at the path belongs to this store is checked when it is opened.
         """
-        found = self._stat()
-        if found != self._inode:
+        inode = self._stat()
+        if inode != self._inode:
             if self._inode is not None and self.open and not self._has_new_key():
                 raise MovedError
-            self._inode = found
+            self._inode = inode
 
     def _has_new_key(self) -> bool:
         """Whether the file was replaced because it was encrypted with another key."""
-        found = cipher.read_check(self._path)
-        if found == self._check:
+        key_check = cipher.read_check(self._path)
+        if key_check == self._key_check:
             return False
-        self._check = found
+        self._key_check = key_check
         self._close_idle()
         return True
 
@@ -241,27 +242,27 @@ class ReaderPool:
         self._inode = None
         self._close_idle()
 
-    def _open_repaired(self) -> Reader:
+    def _open_or_repair(self) -> Reader:
         """Open a connection, and try again if the file was damaged and could be repaired."""
         try:
             return self._open()
         except Corrupt:
-            if not self._repaired():
+            if not self._try_repair():
                 raise
         return self._open()
 
-    def _repaired(self) -> Pages:
+    def _try_repair(self) -> Pages:
         from pyesdb.store.checking.repair import repaired  # rarely needed
 
         return repaired(self._path, read_only=self._read_only)
 
     def _open(self) -> Reader:
-        before, check = self._stat(), cipher.read_check(self._path)
+        inode, check = self._stat(), cipher.read_check(self._path)
         self._on_open()
         try:
             reader = Reader(self._path, read_only=self._read_only, keys=self.keys, held=True)
         except PyesdbError:
-            if self._stat() != before:  # the file was replaced meanwhile
+            if self._stat() != inode:  # the file was replaced meanwhile
                 raise MovedError from None
             raise
         with self._mutex:
@@ -277,9 +278,9 @@ class ReaderPool:
                 # read the pages that another SQLite program would have changed, to notice it here
                 reader.all("last_event_state")
                 reader.all("last_state")
-            other = self._database not in (None, identity.get("database"))
-            found = identity.get("incarnation")
-            if other or found != self._incarnation or self._stat() != before:
+            is_other_database = self._database not in (None, identity.get("database"))
+            incarnation = identity.get("incarnation")
+            if is_other_database or incarnation != self._incarnation or self._stat() != inode:
                 raise MovedError
             if self.synced:
                 with in_sqlite():
@@ -296,12 +297,12 @@ class ReaderPool:
         except BaseException:
             self._close(reader)
             raise
-        self._inode, self._check = before, check
-        reader.inode = before
+        self._inode, self._key_check = inode, check
+        reader.inode = inode
         return reader
 
     def close(self, error: PyesdbError) -> None:
-        """Refuse new reads with `error` and close idle connections. Reads in progress go on."""
+        """Refuse new reads with `error` and close idle connections. Reads in progress continue."""
         self.refuse(error)
         self._close_idle()
 

@@ -21,13 +21,13 @@ PARAMETERS_MAX = 30_000
 """SQLite allows 32,766 parameters of a statement."""
 
 _STREAMS_MAX = 64
-"""Streams that are walked one by one; more are a filter of a scan."""
+"""The most streams that are walked one by one. With more, they become a filter on a scan."""
 _BROAD = 20_000
 """With more streams than this in a prefix, a filter looks up each event's stream. Otherwise every
 statement first collects the streams, which makes the check of one event cheaper."""
 _NARROW = 1000
 """A tag with fewer events than this is rare."""
-TOP = chr(0x10FFFF) * 129  # sorts after every name with the prefix: names have at most 128 of it
+TOP = chr(0x10FFFF) * 129  # sorts after any suffix: a name has at most 128 such characters
 
 
 class Walk:
@@ -58,15 +58,15 @@ class StreamWalk(Walk):
 
     def args(self, reader: Reader, low: int, high: int) -> tuple[Any, ...]:
         """The parameters, with the range of positions also as a range of versions."""
-        first = _version_behind(reader, self.stream, low)
-        last = _version_behind(reader, self.stream, high - 1)
+        first = _version_after(reader, self.stream, low)
+        last = _version_after(reader, self.stream, high - 1)
         return (self.stream, first, last, low, high, *self.after)
 
 
-def _version_behind(reader: Reader, stream: int, position: int) -> int:
-    """The first version of a stream after a position, or else the one that comes next."""
-    found = reader.all("last_version", stream)[0][0]
-    low, high = 0, 0 if found is None else found + 1
+def _version_after(reader: Reader, stream: int, position: int) -> int:
+    """The first version of a stream after a position, or else the stream's next version."""
+    last_version = reader.all("last_version", stream)[0][0]
+    low, high = 0, 0 if last_version is None else last_version + 1
     while low < high:
         middle = (low + high) // 2
         row = reader.all("version_behind", stream, middle)
@@ -95,13 +95,13 @@ class Plan:
     def __init__(self, reader: Reader, selector: Selector) -> None:
         self.residual = False
         self.sparse = False
-        """Whether a walk may scan very many positions in vain. Then it is made in spans."""
+        """Whether a walk may scan many positions without a match. Then it is split into spans."""
         self.walks: list[Walk] = []
         names = _Names(reader, selector)
         self._revision: int | None = None
         indexed: tuple[str, ...] = ()
         if any(clause.payload for clause in selector.clauses):
-            self._revision, indexed = _indexed(reader)
+            self._revision, indexed = _read_indexed_paths(reader)
         for clause in selector.clauses:
             self._add(reader, clause, names, indexed)
         parameters = sum(len(walk.before) + len(walk.after) + 4 for walk in self.walks)
@@ -146,9 +146,9 @@ class Plan:
                 names_between = prefix, prefix + TOP
                 is_broad = reader.all("stream_at_offset", *names_between, _BROAD)
                 filters.add("and_broad_prefix" if is_broad else "and_stream_prefix", *names_between)
-        self._drive(walks, streams, types, filters, few=few and bool(walks))
+        self._add_walks(walks, streams, types, filters, few=few and bool(walks))
 
-    def _drive(
+    def _add_walks(
         self,
         walks: list[tuple[str, tuple[Any, ...]]],
         streams: list[int] | None,
@@ -174,7 +174,7 @@ class Plan:
 
     def stale(self, reader: Reader) -> bool:
         """Whether the settings have changed, so that an index of this plan may be dropped."""
-        return self._revision is not None and _indexed(reader)[0] != self._revision
+        return self._revision is not None and _read_indexed_paths(reader)[0] != self._revision
 
     def positions(
         self, reader: Reader, low: int, high: int, limit: int, *, backwards: bool
@@ -190,11 +190,11 @@ class Plan:
         text = f"SELECT DISTINCT position FROM ({' UNION ALL '.join(parts)})"
         args = [arg for walk in self.walks for arg in walk.args(reader, low, high)]
         text += f" ORDER BY position {order} LIMIT {limit}"
-        found: list[Any] = reader.execute(text, args).fetchall()
-        return [row[0] for row in found]
+        result: list[Any] = reader.execute(text, args).fetchall()
+        return [row[0] for row in result]
 
 
-def _indexed(reader: Reader) -> tuple[int, tuple[str, ...]]:
+def _read_indexed_paths(reader: Reader) -> tuple[int, tuple[str, ...]]:
     """The revision of the file's settings, and the payload paths with a complete index."""
     meta = dict(reader.all("meta"))
     return meta.get("revision", 0), indexed(meta)
@@ -205,16 +205,16 @@ class _Names:
 
     def __init__(self, reader: Reader, selector: Selector) -> None:
         clauses = selector.clauses
-        wanted = [
+        names_by_kind = [
             sorted({name for c in clauses for name in c.streams or ()}),
             sorted({name for c in clauses for name in c.types or ()}),
             sorted({name for c in clauses for name in c.tags}),
         ]
-        found: tuple[dict[str, int], ...] = ({}, {}, {})
-        if any(wanted):
-            for kind, id_, name in reader.all("name_ids", *map(dumps, wanted)):
-                found[kind][name] = id_
-        self.streams, self.types, self.tags = found
+        ids_by_kind: tuple[dict[str, int], ...] = ({}, {}, {})
+        if any(names_by_kind):
+            for kind, id_, name in reader.all("name_ids", *map(dumps, names_by_kind)):
+                ids_by_kind[kind][name] = id_
+        self.streams, self.types, self.tags = ids_by_kind
         self.all_types: list[tuple[Any, ...]] = []
         if any(c.type_patterns for c in clauses):
             self.all_types = reader.all("type_names")
@@ -257,9 +257,9 @@ def _resolve(
     for index, (pattern, prefix) in enumerate(ranges):
         top = prefix + TOP if "*" in pattern else prefix + "\0"
         if prefix:
-            found = reader.all("streams_matching", prefix, top, _STREAMS_MAX + 1)
-            if len(found) <= _STREAMS_MAX:
-                return [row[0] for row in found], ranges[:index] + ranges[index + 1 :]
+            matches = reader.all("streams_matching", prefix, top, _STREAMS_MAX + 1)
+            if len(matches) <= _STREAMS_MAX:
+                return [row[0] for row in matches], ranges[:index] + ranges[index + 1 :]
     return None, ranges
 
 

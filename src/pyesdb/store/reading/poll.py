@@ -1,7 +1,7 @@
 """A consumer's poll: the subscription, deliveries that are due, and the next selected events.
 
-A poll is one read transaction. Its result is what the consumer then proposes to claim; the log
-decides what it gets.
+A poll is one read transaction. The consumer then proposes to claim the events that it found, and
+the log decides which of them the consumer gets.
 
 Invariant: a poll examines a bounded part of the store.
 """
@@ -36,31 +36,31 @@ def poll(reader: Reader, source: Source, clock: LogClock, wanted: q.Poll) -> q.P
         rows = reader.all("subscription_at", wanted.number)
         if not rows:
             return None
-        kept, cursor = decode_rules(rows[0][2]), rows[0][3]
+        rules, cursor = decode_rules(rows[0][2]), rows[0][3]
         last = state(reader)
         now = clock.after(last.clock)
         in_flight = reader.all("deliveries_in_flight", wanted.number)
-        free = kept.window - len(in_flight) + wanted.settling
+        free = rules.window - len(in_flight) + wanted.settling
         next_due, next_late = reader.all("next_times", wanted.number, now)[0]
         rows = reader.all("due_deliveries", wanted.number, now, len(in_flight) + 1)
         deferred = reader.all("next_deferred", wanted.number)[0][0] if free > 0 else None
-        wakes = deferred is not None and deferred <= now  # the claim puts it into its queue
-        due = wakes or (free > 0 and _may_have(rows, wanted, kept, in_flight))
+        is_deferred_due = deferred is not None and deferred <= now  # the claim will queue it
+        due = is_deferred_due or (free > 0 and _can_claim_any(rows, wanted, rules, in_flight))
         scanned = max(cursor, wanted.scanned) if cursor == wanted.cursor else cursor
         events: list[RecordedEvent] = []
         more = False
         if free > 0 and wanted.most > 0 and scanned < last.position:
-            most = min(wanted.most, free, CLAIM_EVENTS_MAX)
+            limit = min(wanted.most, free, CLAIM_EVENTS_MAX)
             read = _read_after(scanned, wanted)
-            here = OneConnection(reader, source.origin, source.names)
-            page = AllRead(here, read, page=most)
+            same_connection = OneConnection(reader, source.origin, source.names)
+            page = AllRead(same_connection, read, page=limit)
             events = page.begin()
             for _ in range(PIECES):
                 if events or page.over:
                     break
                 events = page.piece()
-            if len(events) > most:  # the pieces after the first are larger
-                events = events[:most]
+            if len(events) > limit:  # the pieces after the first are larger
+                events = events[:limit]
                 scanned, more = events[-1].position, True
             else:
                 is_cut = read.before is not None and read.before <= last.position
@@ -69,7 +69,7 @@ def poll(reader: Reader, source: Source, clock: LogClock, wanted: q.Poll) -> q.P
     if deferred is not None:
         times.append(min(deferred, now + _LONGEST_WAIT_US))
     return q.PollResult(
-        kept=replace(kept, custom=UNSET),
+        kept=replace(rules, custom=UNSET),
         cursor=cursor,
         scanned=scanned,
         events=events,
@@ -77,26 +77,28 @@ def poll(reader: Reader, source: Source, clock: LogClock, wanted: q.Poll) -> q.P
         due=due,
         late=next_late is not None and next_late <= now,
         full=free <= 0,
-        idle=not (rows or events or more or wakes) and free > 0,
+        idle=not (rows or events or more or is_deferred_due) and free > 0,
         wait_s=clock.wait_us(now, min(times)) / 1_000_000 if times else None,
     )
 
 
-def _read_after(position: int, wanted: q.Poll) -> q.ReadAll:
+def _read_after(position: int, query: q.Poll) -> q.ReadAll:
     """Return the read for the next events. It ends where the rule for hidden events changes."""
-    read = q.ReadAll(after=position, select=wanted.select, hidden=wanted.hidden)
-    if wanted.shows_after is UNSET:
+    read = q.ReadAll(after=position, select=query.select, hidden=query.hidden)
+    if query.shows_after is UNSET:
         return read
-    if position < wanted.shows_after:
-        return replace(read, before=wanted.shows_after + 1)
+    if position < query.shows_after:
+        return replace(read, before=query.shows_after + 1)
     return replace(read, hidden=UNSET)
 
 
-def _may_have(rows: list[Row], wanted: q.Poll, kept: Kept, in_flight: list[Row]) -> bool:
-    if not kept.in_order:
+def _can_claim_any(rows: list[Row], query: q.Poll, rules: Kept, in_flight: list[Row]) -> bool:
+    if not rules.in_order:
         return bool(rows)
-    elsewhere = {stream for _, stream, consumer, _ in in_flight if consumer != wanted.consumer}
-    return any(row[1] not in elsewhere for row in rows)
+    leased_to_others = {
+        stream for _, stream, consumer, _ in in_flight if consumer != query.consumer
+    }
+    return any(row[1] not in leased_to_others for row in rows)
 
 
 def events_at(

@@ -1,4 +1,4 @@
-"""How far a store is: its last entry, its newest event, and the state after them."""
+"""The progress of a store: its last entry, its newest event, and the state after them."""
 
 from pyesdb.machine.state import State, decode_state, newest_state
 from pyesdb.store.reader import Reader
@@ -23,20 +23,20 @@ def applied(reader: Reader) -> int:
 
 
 def last(reader: Reader) -> State:
-    """The same, in a transaction of its own."""
+    """Like `state`, in a transaction of its own."""
     with reader.transaction():
         return state(reader)
 
 
 def marks(reader: Reader) -> dict[int, bytes]:
-    """The chain after some of the last entries, by their numbers: by these, copies are compared.
+    """Return the hash chains of some recent entries by entry number, for comparing replicas.
 
-    Copies of a store in use are never at the same entry. So these are the newest entries with
-    events, for copies that are close together, and multiples of 1,000 for the others.
+    Replicas of a busy store are rarely at the same entry. So the result has the newest entries with
+    events, for replicas that are close together, and multiples of 1,000 for the others.
     """
     with reader.transaction():
         newest = state(reader)
         recent = reader.all("recent_states", newest.position - _RECENT_EVENTS, _RECENT)
-        found = dict(reader.all("recent_marks", _MARKS))
+        chains = dict(reader.all("recent_marks", _MARKS))
     states = [newest, *(decode_state(row[0]) for row in recent)]
-    return found | {after.seq: after.chain for after in states}
+    return chains | {after.seq: after.chain for after in states}

@@ -73,13 +73,13 @@ def fetch(reader: Reader, name: str, *args: Any) -> Page:
     """One page of the rows of a named statement."""
     cursor = reader.connection.cursor()
     try:
-        found = cursor.execute(statement(name), args)
-        rows = part = list(islice(found, STEP))  # in C, like fetchall: no Python code per row
-        size = bytes_of(part)
-        while len(part) == STEP and size <= BYTES:
-            part = list(islice(found, STEP))
-            size += bytes_of(part)
-            rows += part
+        results = cursor.execute(statement(name), args)
+        rows = chunk = list(islice(results, STEP))  # in C, like fetchall: no Python code per row
+        size = bytes_of(chunk)
+        while len(chunk) == STEP and size <= BYTES:
+            chunk = list(islice(results, STEP))
+            size += bytes_of(chunk)
+            rows += chunk
         return Page(rows, size, cut=size > BYTES)
     finally:
         cursor.close()
@@ -90,9 +90,9 @@ def fetch_at(reader: Reader, positions: list[int]) -> tuple[Page, int]:
     rows: list[Row] = []
     count = size = 0
     while count < len(positions) and size <= BYTES:
-        part = reader.find("events_at", positions[count : count + STEP])
-        size += bytes_of(part)
-        rows += part
+        chunk = reader.find("events_at", positions[count : count + STEP])
+        size += bytes_of(chunk)
+        rows += chunk
         count += STEP
     rows.sort(key=itemgetter(0), reverse=len(positions) > 1 and positions[0] > positions[1])
     return Page(rows, size, cut=size > BYTES), min(count, len(positions))
@@ -114,40 +114,40 @@ _ROWS, _COLUMNS = Fetcher(fetch, fetch_at), Fetcher(JoinedPage, join_at)
 
 
 class Repeatable:
-    """A read whose questions may be asked again, after a writer has disturbed a read-only reader.
+    """A read whose queries can be repeated after a writer has disturbed a read-only connection.
 
-    The caller of a question sets `_saved` to None once it has the answer.
+    The caller of a query sets `_saved` to None once it has the answer.
     """
 
     _saved: dict[str, Any] | None = None
-    """The attributes of the read before the question, if the question may be asked again."""
+    """The attributes of the read before the query, if the query may be repeated."""
 
     advances = True
-    """Whether a question that fails halfway leaves the read changed, so it cannot be asked again.
+    """Whether a query that fails halfway leaves the read changed, so that it cannot be repeated.
 
-    Only questions to a read-only reader restore the read first. To save the attributes for each
-    question would cost a short read 6 % of its time.
+    Only queries on a read-only connection restore the read first. Saving the attributes for every
+    query would cost a short read 6 % of its time.
     """
 
     def _first(self, reader: Reader) -> list[RecordedEvent]:
         if reader.read_only or self._saved is not None:
-            self._go_back()
+            self._save_or_restore()
         return self._open(reader)
 
     def _next(self, reader: Reader) -> list[RecordedEvent]:
         if reader.read_only or self._saved is not None:
-            self._go_back()
+            self._save_or_restore()
         return self._fetch(reader)
 
-    def _go_back(self) -> None:
-        """Save the read's attributes before a question, or restore them when it is asked again."""
-        before = self._saved
-        if before is None:
-            before = self.__dict__.copy()
+    def _save_or_restore(self) -> None:
+        """Save the read's attributes before a query, or restore them when it is repeated."""
+        attributes = self._saved
+        if attributes is None:
+            attributes = self.__dict__.copy()
         else:
             self.__dict__.clear()
-            self.__dict__.update(before)
-        self._saved = before
+            self.__dict__.update(attributes)
+        self._saved = attributes
 
     def _open(self, reader: Reader) -> list[RecordedEvent]:
         """Fix the end, and fetch the first piece."""
@@ -158,16 +158,16 @@ class Repeatable:
         raise AssertionError(reader)
 
 
-_FIRST, _MOST = 64, 1024
+_FIRST_PAGE_ROWS, _MOST = 64, 1024
 _MOST_JOINED, _JOINED_BYTES = 4096, 1 << 20
-"""The most rows of a page of columns, and the size that it aims at."""
+"""The maximum rows of a page of columns, and its target size."""
 SPAN = 200_000
 """The most positions that one statement scans when it may find nothing there. A statement cannot be
 stopped, and other reads and calls wait for it."""
 
 
 class Source(Protocol):
-    """The store, as a read needs it."""
+    """The parts of a store that a read needs."""
 
     @property
     def origin(self) -> Origin:
@@ -180,7 +180,7 @@ class Source(Protocol):
         ...
 
     def ask_briefly(self, question: Callable[[Reader], Any]) -> Any:
-        """Call a question with a read connection."""
+        """Run a query on a read connection."""
         ...
 
 
@@ -193,20 +193,20 @@ class OneConnection:
         self.names = names or NameCache()
 
     def ask_briefly(self, question: Callable[[Reader], Any]) -> Any:
-        """Call a question with the connection."""
+        """Run a query on the connection."""
         return question(self.reader)
 
 
 def visible_rows(reader: Reader, rows: list[Row]) -> list[Row]:
     """Leave out the rows of events that their streams hide."""
-    firsts: dict[int, int] = dict(reader.find("first_versions", list({row[1] for row in rows})))  # pyright: ignore[reportArgumentType, reportAssignmentType]
-    return [row for row in rows if row[2] >= firsts.get(row[1], 0)] if firsts else rows
+    starts: dict[int, int] = dict(reader.find("first_versions", list({row[1] for row in rows})))  # pyright: ignore[reportArgumentType, reportAssignmentType]
+    return [row for row in rows if row[2] >= starts.get(row[1], 0)] if starts else rows
 
 
 def build(
     reader: Reader, source: Source, rows: list[Row], stream: str | None = None
 ) -> list[RecordedEvent]:
-    """Make events of rows, with the cached names of the store.
+    """Build events from rows, with the cached names of the store.
 
     `stream`: the stream of all rows. Their second column is then ignored.
     """
@@ -224,12 +224,12 @@ def build(
                 for p, s, v, t, i, c, tm, ct, d, m, tg in rows
             ]
         except KeyError:
-            streams_of: set[int] = set() if stream is not None else {row[1] for row in rows}
-            names.load(reader, streams_of, {row[3] for row in rows})
+            stream_ids: set[int] = set() if stream is not None else {row[1] for row in rows}
+            names.load(reader, stream_ids, {row[3] for row in rows})
     # a scavenge may have removed events and their names since these rows were read
-    there = {row[0] for row in reader.find("event_streams", [row[0] for row in rows])}
-    if len(there) < len(rows):
-        return build(reader, source, [row for row in rows if row[0] in there], stream)
+    existing = {row[0] for row in reader.find("event_streams", [row[0] for row in rows])}
+    if len(existing) < len(rows):
+        return build(reader, source, [row for row in rows if row[0] in existing], stream)
     from pyesdb.model.errors import Corrupt
 
     raise Corrupt(
@@ -241,7 +241,7 @@ def build(
 class Read(Repeatable):
     """A read in progress. Call `open`, then `next_page` until it returns an empty page.
 
-    A page may take several pieces: a piece is what one question scans, and it may find nothing.
+    A page may take several pieces: a piece is what one query scans, and it may find nothing.
     """
 
     over: bool
@@ -252,7 +252,7 @@ class Read(Repeatable):
     _low: int
     _high: int
     _head: int
-    _page = _FIRST
+    _page = _FIRST_PAGE_ROWS
     _last = 0
     _filtered = False
     _version: StreamVersion = StreamState.NO_STREAM
@@ -274,12 +274,12 @@ class Read(Repeatable):
         self._page = rows
 
     def next_state(self) -> q.ReadState | None:
-        """What `resumed` needs to go on in another object; None at the end."""
+        """The state from which another object can resume this read; None at the end."""
         if self.over:
             return None
         version = -1 if self._version is StreamState.NO_STREAM else self._version
-        place = self._low, 0, self._head, self._left, self._last, self._page
-        return q.ReadState(*place, int(version))  # pyright: ignore[reportArgumentType]
+        fields = self._low, 0, self._head, self._left, self._last, self._page
+        return q.ReadState(*fields, int(version))  # pyright: ignore[reportArgumentType]
 
     def _resume(self, reader: Reader, state: q.ReadState) -> None:
         self._low, self._head, self._left = state.low, state.head, state.left
@@ -315,19 +315,19 @@ class Read(Repeatable):
         return [] if self.over else self._fetch(reader)
 
     def _fetch(self, reader: Reader) -> list[RecordedEvent]:
-        page = self._rows(reader, self._wanted(), _ROWS)
-        events = self._kept(self._built(reader, page.rows))
-        self._grow(page.size)
+        page = self._rows(reader, self._row_limit(), _ROWS)
+        events = self._filter_events(self._build_events(reader, page.rows))
+        self._adapt_page_size(page.size)
         if self._left is not None:
             events = events[: self._left]
         if events:
-            self._returned(len(events), events[-1].position)
+            self._count_returned(len(events), events[-1].position)
         return events
 
-    def _wanted(self) -> int:
+    def _row_limit(self) -> int:
         return self._page if self._left is None or self._filtered else min(self._page, self._left)
 
-    def _returned(self, count: int, last: int) -> None:
+    def _count_returned(self, count: int, last: int) -> None:
         self._last = last
         if self._left is not None:
             self._left -= count
@@ -335,39 +335,39 @@ class Read(Repeatable):
 
     def suits_columns(self) -> bool:
         """Whether the next piece may have many events, none of which Python must examine."""
-        most = min(self._wanted(), self._high - self._low)
-        return most >= _FIRST and not (self.over or self._filtered)
+        rows_max = min(self._row_limit(), self._high - self._low)
+        return rows_max >= _FIRST_PAGE_ROWS and not (self.over or self._filtered)
 
     def columns(self, reader: Reader) -> q.Columns:
         """The next piece as columns. After NoColumnsError, this read must not be used any more."""
-        page = self._rows(reader, self._wanted(), _COLUMNS)
+        page = self._rows(reader, self._row_limit(), _COLUMNS)
         columns = page.columns(reader, self._source.names, backwards=self._backwards)
         rows = self._page * 4
         if page.count:
-            self._returned(page.count, page.last[0])
+            self._count_returned(page.count, page.last[0])
             rows = min(rows, _JOINED_BYTES * page.count // page.size)
-        self._page = max(_FIRST, min(rows, _MOST_JOINED))
+        self._page = max(_FIRST_PAGE_ROWS, min(rows, _MOST_JOINED))
         return columns
 
-    def _grow(self, size: int) -> None:
+    def _adapt_page_size(self, size: int) -> None:
         """Set the number of rows of the next page: more while pages stay small, else fewer."""
         if size * 2 < BYTES:
             self._page = min(_MOST, self._page * 4)
         elif size > BYTES:
             self._page = max(8, self._page // 4)
 
-    def _built(self, reader: Reader, rows: list[Row]) -> list[RecordedEvent]:
+    def _build_events(self, reader: Reader, rows: list[Row]) -> list[RecordedEvent]:
         return build(reader, self._source, rows)
 
-    def _kept(self, events: list[RecordedEvent]) -> list[RecordedEvent]:
+    def _filter_events(self, events: list[RecordedEvent]) -> list[RecordedEvent]:
         return events
 
     def _start(self, reader: Reader) -> None:
         """Set `_version`, `_head` and the range to read."""
 
-    def _rows(self, reader: Reader, wanted: int, get: Fetcher[P]) -> P:
+    def _rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
         """The next rows; sets `over` when there are no more."""
-        raise AssertionError(reader, wanted, get)
+        raise AssertionError(reader, limit, fetcher)
 
 
 def last_position_of(reader: Reader, query: q.ReadStream | q.ReadAll) -> int | None:
@@ -382,13 +382,13 @@ def position_at(reader: Reader, moment: int) -> int:
     low, high = 0, reader.all("head")[0][0]
     while low < high:  # `created` never decreases along positions
         middle = (low + high + 1) // 2
-        found = reader.all("created_at", middle)
-        if not found:
+        rows = reader.all("created_at", middle)
+        if not rows:
             low = middle  # no event is left up to here
-        elif found[0][1] <= moment:
+        elif rows[0][1] <= moment:
             low = middle
         else:
-            high = min(found[0][0], middle) - 1
+            high = min(rows[0][0], middle) - 1
     return low
 
 
@@ -421,24 +421,24 @@ class StreamRead(Read):
     def _open(self, reader: Reader) -> list[RecordedEvent]:
         query = self._query
         simple = query.last is None and query.until is None and query.until_time is None
-        if simple and self._page == _FIRST:
+        if simple and self._page == _FIRST_PAGE_ROWS:
             if self._backwards:
-                if self._left is not None and 0 < self._left <= _FIRST:
-                    return self._newest(reader, self._left)
+                if self._left is not None and 0 < self._left <= _FIRST_PAGE_ROWS:
+                    return self._open_backwards(reader, self._left)
             elif self._left is None:
-                return self._whole(reader)
+                return self._open_forwards(reader)
         return super()._open(reader)
 
-    def _built(self, reader: Reader, rows: list[Row]) -> list[RecordedEvent]:
+    def _build_events(self, reader: Reader, rows: list[Row]) -> list[RecordedEvent]:
         return build(reader, self._source, rows, self._stream)
 
-    def _whole(self, reader: Reader) -> list[RecordedEvent]:
+    def _open_forwards(self, reader: Reader) -> list[RecordedEvent]:
         """Begin, and fetch the first page with the same statement. Most streams end there."""
-        rows = reader.all("stream_from", self._stream, self._low, _FIRST)
+        rows = reader.all("stream_from", self._stream, self._low, _FIRST_PAGE_ROWS)
         if not rows:  # the stream is hidden, missing or empty
             return super()._open(reader)
         last = rows[-1][2]
-        if len(rows) < _FIRST:
+        if len(rows) < _FIRST_PAGE_ROWS:
             self._head, self._version = rows[0][1], last
             self.over = True
             return build(reader, self._source, rows, self._stream)
@@ -446,15 +446,15 @@ class StreamRead(Read):
         self._start(reader)
         if self.over:
             return []
-        self._grow(bytes_of(rows))
+        self._adapt_page_size(bytes_of(rows))
         rows = [row for row in rows if row[2] >= self._low]
         self._low = max(self._low, last + 1)
         self.over = self._low > self._high
         return build(reader, self._source, rows, self._stream)
 
-    def _newest(self, reader: Reader, wanted: int) -> list[RecordedEvent]:
+    def _open_backwards(self, reader: Reader, limit: int) -> list[RecordedEvent]:
         """Begin, and fetch the newest events with the same statement."""
-        rows = reader.all("stream_to", self._stream, self._low, wanted)
+        rows = reader.all("stream_to", self._stream, self._low, limit)
         if not rows:
             return super()._open(reader)
         self._head, self._version = rows[0][1:3]
@@ -462,24 +462,24 @@ class StreamRead(Read):
         return build(reader, self._source, rows, self._stream)
 
     def _start(self, reader: Reader) -> None:
-        found = reader.all("stream_at", self._stream)
-        if not found:  # the head first, so that a condition sees what is appended after it
+        rows = reader.all("stream_at", self._stream)
+        if not rows:  # read the head first, so that a condition sees later appends
             self._head = int(reader.all("head")[0][0])
-            found = reader.all("stream_at", self._stream)
-            found = found or reader.erased("stream_at", self._stream)
-        if found:
-            self._head = int(found[0][6])
+            rows = reader.all("stream_at", self._stream)
+            rows = rows or reader.erased("stream_at", self._stream)
+        if rows:
+            self._head = int(rows[0][6])
         until = last_position_of(reader, self._query)
         if until is not None:  # a condition must see what was appended after that moment
             self._head = min(until, self._head)
         self._version = version_of(-1)
-        if not found or found[0][1] != ACTIVE:
+        if not rows or rows[0][1] != ACTIVE:
             if not self._query.missing_ok:
-                is_unused = not found or found[0][1:3] == (DELETED, 0)  # it has at most metadata
-                raise missing(self._stream, None if is_unused else found[0][1])
+                is_unused = not rows or rows[0][1:3] == (DELETED, 0)  # it has at most metadata
+                raise missing(self._stream, None if is_unused else rows[0][1])
             self.over = True
             return
-        self._id, _, visible, swept, last, _, _ = found[0]
+        self._id, _, visible, swept, last, _, _ = rows[0]
         last = swept - 1 if last is None else last
         self._version = last
         self._low = max(self._low, visible)
@@ -487,21 +487,21 @@ class StreamRead(Read):
         if self._high >= last:
             self._high = last
         else:  # a read up to a version has examined everything before the next version
-            following = reader.all("version_behind", self._id, self._high + 1)
-            if following:
-                self._head = min(self._head, following[0][1] - 1)
+            next_rows = reader.all("version_behind", self._id, self._high + 1)
+            if next_rows:
+                self._head = min(self._head, next_rows[0][1] - 1)
         self.over = self.over or self._low > self._high
         if self._page > self._high - self._low + 1 > 0:
             self._page = self._high - self._low + 1
 
-    def _rows(self, reader: Reader, wanted: int, get: Fetcher[P]) -> P:
+    def _rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
         name = "stream_backwards" if self._backwards else "stream_forwards"
-        page = get.page(reader, name, self._id, self._low, self._high, self._position, wanted)
+        page = fetcher.page(reader, name, self._id, self._low, self._high, self._position, limit)
         if page.count and self._backwards:
             self._high = page.last[2] - 1
         elif page.count:
             self._low = page.last[2] + 1
-        self.over = (page.count < wanted and not page.cut) or self._low > self._high
+        self.over = (page.count < limit and not page.cut) or self._low > self._high
         return page
 
 
@@ -520,7 +520,7 @@ def missing(stream: str, state: int | None) -> PyesdbError:
 class AllRead(Read):
     """A read of all streams by position, of all events or of those that are selected."""
 
-    def __init__(self, source: Source, query: q.ReadAll, *, page: int = _FIRST) -> None:
+    def __init__(self, source: Source, query: q.ReadAll, *, page: int = _FIRST_PAGE_ROWS) -> None:
         """`page`: how many rows the first page has."""
         self._source = source
         self._page = max(1, page)
@@ -530,7 +530,7 @@ class AllRead(Read):
         self._backwards = query.backwards
         self._low = self._last = query.after
         self._high = 0
-        self._hide = False
+        self._hides_system = False
         self._plan: Plan | None = None
         self._filtered = query.hidden is False
         self.over = query.limit == 0
@@ -540,15 +540,15 @@ class AllRead(Read):
     def next_state(self) -> q.ReadState | None:
         """See `Read.next_state`."""
         state = super().next_state()
-        return None if state is None else replace(state, high=self._high, hide=self._hide)
+        return None if state is None else replace(state, high=self._high, hide=self._hides_system)
 
     def _resume(self, reader: Reader, state: q.ReadState) -> None:
         super()._resume(reader, state)
         self._high = state.high
-        self._hide = state.hide
+        self._hides_system = state.hide
         self._filtered = self._filtered or state.hide
         if self._selector is not None:
-            self._plan = self._planned(reader, self._selector)
+            self._plan = self._make_plan(reader, self._selector)
 
     @property
     def scanned_to(self) -> int:
@@ -563,19 +563,21 @@ class AllRead(Read):
         if until is not None:
             self._head = min(self._head, until)
         self._high = self._head + 1
-        self._hide = not self._query.system and bool(reader.all("system_streams"))
+        self._hides_system = not self._query.system and bool(reader.all("system_streams"))
         if self._selector is not None:
-            self._plan = self._planned(reader, self._selector)
+            self._plan = self._make_plan(reader, self._selector)
             self.over = self.over or not self._plan.walks
-        self._filtered = self._filtered or self._hide
+        self._filtered = self._filtered or self._hides_system
         self.over = self.over or self._low >= self._head
 
-    def _planned(self, reader: Reader, selector: Selector) -> Plan:
+    def _make_plan(self, reader: Reader, selector: Selector) -> Plan:
         plan = Plan(reader, selector)
         self._filtered = self._filtered or plan.residual
         return plan
 
-    def _found(self, reader: Reader, plan: Plan, wanted: int) -> tuple[list[int], int | None]:
+    def _find_positions(
+        self, reader: Reader, plan: Plan, limit: int
+    ) -> tuple[list[int], int | None]:
         """The next selected positions, and where the scan stopped if it did not reach its end.
 
         The selector is planned again if an index of the plan may have been dropped meanwhile.
@@ -585,42 +587,42 @@ class AllRead(Read):
             low = max(low, high - SPAN - 1)
         elif plan.sparse:
             high = min(high, low + SPAN + 1)
-        found = plan.positions(reader, low, high, wanted, backwards=self._backwards)
+        positions = plan.positions(reader, low, high, limit, backwards=self._backwards)
         while self._selector is not None and plan.stale(reader):
-            plan = self._plan = self._planned(reader, self._selector)
-            found = plan.positions(reader, low, high, wanted, backwards=self._backwards)
-        if len(found) == wanted or (low, high) == (self._low, self._high):
-            return found, None
-        return found, low + 1 if self._backwards else high - 1
+            plan = self._plan = self._make_plan(reader, self._selector)
+            positions = plan.positions(reader, low, high, limit, backwards=self._backwards)
+        if len(positions) == limit or (low, high) == (self._low, self._high):
+            return positions, None
+        return positions, low + 1 if self._backwards else high - 1
 
-    def _rows(self, reader: Reader, wanted: int, get: Fetcher[P]) -> P:
-        if self._plan is None and get is _COLUMNS and not self._backwards:
+    def _rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
+        if self._plan is None and fetcher is _COLUMNS and not self._backwards:
             # without a LIMIT, SQLite joins the values in place instead of copying each row first
-            last, count = min(self._low + wanted, self._high - 1), wanted
-            page = get.page(reader, "events_between", self._low, last)
-            if page.count * 4 < last - self._low:  # rows pass a gap in one step
+            last, count = min(self._low + limit, self._high - 1), limit
+            page = fetcher.page(reader, "events_between", self._low, last)
+            if page.count * 4 < last - self._low:  # a read of rows skips a gap in one step
                 raise NoColumnsError
         elif self._plan is None:
             name = "all_backwards" if self._backwards else "all_forwards"
-            page = get.page(reader, name, self._low, self._high, wanted)
+            page = fetcher.page(reader, name, self._low, self._high, limit)
             count, last = page.count, page.last[0]
         else:
-            found, stop = self._found(reader, self._plan, wanted)
-            page, count = get.at(reader, found)
-            last = found[count - 1] if found else 0
-            if stop is not None and count == len(found):
-                last, count = stop, wanted
+            positions, stop = self._find_positions(reader, self._plan, limit)
+            page, count = fetcher.at(reader, positions)
+            last = positions[count - 1] if positions else 0
+            if stop is not None and count == len(positions):
+                last, count = stop, limit
         if self._backwards:
             self._high = last
         else:
             self._low = last
-        self.over = (count < wanted and not page.cut) or self._high - self._low <= 1
+        self.over = (count < limit and not page.cut) or self._high - self._low <= 1
         if self._query.hidden is False and isinstance(page, Page):  # never read as columns
             page.rows = visible_rows(reader, page.rows)
         return page
 
-    def _kept(self, events: list[RecordedEvent]) -> list[RecordedEvent]:
-        if self._hide:
+    def _filter_events(self, events: list[RecordedEvent]) -> list[RecordedEvent]:
+        if self._hides_system:
             events = [e for e in events if e.stream[0] != "$" or e.stream == "$events"]
         if self._plan is not None and self._plan.residual and self._selector is not None:
             events = [
@@ -649,30 +651,32 @@ def read_of(source: Source, query: q.ReadStream | q.ReadAll) -> StreamRead | All
 
 
 def first_page(reader: Reader, source: Source, query: q.ReadStream | q.ReadAll) -> q.Page:
-    """The answer to a read."""
-    here = OneConnection(reader, source.origin, source.names)
-    return _bounded(lambda: read_of(here, query), lambda read: read.begin())
+    """Return the first page of a read."""
+    same_connection = OneConnection(reader, source.origin, source.names)
+    return _read_bounded_page(lambda: read_of(same_connection, query), lambda read: read.begin())
 
 
 def next_page(reader: Reader, source: Source, query: q.ContinueRead) -> q.Page | q.ColumnPage:
-    """The answer to a read that goes on."""
-    here = OneConnection(reader, source.origin, source.names)
+    """Resume a read, and return its next page."""
+    same_connection = OneConnection(reader, source.origin, source.names)
 
-    def resumed() -> Read:
-        read = read_of(here, query.read)
+    def resume() -> Read:
+        read = read_of(same_connection, query.read)
         read.over = False
         read._resume(reader, query.state)  # pyright: ignore[reportPrivateUsage]
         return read
 
-    if query.columns and (read := resumed()).suits_columns():
+    if query.columns and (read := resume()).suits_columns():
         with suppress(NoColumnsError):
             columns = read.columns(reader)
             return q.ColumnPage(columns, read.version, read.head, read.next_state())
-    return _bounded(resumed, lambda read: read.piece())
+    return _read_bounded_page(resume, lambda read: read.piece())
 
 
-def _bounded(begin: Callable[[], Read], step: Callable[[Read], list[RecordedEvent]]) -> q.Page:
-    """One page as an answer, which travels and so has a strict limit.
+def _read_bounded_page(
+    begin: Callable[[], Read], step: Callable[[Read], list[RecordedEvent]]
+) -> q.Page:
+    """Read one page within the strict size limit of an answer on the wire.
 
     If the events are too large, they are read again with fewer rows, and so are the next pages.
     """
@@ -691,14 +695,16 @@ read cannot be stopped, and while it runs the write-ahead log cannot be reset.""
 
 
 def examined(reader: Reader, source: Source, query: q.Examine) -> q.Examined:
-    """The answer to a follower."""
+    """Return a follower's next events, and the position up to which the store was examined."""
     before = None if query.select is None else query.after + EXAMINED_MAX + 1
-    here = OneConnection(reader, source.origin, source.names)
-    wanted = q.ReadAll(query.after, before, query.select, system=query.system, hidden=query.hidden)
-    read = AllRead(here, wanted, page=query.page)
+    same_connection = OneConnection(reader, source.origin, source.names)
+    read_query = q.ReadAll(
+        query.after, before, query.select, system=query.system, hidden=query.hidden
+    )
+    read = AllRead(same_connection, read_query, page=query.page)
     events = read.begin()
     scanned = max(query.after, read.scanned_to)
     is_selective = query.select is not None or query.hidden is False
     is_left_out = is_selective and not (events and events[-1].position == scanned)
-    found = reader.all("id_at", scanned) if is_left_out else []
-    return q.Examined(events, scanned, read.reach, read._page, found[0][0] if found else b"")  # pyright: ignore[reportPrivateUsage]
+    rows = reader.all("id_at", scanned) if is_left_out else []
+    return q.Examined(events, scanned, read.reach, read._page, rows[0][0] if rows else b"")  # pyright: ignore[reportPrivateUsage]

@@ -50,20 +50,20 @@ class SqlSource(Protocol):
     readers: ReaderPool
 
     def ask(self, question: Callable[[Reader], int]) -> int:
-        """Call a question with a read connection."""
+        """Run a query on a read connection."""
         ...
 
 
 def run_sql(store: SqlSource, query: Sql, timeout_s: float, going: Callable[[], None]) -> SqlResult:
     """Return the result of a statement. `going` is called regularly, and may raise to cancel."""
     sql, parameters = check_statement(query.sql, query.parameters)
-    end = time.monotonic() + timeout_s
+    deadline = time.monotonic() + timeout_s
 
-    def check_wanted() -> None:
+    def check_cancelled() -> None:
         going()
         if store.ended is not None:
             raise store.ended
-        if time.monotonic() > end:
+        if time.monotonic() > deadline:
             raise DeadlineExceeded(
                 "The deadline passed before the statement finished. Try again with a longer "
                 "timeout."
@@ -73,9 +73,9 @@ def run_sql(store: SqlSource, query: Sql, timeout_s: float, going: Callable[[], 
         path, identity = os.fsencode(store.path), {"incarnation": store.incarnation}
         material = None if key is None else key.material
         request = sandbox.Request(path, material, identity, sql, parameters, limits.SQL_CPU_MAX_S)
-        return _in_child(request, check_wanted)
+        return _run_in_child(request, check_cancelled)
 
-    check_wanted()
+    check_cancelled()
     store.ask(head)  # opens the file, which recovers its log or repairs it if necessary
     try:
         return cipher.opened(store.path, store.readers.keys, run)
@@ -86,11 +86,11 @@ def run_sql(store: SqlSource, query: Sql, timeout_s: float, going: Callable[[], 
         raise
 
 
-def _in_child(request: sandbox.Request, check_wanted: Callable[[], None]) -> SqlResult:
+def _run_in_child(request: sandbox.Request, check_cancelled: Callable[[], None]) -> SqlResult:
     encoded = msgspec.msgpack.encode(request)  # sent through a pipe, because it may hold a key
     with _start(len(encoded)) as child:
         try:
-            output, errors = _exchange(child, encoded, check_wanted)
+            output, errors = _exchange(child, encoded, check_cancelled)
         finally:
             child.kill()
             child.wait()
@@ -136,7 +136,7 @@ def _start(request_bytes: int) -> "subprocess.Popen[bytes]":
 
 
 def _exchange(
-    child: "subprocess.Popen[bytes]", request: bytes, check_wanted: Callable[[], None]
+    child: "subprocess.Popen[bytes]", request: bytes, check_cancelled: Callable[[], None]
 ) -> tuple[bytes, bytes]:
     """Send the request, and return the child's stdout and stderr once it has ended."""
     with suppress(BrokenPipeError):  # the child has ended, and its status says why
@@ -146,4 +146,4 @@ def _exchange(
         try:
             return child.communicate(timeout=_POLL_S)
         except subprocess.TimeoutExpired:
-            check_wanted()
+            check_cancelled()

@@ -1,4 +1,4 @@
-"""The settings and figures of persistent subscriptions."""
+"""The settings and statistics of persistent subscriptions."""
 
 from datetime import timedelta
 
@@ -37,28 +37,28 @@ def to_consume(reader: Reader, name: str) -> q.SubscriptionRow:
 
 
 def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionInfo:
-    """The settings and figures of a subscription. Call it in the transaction that read the row."""
-    number, select, kept, cursor = row
+    """Return a subscription's settings and statistics, in the transaction that read `row`."""
+    number, select, rules, cursor = row
     in_flight, consumers, due = reader.all("subscription_holders", number)[0]
     parked = reader.all("subscription_parked", number)[0][0]
     queued = reader.all("subscription_queued", number)[0][0]
-    if parked and kept.parks_streams:  # later events of the stream wait for the parked one
+    if parked and rules.parks_streams:  # later events of the stream wait for the parked one
         queued -= reader.all("subscription_barred", number)[0][0]
     deferred = reader.all("subscription_deferred", number)[0][0]
     until = reader.all("next_deferred", number)[0][0] if deferred else None
     return SubscriptionInfo(
         name=name,
         select=select,
-        settings=settings_of(kept),
+        settings=settings_of(rules),
         position=cursor,
         lag=max(0, head(reader) - cursor) + queued,
         in_flight=in_flight,
         parked=parked,
         consumers=consumers,
-        oldest_unacked=None if due is None else to_datetime(due - kept.ack_timeout),
+        oldest_unacked=None if due is None else to_datetime(due - rules.ack_timeout),
         deferred=deferred,
         next_deferred=None if until is None else to_datetime(until),
-        custom=decode_json(kept.custom, "custom") if kept.custom else {},
+        custom=decode_json(rules.custom, "custom") if rules.custom else {},
     )
 
 
@@ -74,17 +74,17 @@ def settings_of(kept: Kept) -> SubscriptionSettings:
 
 
 def subscription(reader: Reader, name: str) -> SubscriptionInfo:
-    """The settings and figures of a subscription; raises SubscriptionNotFound."""
+    """The settings and statistics of a subscription; raises SubscriptionNotFound."""
     with reader.transaction():
         return describe(reader, name, subscription_row(reader, name))
 
 
 def subscriptions(reader: Reader) -> list[SubscriptionInfo]:
     """All subscriptions by name, without those that are deleted meanwhile."""
-    found: list[SubscriptionInfo] = []
+    infos: list[SubscriptionInfo] = []
     for (name,) in reader.all("subscription_names"):
         try:
-            found.append(subscription(reader, name))
+            infos.append(subscription(reader, name))
         except SubscriptionNotFound:
             continue
-    return found
+    return infos

@@ -3,7 +3,7 @@
 It is the only caller of the machine.
 
 Invariants:
-- No outcome is given out before its COMMIT.
+- No outcome is returned before its COMMIT.
 - No entry is applied twice.
 - No cache survives a rollback.
 """
@@ -52,17 +52,17 @@ from pyesdb.store.reader import Reader
 from pyesdb.telemetry import clock as machine_clock
 from pyesdb.telemetry.log import logger
 
-_LOG_GROWN = files.LOG_PAGES * 4096
-"""Size at about which a checkpoint lets SQLite begin the log again, in the same file."""
-_FEW_BYTES = 64 << 10
-"""What a COMMIT of a single append adds to the log at most, usually."""
+_FULL_LOG_BYTES = files.LOG_PAGES * 4096
+"""The approximate size at which a checkpoint lets SQLite reuse the log from its start."""
+_SMALL_COMMIT_BYTES = 64 << 10
+"""The usual upper bound of the log bytes that a COMMIT of a single append adds."""
 LOG_CHECK_S = 1.0
 """How often the write-ahead log is checked after a COMMIT, while locks keep programs from
 deleting it."""
 
 
 class Control(NamedTuple):
-    """What the catalog says of a store: its settings, their revision, and whether it is frozen."""
+    """A store's record in the catalog: its settings, their revision, and whether it is frozen."""
 
     revision: int
     settings: dict[str, Any]
@@ -108,18 +108,18 @@ class Applier:
         self._keys = keys
         self._incarnation = incarnation
         self.durability = durability
-        """A change holds from the next entry on."""
+        """A change takes effect with the next entry."""
         self.synced = True
         """False if the write-ahead log may have COMMITs that were not synced."""
         self.control: Control | None = None
-        """What must be recorded in the file before the next command."""
+        """The settings that must be recorded in the file before the next command."""
         self.machine = files.MACHINE
         """The machine version of the file, as far as it was read. Kept while it is closed."""
         self.catalog: Applier | None = None
-        """In a cluster: that of the catalog, whose machine version this store must follow."""
+        """In a cluster, the catalog's applier. This store must follow its machine version."""
         self.least_machine = files.MACHINE
         """The machine version that this store must follow if `catalog` is None."""
-        self._opened_with = durability
+        self._durability_in_effect = durability
         self._connection: files.Connection | None = None
         self._tx: Tx | None = None
         self._last_meta: dict[str, Any] = {}
@@ -136,7 +136,7 @@ class Applier:
         """The size of the log before the last COMMIT, with the zeros at its end."""
         self._zeros_end = 0
         """The connection's count of written pages at which the log's zeros are used up."""
-        self._log_due = self._log_check_s = 0.0
+        self._next_log_check = self._log_check_s = 0.0
         """When to check the write-ahead log again (monotonic seconds), and the interval."""
         self.on_new_log: Callable[[], None] = lambda: None
         """Called when the connections of this process must be opened again."""
@@ -226,12 +226,12 @@ class Applier:
         try:
             return self._begin()
         except Corrupt:
-            if not self._repaired():
+            if not self._try_repair():
                 raise
         return self._begin()
 
-    def _repaired(self) -> bool:
-        """Whether a file that was found damaged could be repaired."""
+    def _try_repair(self) -> bool:
+        """Close the damaged file and try to repair it; returns whether that succeeded."""
         from pyesdb.store.checking.repair import repaired  # rarely needed
 
         self.close()
@@ -240,8 +240,8 @@ class Applier:
     def _begin(self) -> tuple[int, int]:
         connection = self._connection
         if connection is not None and (
-            self._found_inode() != self._inode
-            or self._opened_with != self.durability
+            self._stat_inode() != self._inode
+            or self._durability_in_effect != self.durability
             or self.must_reopen
         ):
             self.close()
@@ -273,32 +273,32 @@ class Applier:
         return tx.state.seq, tx.state.clock
 
     def _first_tx(self, connection: files.Connection) -> Tx:
-        """The machine on a file just opened; raises MovedError for another store's history."""
+        """Load the machine of a newly opened file. Raises MovedError if it is another store's."""
         tx = Tx(connection)
         tx.parameters_max = self.sizes.parameters
-        other = self._database not in (None, tx.meta.get("database"))
-        if other or self._incarnation not in (None, tx.meta["incarnation"]):
+        is_other_database = self._database not in (None, tx.meta.get("database"))
+        if is_other_database or self._incarnation not in (None, tx.meta["incarnation"]):
             self.close()
             raise MovedError
         return tx
 
-    def _found_inode(self) -> tuple[int, int]:
+    def _stat_inode(self) -> tuple[int, int]:
         try:
-            found = os.stat(self._name)
+            stat = os.stat(self._name)
         except FileNotFoundError:
             raise MovedError from None
         except OSError as error:
             raise translate(error, self._path) from error
-        return found.st_dev, found.st_ino
+        return stat.st_dev, stat.st_ino
 
     def is_in_place(self) -> bool:
         """Whether the file at the store's path is the one that was opened last."""
         try:
-            return self._found_inode() == self._inode
+            return self._stat_inode() == self._inode
         except (MovedError, PyesdbError):
             return False
 
-    def _found_log(self) -> int:
+    def _stat_log_inode(self) -> int:
         """The inode of the write-ahead log beside the file; 0 if there is none."""
         try:
             return os.stat(self._log_name).st_ino
@@ -311,9 +311,9 @@ class Applier:
         Runs before the calls are answered. To check after each COMMIT would cost 5 % of an append
         that is not synced; `descriptor_locks` make that unnecessary.
         """
-        if self._found_log() != self._log_inode:
+        if self._stat_log_inode() != self._log_inode:
             self._save_log(connection)
-        self._log_due = time.monotonic() + self._log_check_s
+        self._next_log_check = time.monotonic() + self._log_check_s
 
     def _save_log(self, connection: files.Connection) -> None:
         """Save a write-ahead log that was deleted while this connection still has it open.
@@ -323,7 +323,7 @@ class Applier:
         process has already begun another log.
         """
         busy = 1
-        if not self._found_log():
+        if not self._stat_log_inode():
             with suppress(*FAILURES):
                 busy = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()[0][0]
         if busy:
@@ -339,28 +339,28 @@ class Applier:
         self.on_new_log()
 
     def _open(self) -> files.Connection:
-        inode = self._found_inode()
+        inode = self._stat_inode()
         self._on_open()
-        self._opened_with = self.durability
+        self._durability_in_effect = self.durability
         self._connection = files.open_writer(
-            self._path, durability=self._opened_with, keys=self._keys
+            self._path, durability=self._durability_in_effect, keys=self._keys
         )
         self._connection.held()
         try:
             self._on_open()  # again: it may have been counted as closed since the first call
             self._inode = inode
-            if self._found_inode() != inode:
+            if self._stat_inode() != inode:
                 raise MovedError
             with typed_errors(self._path):
                 files.ensure_log(self._connection, self._path)
-            if self.synced and self._opened_with == "fsync":
+            if self.synced and self._durability_in_effect == "fsync":
                 tail.check(self._connection, self._path)
-            if self._opened_with == "fsync":
+            if self._durability_in_effect == "fsync":
                 tail.write_again(self._connection, self._path)
             # these locks stop SQLite programs; a log deleted with `rm` is still open here
             self._log_check_s = LOG_CHECK_S if self._connection.hold() else 0.0
-            self._log_inode, self.must_reopen = self._found_log(), False
-            self._log_grows, self._zeros_end = self._opened_with == "fsync", 0
+            self._log_inode, self.must_reopen = self._stat_log_inode(), False
+            self._log_grows, self._zeros_end = self._durability_in_effect == "fsync", 0
             self._sizes_in_effect, self.must_resize = LARGE, True
         except BaseException:
             self.close()
@@ -369,14 +369,14 @@ class Applier:
 
     @property
     def owes(self) -> bool:
-        """Whether large work of an earlier entry is left to do (`machine.tidy`)."""
+        """Whether an earlier entry has left incremental work to do (`machine.tidy`)."""
         return self._tx is not None and bool(self._tx.todo)
 
     @property
     def next_machine(self) -> int:
         """The machine version under which the next command is applied."""
-        wanted = self.least_machine if self.catalog is None else self.catalog.machine
-        return max(self.machine, wanted)
+        required_version = self.least_machine if self.catalog is None else self.catalog.machine
+        return max(self.machine, required_version)
 
     @property
     def defers(self) -> bool:
@@ -386,34 +386,34 @@ class Applier:
     def due(self) -> list[Command]:
         """Commands that must precede all others: an upgrade, and what changed in the catalog.
 
-        Also known while the file is closed, because it may close while a batch waits to be sent.
+        This also works while the file is closed, because it may close while a batch waits.
         """
-        wanted, meta = self.control, self._meta
+        control, meta = self.control, self._meta
         if not meta:
             return []
-        found: list[Command] = []
+        commands: list[Command] = []
         machine = self.next_machine
         if meta["machine"] < machine:
-            found.append(required(RaiseMachine, store_in(meta), machine, machine))
-        if wanted is not None and wanted.revision > meta.get("revision", 0):
-            found.append(required(Configure, store_in(meta), wanted.revision, *wanted))
-        return found
+            commands.append(required(RaiseMachine, store_in(meta), machine, machine))
+        if control is not None and control.revision > meta.get("revision", 0):
+            commands.append(required(Configure, store_in(meta), control.revision, *control))
+        return commands
 
     @property
     def needs_entry(self) -> bool:
         """Whether a change in the catalog cannot wait for the next write: a freeze, or an index."""
-        wanted, tx = self.control, self._tx
-        if wanted is None or tx is None or wanted.revision <= tx.meta.get("revision", 0):
+        control, tx = self.control, self._tx
+        if control is None or tx is None or control.revision <= tx.meta.get("revision", 0):
             return False
-        indexed = tuple(wanted.settings.get("indexed_payload") or ())
-        return wanted.frozen != tx.frozen or indexed != tx.settings.indexed_payload
+        indexed = tuple(control.settings.get("indexed_payload") or ())
+        return control.frozen != tx.frozen or indexed != tx.settings.indexed_payload
 
     def adopt(self, connection: files.Connection) -> None:
         """Use a connection that is already open."""
-        self._connection, self._inode = connection, self._found_inode()
+        self._connection, self._inode = connection, self._stat_inode()
 
     def commit(self, commands: list[Command]) -> tuple[Entry, list[Outcome]]:
-        """Make the next entry of the commands, apply it and commit it. The file is the log.
+        """Apply and commit the commands as the next entry of a store without a shared log.
 
         Returns the entry, and the outcomes of its commands. Commands that the catalog requires may
         come before the given ones.
@@ -424,13 +424,13 @@ class Applier:
         return entry, outcomes
 
     def prepare(self, commands: list[Command]) -> tuple[Entry, list[Outcome]]:
-        """Do all of `commit` that precedes COMMIT. `complete`, or its two halves, must follow.
+        """Run `commit` up to its COMMIT. `complete`, or `run_commit` and `publish`, must follow.
 
         The caller is `in_sqlite` until the transaction has ended.
         """
         last, clock = self.begin()
         time = machine_clock.source() // 1000
-        if time < clock or self.log_clock.since is not None:  # the machine's clock was set back
+        if time < clock or self.log_clock.since is not None:  # the system's clock was set back
             time = self.log_clock.after(clock)
         if due := self.due():
             commands = [*due, *commands]
@@ -467,7 +467,7 @@ class Applier:
         try:
             return self._apply(entry)
         except Corrupt:
-            if not self._repaired():
+            if not self._try_repair():
                 raise
         if self._begin()[0] + 1 != entry.seq:
             self.rollback()
@@ -475,7 +475,7 @@ class Applier:
         return self._apply(entry)
 
     def deliver_together(self, entries: Sequence[Entry]) -> list[Outcome]:
-        """Apply entries in one transaction. Only for a draft, which is discarded if this fails."""
+        """Apply entries in one transaction. Only for a staging file, which a failure discards."""
         with in_sqlite():
             return self._deliver_together(entries)
 
@@ -500,9 +500,9 @@ class Applier:
         try:
             outcomes = apply(tx, entry)
         except FAILURES as error:
-            found = translate(error, self._path, system_errno(connection))
+            translated = translate(error, self._path, system_errno(connection))
             self.rollback()
-            raise found from error
+            raise translated from error
         except BaseException:
             self.rollback()
             raise
@@ -516,25 +516,29 @@ class Applier:
         self.publish(entry)
 
     def run_commit(self) -> None:
-        """The first half of `complete`: run COMMIT. Any thread may call this."""
+        """The first half of `complete`: run COMMIT. Any thread may call this.
+
+        After a failed fsync, SQLite may still recover the entry. A full disk leaves no such doubt:
+        with power-safe overwrite, its VFS's default, SQLite writes nothing after the commit frame.
+        """
         connection = self._connection
         if connection is None or self._tx is None:
             raise Internal("an entry was committed outside a transaction")
         try:
             connection.execute("COMMIT")
         except FAILURES as error:
-            found = translate(error, self._path, system_errno(connection))
-            if isinstance(found, DiskFull):  # the commit frame was not written: nothing is stored
+            translated = translate(error, self._path, system_errno(connection))
+            if isinstance(translated, DiskFull):  # no commit frame was written: nothing is stored
                 self.rollback()
-                raise found from error
-            raise CommitInDoubtError(str(error), found) from error
+                raise translated from error
+            raise CommitInDoubtError(str(error), translated) from error
 
     def publish(self, entry: Entry) -> None:
         """The second half of `complete`: check the log, and notify the waiters."""
         connection, tx = self._connection, self._tx
         if connection is None or tx is None:
             raise Internal("the store's file was closed during a commit")
-        if self._log_inode and time.monotonic() >= self._log_due:
+        if self._log_inode and time.monotonic() >= self._next_log_check:
             self._check_log(connection)
         tx.publish()
         self.newest = entry.seq
@@ -549,21 +553,22 @@ class Applier:
                 head.notified = position
 
     def _write_zeros(self, pages_written: int) -> None:
-        """Before a COMMIT: make room in a young write-ahead log if the last one has used it up.
+        """Before a COMMIT, extend a growing write-ahead log with zeros if none are left.
 
-        Large COMMITs would use it up each time. The size is not read while zeros are left: after a
-        `stat`, Linux gives the next write a new timestamp, which the sync then has to write, too.
+        Large COMMITs get no zeros, because each would use them all. The size is not read while
+        zeros are left: after a `stat`, Linux gives the next write a new timestamp, which the sync
+        then has to write, too.
         """
         if pages_written < self._zeros_end:
             return
         try:
             size = os.stat(self._log_name).st_size
-            if size >= _LOG_GROWN:
+            if size >= _FULL_LOG_BYTES:
                 self._log_grows = False
             elif size != self._log_size:
-                few = 0 < size - self._log_size < _FEW_BYTES
-                self._log_size = tail.write_zeros(self._log_name, size) if few else size
-                self._zeros_end = pages_written + tail.ZERO_PAGES if few else 0
+                is_small = 0 < size - self._log_size < _SMALL_COMMIT_BYTES
+                self._log_size = tail.write_zeros(self._log_name, size) if is_small else size
+                self._zeros_end = pages_written + tail.ZERO_PAGES if is_small else 0
         except OSError:  # the disk is full, for example: COMMIT finds that out
             self._log_grows = False
 
@@ -597,7 +602,7 @@ class Applier:
         with in_sqlite():
             seq, clock = self.begin()
             barrier = with_digest(Barrier, uuid7_bytes())
-            entry = Entry(seq + 1, clock, [_copy(barrier, clock)])
+            entry = Entry(seq + 1, clock, [_with_expiry(barrier, clock)])
             try:
                 self._apply(entry)
                 self.complete(entry)
@@ -617,8 +622,8 @@ class Applier:
         from pyesdb.machine import deduplication
 
         with typed_errors(self._path), in_sqlite():
-            known = deduplication.load(self._tx, [command.id for command in commands])
-        return {command.id: deduplication.recall(known, command) for command in commands}
+            records = deduplication.load(self._tx, [command.id for command in commands])
+        return {command.id: deduplication.recall(records, command) for command in commands}
 
     # -- memory
 
@@ -652,7 +657,7 @@ class Applier:
                 f"wal_autocheckpoint={sizes.log_pages}",
                 f"journal_size_limit={sizes.log_bytes}",
             )
-            self._log_grows = sizes is LARGE and self._opened_with == "fsync"
+            self._log_grows = sizes is LARGE and self._durability_in_effect == "fsync"
             self._sizes_in_effect = sizes
         connection.measure_statements(always=sizes is LARGE)
         if self._tx is not None:
@@ -679,7 +684,7 @@ class Applier:
         A log that was deleted or replaced must not be moved into the file.
         """
         connection = self._intact_connection()
-        if connection is not None and self._found_log() == self._log_inode:
+        if connection is not None and self._stat_log_inode() == self._log_inode:
             with suppress(*FAILURES):  # `close` tries again
                 connection.empty_log()
 
@@ -702,5 +707,5 @@ class Applier:
             connection.released()
 
 
-def _copy(command: Barrier, clock: int) -> Barrier:
+def _with_expiry(command: Barrier, clock: int) -> Barrier:
     return Barrier(command.id, command.digest, clock + EXPIRES_US)

@@ -42,7 +42,7 @@ class WriteBatch:
         self._on_applied = on_applied
         self._uncommitted: Applied | None = None
         self.swept: Applied | Exception | None = None
-        """What a sweep has left for `commit`: a committed entry, or the error that it met."""
+        """The result of a sweep, which `commit` handles: a committed entry, or an error."""
 
     def prepare(self, wake: Wake) -> None:
         """In a sweep: do all that precedes COMMIT.
@@ -129,7 +129,7 @@ class WriteBatch:
                 applier.publish(entry)
         finally:
             self._lock.release(applier)
-            if applier.sizes is SMALL:  # a descriptor is worth more than the time to open it
+            if applier.sizes is SMALL:  # saving a descriptor is worth the time to reopen it
                 self._lock.close_if_unused()
         self._on_applied(entry)
         # commands that the catalog requires come before those of the calls
@@ -147,9 +147,9 @@ class WriteBatch:
         """Answer calls by command id."""
         settled: list[PendingCall] = []
         for call in self.calls:
-            found = answers.get(call.command.id)
-            if found is not None and call.state is not DONE:
-                call.outcome = found
+            outcome = answers.get(call.command.id)
+            if outcome is not None and call.state is not DONE:
+                call.outcome = outcome
                 call.state = DONE
                 settled.append(call)
         wake_all(settled)
@@ -168,12 +168,12 @@ class WriteBatch:
     def _answer_from_records(self, cause: CommitInDoubtError) -> None:
         """After a COMMIT that failed: commit another entry, then answer what is recorded."""
         try:
-            found = self._applier.recorded([call.command for call in self.calls])
+            outcomes = self._applier.recorded([call.command for call in self.calls])
         except (PyesdbError, MovedError) as error:
             for call in list(self.calls):
                 self.fail(outcome_unknown(call, f"{cause}; {error}"), call)
             return
-        self._answer(_first_answers(found))
+        self._answer(_first_answers(outcomes))
         self.fail(cause.error)
 
     def recover(self) -> None:
@@ -193,11 +193,11 @@ class WriteBatch:
         self._lock.release(self._applier)
 
 
-def _first_answers(found: dict[bytes, Outcome | None]) -> dict[bytes, Outcome]:
-    """Recorded outcomes without the mark of a duplicate: their calls have had no answer yet."""
+def _first_answers(outcomes: dict[bytes, Outcome | None]) -> dict[bytes, Outcome]:
+    """Clear the duplicate flag of recorded outcomes, because their calls had no answer yet."""
     return {
         id_: Appended(outcome.results, outcome.many) if isinstance(outcome, Appended) else outcome
-        for id_, outcome in found.items()
+        for id_, outcome in outcomes.items()
         if outcome is not None
     }
 
@@ -214,6 +214,6 @@ def moved_error(on_moved: Callable[[], PyesdbError]) -> PyesdbError:
 
 def internal(error: BaseException) -> Internal:
     """The error that reports a defect of pyesdb."""
-    found = Internal(f"{type(error).__name__}: {error}: nothing was stored; please report this")
-    found.__cause__ = error
-    return found
+    defect = Internal(f"{type(error).__name__}: {error}: nothing was stored; please report this")
+    defect.__cause__ = error
+    return defect

@@ -104,20 +104,20 @@ class WaitingCalls:
         self._blocked += 1  # an interrupt may leave it too high, which costs needless wake-ups
         try:
             while self.full():
-                left = deadline - time.monotonic()
-                if left <= 0 or not self._space.wait(left):
+                remaining_s = deadline - time.monotonic()
+                if remaining_s <= 0 or not self._space.wait(remaining_s):
                     raise self.deadline_exceeded("the store's queue is full")
                 if self._closed is not None:
                     raise self._closed
         finally:
             self._blocked -= 1
 
-    async def _wait_for_space_on(self, loop: AbstractEventLoop, end: float) -> None:
-        """Do the same without blocking the loop; `end` is by its clock."""
+    async def _wait_for_space_on(self, loop: AbstractEventLoop, deadline: float) -> None:
+        """Like `_wait_for_space`, without blocking. `deadline` uses the loop's clock."""
         from asyncio import sleep
 
         while self.full():
-            if loop.time() >= end:
+            if loop.time() >= deadline:
                 raise self.deadline_exceeded("the store's queue is full")
             await sleep(POLL_S)
 
@@ -130,12 +130,12 @@ class WaitingCalls:
 
     def _deadlines_on(self, loop: AbstractEventLoop) -> LoopDeadlines[AsyncCall]:
         """The deadlines of `loop`, which runs on this thread. Forgets closed loops."""
-        found = self._deadlines.get(loop)
-        if found is None:
+        deadlines = self._deadlines.get(loop)
+        if deadlines is None:
             for other in [other for other in list(self._deadlines) if other.is_closed()]:
                 self._deadlines.pop(other, None)
-            found = self._deadlines[loop] = LoopDeadlines(loop, self._deadline_passed)
-        return found
+            deadlines = self._deadlines[loop] = LoopDeadlines(loop, self._deadline_passed)
+        return deadlines
 
     def _deadline_passed(self, call: AsyncCall) -> float | None:
         """Handle the deadline of a call. Returns a later moment to be called again, or None.
@@ -202,7 +202,7 @@ class WaitingCalls:
 
 
 class Handover:
-    """Leadership on its way from `owner` to another thread, which claims it."""
+    """A transfer of leadership from `owner` to another thread, which must claim it."""
 
     __slots__ = ("owner",)
 
@@ -211,7 +211,7 @@ class Handover:
 
 
 class Pause:
-    """Stands for the thread that runs an action in `WriteQueue.run_if_idle`."""
+    """Identifies the thread that runs an action in `WriteQueue.run_if_idle`."""
 
     def __init__(self) -> None:
         self.thread = threading.get_ident()
@@ -220,7 +220,7 @@ class Pause:
 class WriteQueue(WaitingCalls):
     """The write queue of one store.
 
-    `on_moved()` gives the error for a store whose file is no longer there. `on_applied(entry)` is
+    `on_moved()` returns the error for a store whose file is no longer there. `on_applied(entry)` is
     called after its COMMIT and before its calls are answered.
     """
 
@@ -242,12 +242,12 @@ class WriteQueue(WaitingCalls):
         self._applier = applier
         applier.least_machine = MACHINE_VERSION  # no other node has to agree
         self._lock = lock
-        """Which process may write. The applier is its owner."""
+        """Decides which process may write. The applier is the lock's owner."""
         self._pool = pool
         self._batch = WriteBatch(applier, lock, on_moved, on_applied)
         self.pace: Callable[[], int] = lambda: limits.BATCH_EVENTS_MAX
-        """Called on a thread of the pool before each batch outside a sweep: how many events the
-        batch may have. It may wait for a moment."""
+        """Returns the maximum number of events in the next batch. A pool thread calls it before
+        each batch outside a sweep. It may block briefly."""
         self._leader: object = None
         """A SyncCall, a Handover, _WORKER, _LOCK_WAITER, or None when the queue is idle."""
 
@@ -281,17 +281,17 @@ class WriteQueue(WaitingCalls):
     async def submit_async(
         self, command: Command, timeout_s: float, loop: AbstractEventLoop
     ) -> Outcome:
-        """Do the same without blocking `loop`, the running one.
+        """Like `submit`, without blocking the running `loop`.
 
         Cancelling withdraws the call if it is still queued.
         """
-        end = loop.time() + timeout_s
+        deadline = loop.time() + timeout_s
         if self.full():
-            await self._wait_for_space_on(loop, end)
+            await self._wait_for_space_on(loop, deadline)
         call = AsyncCall(command, loop)
         deadlines = self._deadlines_on(loop)
         try:
-            deadlines.add(call, end)
+            deadlines.add(call, deadline)
             if (handover := self._enqueue_nowait(call)) is not None:
                 # after the tasks that are ready now, so that their calls share the commit
                 loop.call_soon(self._dispatch, handover)
@@ -324,7 +324,7 @@ class WriteQueue(WaitingCalls):
             raise
 
     def _enqueue_nowait(self, call: PendingCall) -> Handover | None:
-        """Queue a call whose caller never leads; returns leadership if the pool must take it."""
+        """Queue a call whose caller never leads; returns a handover if the pool must lead."""
         with self._mutex:
             if self._closed is not None:
                 raise self._closed
@@ -371,10 +371,10 @@ class WriteQueue(WaitingCalls):
         else:
             self._finish_handover(call)
 
-    def _finish_handover(self, former: object) -> None:
-        """Complete a handover that `former` may have left halfway."""
+    def _finish_handover(self, previous_leader: object) -> None:
+        """Complete a handover that `previous_leader` may have left halfway."""
         leader = self._leader
-        if isinstance(leader, Handover) and leader.owner is former:
+        if isinstance(leader, Handover) and leader.owner is previous_leader:
             run_on_thread(self._claim_and_lead, leader)
         elif isinstance(leader, SyncCall):
             leader.wake()
@@ -384,17 +384,17 @@ class WriteQueue(WaitingCalls):
 
         Calls that arrive meanwhile wait until it ends.
         """
-        own = Pause()
-        handover = Handover(own)  # so another thread can claim leadership after an interrupt
+        pause = Pause()
+        handover = Handover(pause)  # so another thread can claim leadership after an interrupt
         try:
             with self._mutex:
                 if self._leader is not None or self._queued or self._closed is not None:
                     return False
                 self._leader = handover
             action()
-            self._hand_over(own)
+            self._hand_over(pause)
         except BaseException:
-            run_despite_signals(lambda: self._finish_handover(own))
+            run_despite_signals(lambda: self._finish_handover(pause))
             raise
         return True
 
@@ -408,25 +408,25 @@ class WriteQueue(WaitingCalls):
 
     # -- leading
 
-    def _lead(self, own: PendingCall) -> None:
+    def _lead(self, own_call: PendingCall) -> None:
         """Commit batches until the caller's own call is settled, then pass leadership on."""
         for _ in range(_BATCHES_MAX):
             if not self._fill_batch():
                 # the lock file may be held for callers that have left
                 self._lock.release(self._applier)
                 break
-            if not self._commit_batch(own):
+            if not self._commit_batch(own_call):
                 return  # the lock waiter leads now
-            if own.state in (DONE, WITHDRAWN):
+            if own_call.state in (DONE, WITHDRAWN):
                 break
-        self._hand_over(own)
+        self._hand_over(own_call)
 
     def _lead_on_worker(self, batches: int = _BATCHES_MAX) -> None:
         """Lead on a thread that has no call of its own. Leadership is passed on in every case."""
         self._dispatch(self._lead_batches(batches))
 
     def _lead_batches(self, batches: int = _BATCHES_MAX) -> Handover | None:
-        """Commit batches as _WORKER; returns leadership if the pool must take it."""
+        """Commit batches as _WORKER; returns a handover if the pool must lead."""
         try:
             for _ in range(batches):
                 if self._batch.swept is None and not self._fill_batch(self.pace()):
@@ -482,9 +482,9 @@ class WriteQueue(WaitingCalls):
 
     def _wait_for_lock_here(self) -> None:
         """Wait briefly for the lock file on this thread, because no other can be started."""
-        end = time.monotonic() + _LOCK_TIMEOUT_S
+        deadline = time.monotonic() + _LOCK_TIMEOUT_S
         while not self._lock.try_acquire(self._applier):
-            if time.monotonic() >= end:
+            if time.monotonic() >= deadline:
                 return self._fail_queued(self.deadline_exceeded())
             time.sleep(POLL_S)
         return None
@@ -506,7 +506,7 @@ class WriteQueue(WaitingCalls):
             self._dispatch(handover)
 
     def _next_leader(self, leader: object) -> Handover | None:
-        """Let the next queued caller lead; returns leadership if the pool must take it.
+        """Let the next queued caller lead; returns a handover if the pool must lead.
 
         The pool leads for callers that do not block on a thread. An empty queue has no leader.
         """
@@ -514,18 +514,18 @@ class WriteQueue(WaitingCalls):
         with self._mutex:
             while self._queued and self._queued[0].state is not QUEUED:
                 self._queued_bytes -= self._queued.popleft().bytes
-            following = self._queued[0] if self._queued else None
-            if isinstance(following, SyncCall):
-                self._leader = following
-                following.wake()
-            elif following is not None:
+            next_call = self._queued[0] if self._queued else None
+            if isinstance(next_call, SyncCall):
+                self._leader = next_call
+                next_call.wake()
+            elif next_call is not None:
                 self._leader = handover = Handover(leader)
             else:
                 self._leader = None
         return handover
 
     def _dispatch(self, handover: Handover | None) -> None:
-        """Let a pool thread claim leadership; if none can be had, lead here until it is idle."""
+        """Pass leadership to the pool. If it has no thread, lead here until the queue is idle."""
         while handover and not self._pool.submit(self._turn(handover)):
             handover = self._lead_batches() if self._claim(handover, _WORKER) else None
 
@@ -534,9 +534,9 @@ class WriteQueue(WaitingCalls):
         return Turn(lead, self._is_small, prepare)
 
     def _is_small(self) -> bool:
-        """Whether the queued calls are few, and the file need not be opened for them."""
-        few = len(self._queued) <= _SMALL_CALLS and self._queued_bytes <= _SMALL_BYTES
-        return few and self._applier.open
+        """Whether the store may join a sweep: its file is open, and its queue is short."""
+        is_short = len(self._queued) <= _SMALL_CALLS and self._queued_bytes <= _SMALL_BYTES
+        return is_short and self._applier.open
 
     def _prepare(self, handover: Handover, wake: Wake) -> Prepared | None:
         """In a sweep: claim leadership and prepare one batch."""
@@ -586,7 +586,7 @@ class WriteQueue(WaitingCalls):
         self._requeue()
         self._lead_on_worker()
 
-    # -- the end
+    # -- closing
 
     def close(self, error: PyesdbError) -> None:
         """Refuse new and queued commands with `error`, and finish those in flight."""

@@ -114,7 +114,7 @@ Wake = Callable[[list[PendingCall]], None]
 
 
 def wake_all(calls: list[PendingCall]) -> None:
-    """Wake the callers of settled calls: one call per event loop, and per connection."""
+    """Wake the callers of settled calls, with one wake-up per event loop and per connection."""
     by_loop: dict[AbstractEventLoop, list[AsyncCall]] = {}
     by_client: dict[Callable[[list[Any]], None], list[RemoteCall]] = {}
     for call in calls:
@@ -126,9 +126,9 @@ def wake_all(calls: list[PendingCall]) -> None:
             call.wake()
     for on_done, answered in by_client.items():
         on_done(answered)
-    for loop, found in by_loop.items():
+    for loop, loop_calls in by_loop.items():
         try:
-            loop.call_soon_threadsafe(_resolve, found)
+            loop.call_soon_threadsafe(_resolve, loop_calls)
         except RuntimeError:
             pass  # the loop is closed, and so are its tasks
 
@@ -166,7 +166,7 @@ GRACE_S = 5.0
 """How long after its deadline a call may still wait for a commit that has begun."""
 
 POLL_S = 0.005
-"""How often a caller polls for what sends no signal, such as space in a full queue."""
+"""The interval for polling a condition that has no signal, such as space in a full queue."""
 
 
 class LoopDeadlines(Generic[K]):
@@ -179,41 +179,41 @@ class LoopDeadlines(Generic[K]):
     def __init__(self, loop: AbstractEventLoop, on_deadline: Callable[[K], float | None]) -> None:
         self._loop = loop
         self._on_deadline = on_deadline
-        self._ends: dict[K, float] = {}
+        self._deadline_by_call: dict[K, float] = {}
         self._timer: TimerHandle | None = None
-        self._armed = inf
+        self._fires_at = inf
         """When the timer fires. Kept here, because not every loop's handles have `when()`."""
 
     def add(self, call: K, end: float) -> None:
         """Add a call with its deadline by the loop's clock."""
-        self._ends[call] = end
-        if end < self._armed:
+        self._deadline_by_call[call] = end
+        if end < self._fires_at:
             self._arm(end)
 
     def discard(self, call: K) -> None:
         """Forget a call."""
-        self._ends.pop(call, None)
+        self._deadline_by_call.pop(call, None)
 
     def _arm(self, end: float) -> None:
-        """Replace the timer. An interrupt in here leaves one too many, never none."""
-        former = self._timer
+        """Replace the timer. An interrupt may leave an extra timer, but always leaves one."""
+        previous_timer = self._timer
         self._timer = self._loop.call_at(end, self._check)
-        self._armed = end
-        if former is not None:
-            former.cancel()
+        self._fires_at = end
+        if previous_timer is not None:
+            previous_timer.cancel()
 
     def _check(self) -> None:
         """Handle the deadlines that have passed, and set the timer to the next one."""
-        self._armed = inf
+        self._fires_at = inf
         try:
             now = self._loop.time()
-            for call, end in list(self._ends.items()):
+            for call, end in list(self._deadline_by_call.items()):
                 if end <= now:
-                    again = self._on_deadline(call)
-                    if again is None:
-                        self._ends.pop(call, None)
+                    next_deadline = self._on_deadline(call)
+                    if next_deadline is None:
+                        self._deadline_by_call.pop(call, None)
                     else:
-                        self._ends[call] = again
+                        self._deadline_by_call[call] = next_deadline
         finally:
-            if self._ends:
-                self._arm(min(self._ends.values()))
+            if self._deadline_by_call:
+                self._arm(min(self._deadline_by_call.values()))

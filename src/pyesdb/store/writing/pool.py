@@ -30,7 +30,7 @@ LEADERS = 2
 COMMITTERS = 8
 """Threads that run the COMMITs of a sweep. They mostly wait for the disk."""
 SWEEP_MIN, SWEEP_MAX = 4, 32
-"""How many stores a sweep has. With fewer, the additional changes of threads cost more than they
+"""How many stores a sweep has. With fewer, the additional thread switches cost more than they
 save. With more, the first store would hold its lock for too long."""
 PATIENCE_S = 0.02
 """How long the other leader waits for a sweep before it releases what the sweep holds."""
@@ -70,25 +70,29 @@ class _Sweep:
         self._prepared: deque[Prepared] = deque()
         self._committed: deque[Work] = deque()
         """The last steps of the stores whose COMMIT has ended."""
-        self._answered: list[PendingCall] = []
-        self._holds = True
+        self._held_calls: list[PendingCall] = []
+        self._holds_answers = True
         """False once the sweep has taken too long. No store then waits for the others."""
-        self._open = 1
+        self._open_count = 1
         """Transactions that have not ended, plus one while more may be prepared."""
         self._all_committed = threading.Event()
 
     def run(self, turns: Callable[[], Turn | None]) -> None:
-        """Commit the stores that `turns()` returns, until it returns None."""
+        """Commit the stores that `turns()` returns, until it returns None.
+
+        This is the one place that waits for other threads while `in_sqlite`. That is safe, because
+        a fork that cannot proceed lets all threads continue and tries again.
+        """
         with in_sqlite():  # no fork may happen between BEGIN and COMMIT
             try:
                 for _ in range(SWEEP_MAX):
                     if (turn := turns()) is None:
                         break
                     if (prepared := turn.prepare(self._hold)) is not None:
-                        self._count(1)
+                        self._add_to_open_count(1)
                         self._prepared.append(prepared)
             finally:
-                self._count(-1)
+                self._add_to_open_count(-1)
                 self._start_threads(len(self._prepared) - 1)
                 self._commit_prepared()
                 self._all_committed.wait()
@@ -113,23 +117,23 @@ class _Sweep:
     def _commit_prepared(self) -> None:
         """Run COMMITs until none is left. After `release`, also finish their stores at once."""
         while True:
-            if not self._holds:
+            if not self._holds_answers:
                 self._finish_committed()
-            if (prepared := _first_of(self._prepared)) is None:
+            if (prepared := _pop_first(self._prepared)) is None:
                 return
             _run_logged(prepared.commit)
             self._committed.append(prepared.finish)
-            self._count(-1)
+            self._add_to_open_count(-1)
 
     def _finish_committed(self) -> None:
-        while (finish := _first_of(self._committed)) is not None:
+        while (finish := _pop_first(self._committed)) is not None:
             with in_sqlite():
                 _run_logged(finish)
 
-    def _count(self, change: int) -> None:
+    def _add_to_open_count(self, change: int) -> None:
         with self._mutex:
-            self._open += change
-            if not self._open:
+            self._open_count += change
+            if not self._open_count:
                 self._all_committed.set()
 
     def _hold(self, calls: list[PendingCall]) -> None:
@@ -137,15 +141,15 @@ class _Sweep:
         others: list[PendingCall] = []
         with self._mutex:
             for call in calls:
-                held = self._holds and isinstance(call, (AsyncCall, RemoteCall))
-                (self._answered if held else others).append(call)
+                held = self._holds_answers and isinstance(call, (AsyncCall, RemoteCall))
+                (self._held_calls if held else others).append(call)
         if others:
             wake_all(others)
 
     def _deliver(self) -> None:
         with self._mutex:
-            self._holds = False
-            answered, self._answered = self._answered, []
+            self._holds_answers = False
+            answered, self._held_calls = self._held_calls, []
         wake_all(answered)
 
 
@@ -157,13 +161,13 @@ class WritePool:
         self._committers = ThreadPoolExecutor(COMMITTERS, thread_name_prefix="pyesdb-commit")
         self._mutex = new_lock()
         self._waiting: deque[Turn] = deque()
-        self._starting = 0
+        self._starting_leaders = 0
         """How many calls of `_lead` wait for a thread."""
         self._sweep: _Sweep | None = None
         """The sweep that the other leader waits for."""
 
     def run(self, work: Work) -> bool:
-        """Run a function on another thread; returns False if none can be had."""
+        """Run a function on another thread; returns False if no thread is available."""
         try:
             self._leaders.submit(work)
         except RuntimeError:  # the pool is shut down, but queued calls must be finished
@@ -171,21 +175,22 @@ class WritePool:
         return True
 
     def submit(self, turn: Turn) -> bool:
-        """Let a thread commit a store's calls; returns False if none can be had."""
+        """Let a thread commit a store's calls; returns False if no thread is available."""
         with self._mutex:
             # A leader works until no store waits, so only the first stores need to start one.
             # It starts before the store is added, in case a signal interrupts this thread.
-            if len(self._waiting) < LEADERS and self._starting < LEADERS:
+            if len(self._waiting) < LEADERS and self._starting_leaders < LEADERS:
                 if not self.run(self._lead):
                     return False
-                self._starting += 1
+                self._starting_leaders += 1
             self._waiting.append(turn)
         return True
 
     def _lead(self) -> None:
         """Commit stores in the order of their arrival, until none waits."""
         with self._mutex:
-            self._starting = max(0, self._starting - 1)  # a signal may have prevented the count
+            # a signal may have prevented the count
+            self._starting_leaders = max(0, self._starting_leaders - 1)
         while (work := self._next_work()) is not None:
             _run_logged(work)
 
@@ -237,7 +242,7 @@ def _run_logged(work: Work) -> None:
         logger.exception("committing the calls of a store")
 
 
-def _first_of(items: deque[T]) -> T | None:
+def _pop_first(items: deque[T]) -> T | None:
     """Remove and return the first item. Several threads may take items without a lock."""
     try:
         return items.popleft()

@@ -7,7 +7,7 @@ Invariants:
 - A call is answered when an entry with its command is applied here, whichever node proposed it. An
   acknowledgement of the log answers nothing.
 - No entry is skipped. If one cannot be applied, the store stops on this node.
-- A call that is told that nothing was stored is in no batch, or its batch has expired.
+- A call fails with "nothing was stored" only if it is in no batch, or its batch has expired.
 """
 
 from __future__ import annotations
@@ -76,21 +76,21 @@ BATCHES_MAX = 2
 a sync and some work, so fewer and larger ones are quicker: for 64 callers and three nodes on one
 busy machine, 2 gave 1.5 times the rate of 8. See also `Proposer._is_worth_an_entry`."""
 BATCH_BYTES_MAX = 512 << 10
-"""A larger command travels alone."""
+"""A larger command is sent alone."""
 MANY_CALLERS = 16
-"""From this number of callers on, a batch travels alone and waits for the callers that were just
-answered. Fewer callers would gain less from the larger batches than the wait costs them."""
-_RETURN_S = 0.02
+"""With at least this many callers, only one batch is in flight, and the next waits for the callers
+that were just answered. Fewer callers would gain less from larger batches than the wait costs."""
+_LINGER_S = 0.02
 """How long a batch waits for the callers that were just answered."""
-_LEADER_PATIENCE_S = 15.0
+_OUTAGE_MAX_S = 15.0
 """An election takes up to 8 s. After an outage of this length calls are refused at once."""
 _RETRY_S = 0.05
 _RETRY_MAX_S = 1.0
 """How long to wait before a file that failed is opened again: doubles up to the second value."""
 
 
-def _is_long(outage_since: float) -> bool:
-    return time.monotonic() - outage_since > _LEADER_PATIENCE_S
+def _is_long_outage(outage_since: float) -> bool:
+    return time.monotonic() - outage_since > _OUTAGE_MAX_S
 
 
 def _as_duplicate(outcome: Outcome) -> Outcome:
@@ -140,22 +140,22 @@ class Proposer(WaitingCalls):
         self._callers = 0
         """How many calls were queued or in flight when the last entry came."""
         self._awaits_callers = False
-        """Whether many callers were answered within the last `_RETURN_S`, and may call again."""
+        """Whether many callers were answered within the last `_LINGER_S`, and may call again."""
         self._barrier: Command | None = None
         """The queued barrier that reads may still share."""
-        self._user: Pause | None = None
-        """Who uses the file now: the log's thread, or an action that needs it alone."""
-        self._unused = threading.Condition(self._mutex)
-        self._gathering: AbstractEventLoop | None = None
+        self._file_user: Pause | None = None
+        """The thread that is using the file, to apply entries or to run an exclusive action."""
+        self._file_released = threading.Condition(self._mutex)
+        self._sending_loop: AbstractEventLoop | None = None
         """The loop that will send what is queued, at its next turn."""
         self._follows = False
         self.stopped: PyesdbError | None = None
         """Why no more entries are applied here; None while they are."""
-        self._trouble: PyesdbError | None = None
+        self._apply_error: PyesdbError | None = None
         """Why the next entry could not be applied yet."""
         self._failed_entry = 0
         """The number of that entry."""
-        self._unopened: PyesdbError | None = None
+        self._open_error: PyesdbError | None = None
         """Why the last attempt to open the file failed."""
         self._retry_s = 0.0
         self._closing = threading.Event()
@@ -182,17 +182,17 @@ class Proposer(WaitingCalls):
     async def submit_async(
         self, command: Command, timeout_s: float, loop: AbstractEventLoop
     ) -> Outcome:
-        """Do the same without blocking `loop`, the running one."""
-        end = loop.time() + timeout_s
+        """Like `submit`, without blocking the running `loop`."""
+        deadline = loop.time() + timeout_s
         if self.full():
-            await self._wait_for_space_on(loop, end)
+            await self._wait_for_space_on(loop, deadline)
         call = AsyncCall(command, loop)
         deadlines = self._deadlines_on(loop)
         try:
-            deadlines.add(call, end)
+            deadlines.add(call, deadline)
             self._enqueue(call)
             # after the tasks that are ready now, so that their calls share the batch
-            loop.call_soon(self._send_without_waiting)
+            loop.call_soon(self._send_nowait)
             await call.future
         except BaseException:
             run_despite_signals(partial(self.withdraw, call))
@@ -204,20 +204,20 @@ class Proposer(WaitingCalls):
     def post(self, call: PostedCall | RemoteCall) -> None:
         """Queue a command without waiting for its outcome; `call.on_done` gets it."""
         self._enqueue(call)
-        self._send_without_waiting()
+        self._send_nowait()
 
     def post_on(
         self, loop: AbstractEventLoop, call: RemoteCall, _pace: Callable[[], int], /
     ) -> None:
         """Queue a command on the running loop. The calls of one turn of the loop share a batch."""
         self._enqueue(call)
-        if self._gathering is not loop:
-            self._gathering = loop
+        if self._sending_loop is not loop:
+            self._sending_loop = loop
             loop.call_soon(self._send_gathered)
 
     def _send_gathered(self) -> None:
-        self._gathering = None
-        self._send_without_waiting()
+        self._sending_loop = None
+        self._send_nowait()
 
     def barrier(self) -> Command:
         """A command whose outcome shows that everything before this call is applied here.
@@ -229,8 +229,8 @@ class Proposer(WaitingCalls):
             return shared
 
     def follow(self) -> None:
-        """Follow the log, also without a call."""
-        self._send_without_waiting()
+        """Start following the log, even if no call is queued."""
+        self._send_nowait()
 
     def _enqueue(self, call: PendingCall, deadline: float | None = None) -> None:
         """Queue a call. With a deadline it waits for space."""
@@ -257,33 +257,33 @@ class Proposer(WaitingCalls):
         if not call.gate.acquire(timeout=max(0.0, end - now)) and call.state is not DONE:
             if self.withdraw(call):
                 raise self.deadline_exceeded()
-            if time.monotonic() >= deadline + GRACE_S or not self._progresses():
+            if time.monotonic() >= deadline + GRACE_S or not self._can_progress():
                 raise outcome_unknown(call)
 
     def _deadline_passed(self, call: AsyncCall) -> float | None:
-        """Do the same for an asynchronous call."""
-        call.overdue = call.overdue or not self._progresses()
+        """Handle the deadline of an asynchronous call, by the rules of `_wait`."""
+        call.overdue = call.overdue or not self._can_progress()
         return super()._deadline_passed(call)
 
     # -- sending
 
-    def _send_without_waiting(self) -> None:
+    def _send_nowait(self) -> None:
         """Send what is queued, on another thread if the file must be opened first."""
         if self._applier.loaded or not self._run_in_pool(self._send):
             self._send()
 
     def _send(self) -> None:
-        """Send what is queued, as far as the log takes it.
+        """Send as many queued calls as the log accepts.
 
         If another thread uses the file while it must be opened, that thread sends afterwards.
         """
         try:
             self._send_batches()
         except BaseException:
-            run_despite_signals(self._send_again)
+            run_despite_signals(self._resume_sending)
             raise
 
-    def _send_again(self) -> None:
+    def _resume_sending(self) -> None:
         """After an interrupt: send the batch that was being sent, and what is queued."""
         for flight in list(self._flights):
             if not flight.sent:
@@ -295,10 +295,10 @@ class Proposer(WaitingCalls):
         error = self._refusal()
         in_use = self._queued or self._flights  # else only an entry opens a closed file
         if error is None and (not self._follows or (in_use and not self._applier.loaded)):
-            self._unopened = self._open()
-            error = self._unopened or self._refusal()  # the log may not fit the opened file
+            self._open_error = self._open()
+            error = self._open_error or self._refusal()  # the log may not fit the opened file
         if error is not None:
-            self.on_error(error)  # also without a call: this copy does not follow the others
+            self.on_error(error)  # even without a call, because this replica is falling behind
             self._fail_queued(error)
             if self._log.standing.state is State.BEHIND:  # their entries will not be applied here
                 self._fail_in_flight(StoreStarting("the copy on this node is too old for its log"))
@@ -309,10 +309,10 @@ class Proposer(WaitingCalls):
 
     def _refusal(self) -> PyesdbError | None:
         """Why nothing can be sent; None if it can."""
-        if error := self._closed or self.stopped or self._trouble:
+        if error := self._closed or self.stopped or self._apply_error:
             return error
         state, since, error = self._log.standing
-        if state is State.SHORT or (state is State.UNCONFIRMED and _is_long(since)):
+        if state is State.SHORT or (state is State.UNCONFIRMED and _is_long_outage(since)):
             return LeaderUnavailable(
                 "The store's log may lack entries that a node has applied. Nothing was stored. "
                 "Start the nodes that are down, and try again."
@@ -331,7 +331,7 @@ class Proposer(WaitingCalls):
                 "This node is copying the store from another node. Nothing was stored. Try "
                 "again, or use another node."
             )
-        if state is State.NO_LEADER and _is_long(since):
+        if state is State.NO_LEADER and _is_long_outage(since):
             return LeaderUnavailable(
                 "The store's log has no leader, because a majority of the nodes cannot be reached. "
                 "Nothing was stored. Try again later."
@@ -344,17 +344,17 @@ class Proposer(WaitingCalls):
             return None
         with self._mutex:
             now = max(self._clock(), self._applier.clock)
-            fresh = sum(flight.batch.expires >= now for flight in self._flights)
-            # without a leader one batch waits for it, and the others keep a certain outcome
-            most = BATCHES_MAX if self._log.standing.state is State.OPEN else 1
-            if fresh >= most or not (self._follows and self._applier.loaded):
+            unexpired = sum(flight.batch.expires >= now for flight in self._flights)
+            # without a leader, send only one batch, so that the other calls are never in doubt
+            batches_max = BATCHES_MAX if self._log.standing.state is State.OPEN else 1
+            if unexpired >= batches_max or not (self._follows and self._applier.loaded):
                 return None
-            if not self._is_worth_an_entry(beside_another=fresh > 0):
+            if not self._is_worth_an_entry(beside_another=unexpired > 0):
                 return None
-            calls = self._choose()
+            calls = self._choose_calls()
             barriers = [call.command for call in calls if isinstance(call.command, Barrier)]
             only_reads = 0 < len(barriers) == len(calls) and not self._applier.needs_entry
-            if not calls and self._flights and not fresh:  # an entry will end the doubt about them
+            if not calls and self._flights and not unexpired:  # a new entry will settle them
                 calls.append(PostedCall(with_digest(Barrier, uuid7_bytes()), lambda _: None))
             if not calls:
                 self._drop_withdrawn()
@@ -370,14 +370,14 @@ class Proposer(WaitingCalls):
             batch = Batch(commands, expires, on_current, partial(self._answer_sealed, commands))
             flight = Flight(batch, calls)
             try:
-                self._take(flight)
+                self._mark_in_flight(flight)
             except BaseException:
-                run_despite_signals(partial(self._take, flight))
+                run_despite_signals(partial(self._mark_in_flight, flight))
                 raise
             return flight
 
     def _is_worth_an_entry(self, *, beside_another: bool) -> bool:
-        """Whether the queued calls leave now, instead of waiting for more calls.
+        """Whether to send the queued calls now, instead of waiting for more.
 
         Otherwise the first callers that return would each take an entry, and the rest would wait.
         """
@@ -387,7 +387,7 @@ class Proposer(WaitingCalls):
             return self._callers < MANY_CALLERS and 2 * len(self._queued) >= self._callers
         return not self._awaits_callers or 10 * len(self._queued) >= 9 * self._callers
 
-    def _choose(self) -> list[PendingCall]:
+    def _choose_calls(self) -> list[PendingCall]:
         """The queued calls that fit into one batch. Changes nothing."""
         chosen: list[PendingCall] = []
         events = size = 0
@@ -403,7 +403,7 @@ class Proposer(WaitingCalls):
                 break
         return chosen
 
-    def _take(self, flight: Flight) -> None:
+    def _mark_in_flight(self, flight: Flight) -> None:
         """Move the calls of a new batch out of the queue. May run twice."""
         if flight not in self._flights:
             self._flights.append(flight)
@@ -417,7 +417,7 @@ class Proposer(WaitingCalls):
         self._drop_withdrawn()
 
     def _drop_withdrawn(self) -> None:
-        """Remove the calls at the front of the queue that wait no more."""
+        """Remove the calls at the front of the queue that are no longer waiting."""
         queue = self._queued
         while queue and queue[0].state is not QUEUED:
             queue.popleft()
@@ -438,16 +438,16 @@ class Proposer(WaitingCalls):
         for entry in entries:
             if self.stopped is not None or self._closing.is_set():
                 return
-            if self._trouble is not None and not self._follows:
+            if self._apply_error is not None and not self._follows:
                 self._reopen()
                 return
             try:
                 with in_sqlite():  # no fork may happen between BEGIN and COMMIT
                     outcomes = self._applier.deliver(entry)
             except Exception as error:  # noqa: BLE001  (no entry may be skipped)
-                self._failed(entry, error)
+                self._on_apply_error(entry, error)
                 return
-            self._trouble, self._retry_s = None, 0.0
+            self._apply_error, self._retry_s = None, 0.0
             if outcomes is not None:
                 self._on_applied(entry)
                 self._answer(entry.commands, outcomes)
@@ -459,16 +459,16 @@ class Proposer(WaitingCalls):
             self._callers = len(self._queued) + len(self._in_flight)
             for command, outcome in zip(commands, outcomes, strict=True):
                 if command.id in self._in_flight:
-                    answered += self._answered(command, outcome)
+                    answered += self._answer_command(command, outcome)
             now = self._applier.clock
             expired = [flight for flight in self._flights if flight.batch.expires < now]
             for flight in expired:
-                answered += self._expired(flight)
+                answered += self._fail_expired(flight)
             ended = [flight for flight in self._flights if not flight.left]
             self._flights = [flight for flight in self._flights if flight.left]
             self._awaits_callers = awaits = bool(answered) and self._callers >= MANY_CALLERS
         if awaits:
-            self._log.remind(_RETURN_S)
+            self._log.remind(_LINGER_S)
         for flight in ended:
             self._log.settled(flight.batch)
         wake_together(answered)
@@ -477,38 +477,38 @@ class Proposer(WaitingCalls):
         """Answer barriers without an entry, because the log ends with entry `last`."""
         if self._applier.newest >= last:
             self._answer(barriers, [Done()] * len(barriers))
-            self._send_without_waiting()
+            self._send_nowait()
 
     def _answer_sealed(self, commands: Sequence[Command]) -> None:
         """Refuse commands without an entry, as the machine of a sealed store would."""
-        refusals = [Refused("store_removed", {"expires": one.expires}) for one in commands]
+        refusals = [Refused("store_removed", {"expires": command.expires}) for command in commands]
         self._answer(commands, refusals)
-        self._send_without_waiting()
+        self._send_nowait()
 
-    def _answered(self, command: Command, outcome: Outcome) -> list[PendingCall]:
+    def _answer_command(self, command: Command, outcome: Outcome) -> list[PendingCall]:
         """Answer the calls that wait for this command, and return them.
 
-        Batches can overtake each other, so the expiry shows which calls sent the command. Only they
-        get a refusal, because the entries of the others may still be accepted. One of them gets the
-        original result of an append, and all other calls get it as a duplicate.
+        Batches can overtake each other, so the expiry identifies the calls that sent this command.
+        Only these calls get a refusal, because the entries of the others may still be accepted. One
+        of the senders gets the original result of an append, and all other calls get a duplicate.
         """
         waiting = self._in_flight[command.id]
-        same = [pair for pair in waiting if pair[0].command.digest == command.digest]
-        own = [pair for pair in same if pair[0].command.expires == command.expires]
-        found = own if isinstance(outcome, Refused) else same
-        for call, flight in found:
-            call.outcome = outcome if own and call is own[0][0] else _as_duplicate(outcome)
+        matching = [pair for pair in waiting if pair[0].command.digest == command.digest]
+        senders = [pair for pair in matching if pair[0].command.expires == command.expires]
+        answered = senders if isinstance(outcome, Refused) else matching
+        for call, flight in answered:
+            call.outcome = outcome if senders and call is senders[0][0] else _as_duplicate(outcome)
             call.state = DONE
             flight.left -= 1
-        left = [pair for pair in waiting if pair not in found]
-        if left:
-            self._in_flight[command.id] = left
+        remaining = [pair for pair in waiting if pair not in answered]
+        if remaining:
+            self._in_flight[command.id] = remaining
         else:
             del self._in_flight[command.id]
-        return [call for call, _ in found]
+        return [call for call, _ in answered]
 
-    def _expired(self, flight: Flight) -> list[PendingCall]:
-        """End the doubt about a batch: its commands are not recorded, and never will be."""
+    def _fail_expired(self, flight: Flight) -> list[PendingCall]:
+        """Fail the calls of an expired batch. Its commands are not recorded, and never will be."""
         calls = [call for call in flight.calls if call.state is not DONE]
         for call in calls:
             call.error = DeadlineExceeded(
@@ -519,28 +519,28 @@ class Proposer(WaitingCalls):
         return calls
 
     def _drop(self, flight: Flight, calls: list[PendingCall]) -> None:
-        """Forget the calls of a batch, which have their errors."""
+        """Remove the calls of a batch after their errors have been set."""
         for call in calls:
             call.state = DONE
             waiting = self._in_flight.get(call.command.id, [])
-            left = [pair for pair in waiting if pair[0] is not call]
-            if left:
-                self._in_flight[call.command.id] = left
+            remaining = [pair for pair in waiting if pair[0] is not call]
+            if remaining:
+                self._in_flight[call.command.id] = remaining
             else:
                 self._in_flight.pop(call.command.id, None)
         flight.left = 0
 
     # -- errors
 
-    def _failed(self, entry: Entry, error: Exception) -> None:
-        """Decide what follows from an entry that could not be applied."""
+    def _on_apply_error(self, entry: Entry, error: Exception) -> None:
+        """Pause or stop the store after an entry could not be applied."""
         match error:
             case MovedError():
-                found = moved_error(self._on_moved)
-                if isinstance(found, Unavailable):  # it is back, or will be
-                    self._pause(entry, found)
+                reason = moved_error(self._on_moved)
+                if isinstance(reason, Unavailable):  # the file is back, or will be
+                    self._pause(entry, reason)
                 else:
-                    self._stop(found)
+                    self._stop(reason)
             case CommitInDoubtError():
                 self._pause(entry, error.error)
             case PyesdbError() if not isinstance(error, Fault):
@@ -551,25 +551,25 @@ class Proposer(WaitingCalls):
     # -- the file
 
     def _alone(self, action: Callable[[], object], *, wait: bool = False) -> bool:
-        """Run an action that needs the file for itself; returns whether it ran."""
-        own = Pause()
+        """Run an action with exclusive use of the file; returns whether it ran."""
+        user = Pause()
         try:
             with self._mutex:
-                while self._user is not None:
+                while self._file_user is not None:
                     if not wait:
                         return False
-                    self._unused.wait()
-                self._user = own
+                    self._file_released.wait()
+                self._file_user = user
             action()
         finally:
-            run_despite_signals(partial(self._leave, own))
+            run_despite_signals(partial(self._release_file, user))
         return True
 
-    def _leave(self, user: Pause) -> None:
+    def _release_file(self, user: Pause) -> None:
         with self._mutex:
-            if self._user is user:
-                self._user = None
-                self._unused.notify_all()
+            if self._file_user is user:
+                self._file_user = None
+                self._file_released.notify_all()
 
     def _open(self) -> PyesdbError | None:
         """Open the file, and follow the log from there; returns the error that prevents it."""
@@ -577,7 +577,7 @@ class Proposer(WaitingCalls):
             self._alone(self._follow)
         except MovedError:
             return moved_error(self._on_moved)
-        except Corrupt as error:  # only a copy of another node helps
+        except Corrupt as error:  # only a copy from another node helps
             logger.error("the file of a store cannot be opened: %s", error)
             self._stop(error)
             return error
@@ -597,10 +597,10 @@ class Proposer(WaitingCalls):
             self._log.start(applied, clock, self._deliver)
             self._follows = True
         if applied >= self._failed_entry:  # its COMMIT has failed, but took effect
-            self._trouble = None
+            self._apply_error = None
 
     def _answer_recorded(self) -> None:
-        """Answer the calls whose entry was applied before their answer was lost."""
+        """Answer the calls whose entry was applied, but whose answer was lost."""
         for call, _ in [pair for waiting in list(self._in_flight.values()) for pair in waiting]:
             outcome = self._applier.look_up([call.command])[call.command.id]
             if isinstance(outcome, Appended):  # not a duplicate for a call without an answer
@@ -613,7 +613,7 @@ class Proposer(WaitingCalls):
 
         Until the entry is applied, calls are refused with the error. Raises NotYetError.
         """
-        self._trouble, self._failed_entry = error, entry.seq
+        self._apply_error, self._failed_entry = error, entry.seq
         self._follows = False
         self._fail_queued(error)
         self._applier.close()
@@ -627,13 +627,13 @@ class Proposer(WaitingCalls):
         try:
             self._follow()
         except MovedError:
-            found = moved_error(self._on_moved)
-            if not isinstance(found, Unavailable):
-                self._stop(found)
+            reason = moved_error(self._on_moved)
+            if not isinstance(reason, Unavailable):
+                self._stop(reason)
         except Fault as fault:
             self._stop(fault)
-        except PyesdbError as again:
-            logger.warning("a store's file cannot be opened yet: %s", again)
+        except PyesdbError as error:
+            logger.warning("a store's file cannot be opened yet: %s", error)
         if not self._follows and self.stopped is None:
             self._applier.close()
             raise NotYetError(self._retry_s)
@@ -641,19 +641,19 @@ class Proposer(WaitingCalls):
     def _halt(self, entry: Entry, error: Exception) -> None:
         """Stop at an entry that cannot be applied."""
         if isinstance(error, (Corrupt, NewerFormat)):
-            found: PyesdbError = error
+            failure: PyesdbError = error
         else:
-            found = StoreFailed(
+            failure = StoreFailed(
                 f"Entry {entry.seq} of the store's log cannot be applied on this node "
                 f"({type(error).__name__}: {error}). The store stays at entry {entry.seq - 1} "
                 "here. Please report this with the traceback in the log."
             )
-            found.__cause__ = error
-        logger.error("entry %s cannot be applied: %s", entry.seq, found, exc_info=error)
-        self._stop(found)
+            failure.__cause__ = error
+        logger.error("entry %s cannot be applied: %s", entry.seq, failure, exc_info=error)
+        self._stop(failure)
 
     def _stop(self, error: PyesdbError) -> None:
-        """Apply nothing more on this node. Reads go on."""
+        """Apply nothing more on this node. Reads continue."""
         self.stopped = error
         self._log.close()
         self._fail_queued(error)
@@ -662,8 +662,8 @@ class Proposer(WaitingCalls):
     @property
     def problem(self) -> PyesdbError | None:
         """Why entries are not applied here at the moment; None as soon as they are again."""
-        unopened = None if self._follows else self._unopened
-        return self.stopped or self._trouble or self._log.standing.error or unopened
+        open_error = None if self._follows else self._open_error
+        return self.stopped or self._apply_error or self._log.standing.error or open_error
 
     @property
     def log(self) -> Log:
@@ -677,19 +677,15 @@ class Proposer(WaitingCalls):
 
     @property
     def needs_copy(self) -> bool:
-        """Whether this node cannot go on with its file: it is damaged, or the log no longer has the
-        entry that follows here.
-        """
+        """Whether this replica is damaged, or the log no longer has its next entry."""
         return isinstance(self.stopped, Corrupt) or self._log.standing.state is State.BEHIND
 
     @property
     def halted(self) -> bool:
-        """Whether no more entries are applied here, until the copy is replaced or the file can be
-        written again.
-        """
+        """Whether no entries are applied until the replica is replaced or is writable again."""
         standing = self._log.standing
-        failed = self.stopped or self._trouble or standing.error
-        return failed is not None or standing.state is State.BEHIND
+        error = self.stopped or self._apply_error or standing.error
+        return error is not None or standing.state is State.BEHIND
 
     def _fail_in_flight(self, error: PyesdbError) -> None:
         """Answer the calls in flight: other nodes may have stored their commands."""
@@ -705,7 +701,7 @@ class Proposer(WaitingCalls):
             self._flights = []
         wake_all(failed)
 
-    # -- idle, and the end
+    # -- idle actions and closing
 
     def run_if_idle(self, action: Callable[[], None]) -> bool:
         """Run `action` if no call is queued or in flight; returns whether it ran.
@@ -723,8 +719,8 @@ class Proposer(WaitingCalls):
         with self._mutex:
             self._closed = error
         self._fail_queued(error)
-        end = time.monotonic() + GRACE_S
-        while self._flights and self._progresses() and time.monotonic() < end:
+        deadline = time.monotonic() + GRACE_S
+        while self._flights and self._can_progress() and time.monotonic() < deadline:
             time.sleep(0.001)
         self._closing.set()
         if sys.is_finalizing():  # other threads never run again
@@ -733,12 +729,12 @@ class Proposer(WaitingCalls):
         self._fail_in_flight(error)
         self._alone(self._applier.close, wait=True)
 
-    def _progresses(self) -> bool:
+    def _can_progress(self) -> bool:
         """Whether calls in flight may be answered soon."""
-        blocked = self.stopped or self._trouble or sys.is_finalizing()
+        blocked = self.stopped or self._apply_error or sys.is_finalizing()
         return not blocked and self._log.standing.state is State.OPEN
 
     def leads_on_this_thread(self) -> bool:
-        """Whether the calling thread uses the file, as a signal handler may find it."""
-        user = self._user
+        """Whether the calling thread is using the file, which can be true in a signal handler."""
+        user = self._file_user
         return user is not None and user.thread == threading.get_ident()

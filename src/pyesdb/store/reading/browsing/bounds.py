@@ -52,15 +52,15 @@ def page_of(
 
     That row is None at the end. The page is shorter if time runs out.
     """
-    found: list[Row] = []
+    page: list[Row] = []
     deadline = Deadline()
     check_limit(limit)
     with rows as scanned:
         for count, row in enumerate(scanned, 1):
             if keep(row):
-                if len(found) == limit:
-                    return found, found[-1]
-                found.append(row)
+                if len(page) == limit:
+                    return page, page[-1]
+                page.append(row)
             if count % _STEP == 0 and deadline.passed:
-                return found, row
-    return found, None
+                return page, row
+    return page, None

@@ -40,13 +40,13 @@ class _Event(NamedTuple):
     """The JSON of its `correlation_id`; b"" for none."""
 
 
-def _event(position: int, id_: bytes, metadata: bytes) -> _Event:
+def _parse_event(position: int, id_: bytes, metadata: bytes) -> _Event:
     """Read the ids of an event. Its metadata may have anything under their keys."""
     cause, correlation = None, b""
     try:
-        found = _metadata.decode(metadata or b"{}")
-        correlation = bytes(found.correlation_id)
-        cause = _uuid.decode(found.causation_id)
+        decoded = _metadata.decode(metadata or b"{}")
+        correlation = bytes(decoded.correlation_id)
+        cause = _uuid.decode(decoded.causation_id)
     except (msgspec.MsgspecError, ValueError, RecursionError):
         pass
     return _Event(position, UUID(bytes=id_), cause, correlation)
@@ -54,7 +54,7 @@ def _event(position: int, id_: bytes, metadata: bytes) -> _Event:
 
 def _event_at(reader: Reader, position: int) -> _Event | None:
     rows = reader.all("event_ids", check_int(position, "position"))
-    return _event(*rows[0]) if rows else None
+    return _parse_event(*rows[0]) if rows else None
 
 
 def related(reader: Reader, query: b.Related) -> b.Chain:
@@ -69,35 +69,37 @@ def related(reader: Reader, query: b.Related) -> b.Chain:
         low = min(position, check_int(position if query.low is None else query.low, "low"))
         high = max(position, min(last, check_int(query.high or 0, "high")))
         causes, effects = [event], [event]
-        known = [found for one in sorted(set(query.known)) if (found := _event_at(reader, one))]
-        for one in reversed(known):
-            if one.position < position and one.id == causes[-1].cause:
-                causes.append(one)
-        for one in known:
-            if one.position > position and one.cause in {effect.id for effect in effects}:
-                effects.append(one)
+        known_events = [
+            loaded for other in sorted(set(query.known)) if (loaded := _event_at(reader, other))
+        ]
+        for other in reversed(known_events):
+            if other.position < position and other.id == causes[-1].cause:
+                causes.append(other)
+        for other in known_events:
+            if other.position > position and other.cause in {effect.id for effect in effects}:
+                effects.append(other)
         low = _add_causes(reader, causes, min(low, causes[-1].position))
         high = _add_effects(reader, effects, max(high, effects[-1].position), last)
         lacks_cause = causes[-1].cause is not None and low > 1
-        lacks = (lacks_cause, causes), (high < last, effects)
+        directions = (lacks_cause, causes), (high < last, effects)
         return b.Chain(
             _links(reader, causes, effects),
             low,
             high,
-            more=any(is_open and len(found) <= LINKS_MAX for is_open, found in lacks),
-            full=any(is_open and len(found) > LINKS_MAX for is_open, found in lacks),
+            more=any(is_open and len(loaded) <= LINKS_MAX for is_open, loaded in directions),
+            full=any(is_open and len(loaded) > LINKS_MAX for is_open, loaded in directions),
         )
 
 
 def _add_causes(reader: Reader, causes: list[_Event], low: int) -> int:
     """Add the causes before position `low`. Returns the first position that was searched."""
     deadline, end = Deadline(bounds.SEARCH_S / 2), max(1, low - SPAN)
-    while (wanted := causes[-1].cause) is not None and len(causes) <= LINKS_MAX:
-        with scan(reader, "ids_backwards", end, low, wanted.bytes) as rows:
+    while (cause_id := causes[-1].cause) is not None and len(causes) <= LINKS_MAX:
+        with scan(reader, "ids_backwards", end, low, cause_id.bytes) as rows:
             for position, is_cause in rows:
                 low = position
-                if is_cause and (found := _event_at(reader, position)):
-                    causes.append(found)
+                if is_cause and (cause := _event_at(reader, position)):
+                    causes.append(cause)
                     break
                 if deadline.passed:
                     return low
@@ -114,17 +116,17 @@ def _add_effects(reader: Reader, effects: list[_Event], high: int, last: int) ->
     SQLite selects the events whose metadata mentions the event's id or its `correlation_id`.
     """
     deadline, end = Deadline(bounds.SEARCH_S / 2), min(last, high + SPAN)
-    own = str(effects[0].id).encode()
+    event_id = str(effects[0].id).encode()
     ids = {effect.id for effect in effects}
-    with scan(reader, "mentions", high, end, own, effects[0].correlation or own) as rows:
+    with scan(reader, "mentions", high, end, event_id, effects[0].correlation or event_id) as rows:
         for row in rows:
             if len(effects) > LINKS_MAX:
                 return high
-            found = _event(*row)
-            high = found.position
-            if found.cause in ids:
-                effects.append(found)
-                ids.add(found.id)
+            event = _parse_event(*row)
+            high = event.position
+            if event.cause in ids:
+                effects.append(event)
+                ids.add(event.id)
             if deadline.passed:
                 return high
     return end
@@ -132,11 +134,14 @@ def _add_effects(reader: Reader, effects: list[_Event], high: int, last: int) ->
 
 def _links(reader: Reader, causes: list[_Event], effects: list[_Event]) -> list[b.Link]:
     """Arrange the events as a tree. Both lists begin with the event itself."""
-    paths = {one.position: tuple(c.position for c in causes[::-1][: depth + 1])
-             for depth, one in enumerate(reversed(causes))}  # fmt: skip
+    paths = {member.position: tuple(c.position for c in causes[::-1][: depth + 1])
+             for depth, member in enumerate(reversed(causes))}  # fmt: skip
     by_id = {effects[0].id: paths[effects[0].position]}
-    for one in effects[1:]:
-        paths[one.position] = by_id[one.id] = (*by_id[one.cause or one.id], one.position)
+    for member in effects[1:]:
+        paths[member.position] = by_id[member.id] = (
+            *by_id[member.cause or member.id],
+            member.position,
+        )
     previewer = Previewer(0)
-    found = [(previewer.add(reader, path[-1]), len(path) - 1) for path in sorted(paths.values())]
-    return [b.Link(event, depth) for event, depth in found if event is not None]
+    previews = [(previewer.add(reader, path[-1]), len(path) - 1) for path in sorted(paths.values())]
+    return [b.Link(event, depth) for event, depth in previews if event is not None]

@@ -45,8 +45,8 @@ def _waiting_since(reader: Reader, number: int, info: SubscriptionInfo) -> datet
     A deferred event counts from its due time, which may be in the future, and not from its
     creation. While consumers handle such events, the oldest claim counts instead.
     """
-    owed = [position for position in reader.all("first_owed", number)[0] if position is not None]
-    first, times = min(owed, default=None), [info.next_deferred]
+    pending = [position for position in reader.all("first_owed", number)[0] if position is not None]
+    first, times = min(pending, default=None), [info.next_deferred]
     if info.in_flight and reader.all("delivery_reason", number, first) == [(deferring.REASON,)]:
         first = None
         times.append(info.oldest_unacked)
@@ -70,18 +70,18 @@ def _next_selected(reader: Reader, info: SubscriptionInfo) -> int | None:
 def subscription_states(reader: Reader, query: b.SubscriptionStates) -> b.SubscriptionPage:
     """Answer `SubscriptionStates`."""
     deadline, limit = Deadline(), check_limit(query.limit)
-    found: list[b.SubscriptionState] = []
+    states: list[b.SubscriptionState] = []
     size = 0
     with reader.transaction():
         if query.name is not None:
             return b.SubscriptionPage([subscription_state(reader, query.name)], None)
         for name, selector_bytes in reader.all("subscriptions_after", query.after, limit + 1):
             size += selector_bytes
-            if found and (len(found) == limit or size > 1 << 20 or deadline.passed):
-                return b.SubscriptionPage(found, found[-1].info.name)
-            found.append(subscription_state(reader, name))
-            size += len(found[-1].last_reason.encode())
-    return b.SubscriptionPage(found, None)
+            if states and (len(states) == limit or size > 1 << 20 or deadline.passed):
+                return b.SubscriptionPage(states, states[-1].info.name)
+            states.append(subscription_state(reader, name))
+            size += len(states[-1].last_reason.encode())
+    return b.SubscriptionPage(states, None)
 
 
 def deliveries_of(reader: Reader, query: b.DeliveriesOf) -> list[b.Delivery]:
@@ -108,7 +108,7 @@ def _delivery(reader: Reader, row: Row) -> b.Delivery:
 # -- parked events
 
 
-def _key(reason: str) -> str:
+def _group_key(reason: str) -> str:
     return blake2b(reason.encode(), digest_size=8).hexdigest()
 
 
@@ -127,18 +127,18 @@ def parked_groups(reader: Reader, query: b.ParkedGroups) -> b.ParkedSummary:
                 count, first, _, newest = groups.get(reason) or (0, position, 0, 0)
                 groups[reason] = [count + 1, first, position, max(newest, parked)]
     ordered = sorted(groups.items(), key=lambda group: -group[1][0])
-    found = [
-        b.ParkedGroup(_key(reason), reason, count, first, last, to_datetime(parked))
+    largest = [
+        b.ParkedGroup(_group_key(reason), reason, count, first, last, to_datetime(parked))
         for reason, (count, first, last, parked) in ordered[:limit]
     ]
-    return b.ParkedSummary(found, sum(group[0] for _, group in ordered[limit:]), exact)
+    return b.ParkedSummary(largest, sum(group[0] for _, group in ordered[limit:]), exact)
 
 
-def _parked(
+def _parked_page(
     reader: Reader, query: b.ParkedPositions | b.ParkedPreviews
 ) -> tuple[list[Row], int | None]:
     """Return a page of the parked deliveries in a group, and the position to continue after."""
-    key, number = cache(_key), subscription_row(reader, query.name).number
+    key, number = cache(_group_key), subscription_row(reader, query.name).number
     scanned = scan(reader, "parked_after", number, check_int(query.after, "after"))
     rows, last = page_of(
         scanned, lambda row: query.group is None or key(row[2]) == query.group, query.limit
@@ -149,19 +149,19 @@ def _parked(
 def parked_positions(reader: Reader, query: b.ParkedPositions) -> b.PositionPage:
     """Answer `ParkedPositions`."""
     with reader.transaction():
-        rows, following = _parked(reader, query)
-    return b.PositionPage([row[0] for row in rows], following)
+        rows, next_after = _parked_page(reader, query)
+    return b.PositionPage([row[0] for row in rows], next_after)
 
 
 def parked_previews(reader: Reader, query: b.ParkedPreviews) -> b.ParkedPage:
     """Answer `ParkedPreviews`."""
     deadline, page = Deadline(), Previewer(query.data_bytes)
-    found: list[b.ParkedPreview] = []
+    previews: list[b.ParkedPreview] = []
     with reader.transaction():
-        rows, following = _parked(reader, query)
+        rows, next_after = _parked_page(reader, query)
         for position, attempts, reason, parked in rows:
-            if found and (page.is_full or deadline.passed):
-                return b.ParkedPage(found, found[-1].event.position)
+            if previews and (page.is_full or deadline.passed):
+                return b.ParkedPage(previews, previews[-1].event.position)
             if event := page.add(reader, position, len(reason.encode())):
-                found.append(b.ParkedPreview(event, attempts, reason, to_datetime(parked)))
-    return b.ParkedPage(found, following)
+                previews.append(b.ParkedPreview(event, attempts, reason, to_datetime(parked)))
+    return b.ParkedPage(previews, next_after)

@@ -14,7 +14,7 @@ from pyesdb.store.reading.progress import state
 COUNT_SPAN = 250_000
 """How many positions one statement counts."""
 _FIRST_NAME = " "
-"""The placeholders of erased names sort before this, and all real names do not."""
+"""The placeholders of erased names sort before this, and no real name does."""
 _STATES = ("active", "deleted", "tombstoned")
 
 
@@ -26,24 +26,25 @@ def _start(after: str, prefix: str = "") -> str:
 def event_types(reader: Reader, names: NameCache, query: b.EventTypes) -> b.TypePage:
     """Answer `EventTypes`. Counts only the events that an earlier query has not counted."""
     deadline, limit = Deadline(), check_limit(query.limit)
-    found: list[b.TypeCount] = []
-    is_late, exact = False, True
+    counts: list[b.TypeCount] = []
+    timed_out, exact = False, True
     with reader.transaction():
-        now = state(reader)
-        removed = now.position - now.events  # a scavenge changes this, and an append does not
+        current = state(reader)
+        # a scavenge changes this, and an append does not
+        removed = current.position - current.events
         rows = reader.all("types_from", _start(query.after), limit + 1)
         for number, name in rows[:limit]:
-            known = names.type_counts.get(number)
-            is_valid = known is not None and known[0] == removed and known[1] <= now.position
-            _, reached, count = known if known and is_valid else (removed, 0, 0)
-            while reached < now.position and not is_late:
-                end = min(now.position, reached + COUNT_SPAN)
+            cached = names.type_counts.get(number)
+            is_valid = cached is not None and cached[0] == removed and cached[1] <= current.position
+            _, reached, count = cached if cached and is_valid else (removed, 0, 0)
+            while reached < current.position and not timed_out:
+                end = min(current.position, reached + COUNT_SPAN)
                 count += reader.all("count_of_type", number, reached, end)[0][0]
-                reached, is_late = end, deadline.passed
+                reached, timed_out = end, deadline.passed
             names.type_counts[number] = removed, reached, count
-            exact = exact and reached == now.position
-            found.append(b.TypeCount(name, number, count))
-    return b.TypePage(found, found[-1].type if len(rows) > limit else None, exact)
+            exact = exact and reached == current.position
+            counts.append(b.TypeCount(name, number, count))
+    return b.TypePage(counts, counts[-1].type if len(rows) > limit else None, exact)
 
 
 def stream_row(stream: str, row: Row) -> b.StreamRow:
@@ -84,5 +85,5 @@ def snapshot_rows(reader: Reader, query: b.SnapshotRows) -> b.SnapshotPage:
     check_int(after[2], "the version of `after`", least=-1)
     scanned = scan(reader, "snapshots_after", *after, TOP if query.stream is None else query.stream)
     rows, last = page_of(scanned, lambda row: query.source in (None, row[1]), query.limit)
-    found = [b.SnapshotRow(*row[:3], to_datetime(row[3]), *row[4:]) for row in rows]  # pyright: ignore[reportCallIssue]
-    return b.SnapshotPage(found, (last[0], last[1], last[2]) if last else None)
+    snapshots = [b.SnapshotRow(*row[:3], to_datetime(row[3]), *row[4:]) for row in rows]  # pyright: ignore[reportCallIssue]
+    return b.SnapshotPage(snapshots, (last[0], last[1], last[2]) if last else None)

@@ -38,22 +38,24 @@ def search(
     """
     plan = Plan(reader, selector)
     has_filters = any(walk.after for walk in plan.walks)
-    hides = not system and bool(reader.all("has_system_streams")[0][0])
+    hides_system = not system and bool(reader.all("has_system_streams")[0][0])
     needs_data = any(clause.payload for clause in selector.clauses)
     while high - low > 1:
         span = min(_SPAN, high - low - 1) if has_filters else high - low - 1
         bounds = (high - span - 1, high) if backwards else (low, low + span + 1)
-        found = plan.positions(reader, *bounds, _FOUND, backwards=backwards)
-        for position in found:
+        positions = plan.positions(reader, *bounds, _FOUND, backwards=backwards)
+        for position in positions:
             is_selected = True
-            if plan.residual or hides:
+            if plan.residual or hides_system:
                 stream, type_, tags, data = reader.all("event_to_match", position, needs_data)[0]
-                is_selected = not (hides and stream[0] == "$" and stream != "$events") and (
+                is_selected = not (hides_system and stream[0] == "$" and stream != "$events") and (
                     not plan.residual or selects(selector, stream, type_, _tags(tags), data)
                 )
             yield position, is_selected
-        reached = found[-1] if len(found) == _FOUND else high - span if backwards else low + span
-        if not found or reached != found[-1]:
+        reached = (
+            positions[-1] if len(positions) == _FOUND else high - span if backwards else low + span
+        )
+        if not positions or reached != positions[-1]:
             yield reached, False
         low, high = (low, reached) if backwards else (reached, high)
 
@@ -95,15 +97,15 @@ def _within_stream(
 ) -> tuple[int, int]:
     """Narrow a range of positions to the visible versions that the query asks for."""
     first, last = check_optional_int(query.first, "first"), check_optional_int(query.last, "last")
-    found = reader.all("stream_at", stream) or reader.erased("stream_at", stream)
-    if not found or found[0][1] != ACTIVE:
-        raise missing(stream, found[0][1] if found else None)
-    number, _, visible, _, _, last_position, _ = found[0]
+    rows = reader.all("stream_at", stream) or reader.erased("stream_at", stream)
+    if not rows or rows[0][1] != ACTIVE:
+        raise missing(stream, rows[0][1] if rows else None)
+    number, _, visible, _, _, last_position, _ = rows[0]
     start = reader.all("version_behind", number, max(visible, first or 0))
     if not start:
         return 0, 0
-    following = [] if last is None else reader.all("version_behind", number, last + 1)
-    end = following[0][1] if following else last_position + 1
+    next_rows = [] if last is None else reader.all("version_behind", number, last + 1)
+    end = next_rows[0][1] if next_rows else last_position + 1
     return max(low, start[0][1] - 1), min(high, end)
 
 
@@ -127,10 +129,10 @@ class Previewer:
             return None
         stream, version, type_, number, id_, created, time, content_type, *rest = rows[0]
         data, data_size, metadata, metadata_size, tags = rest
-        data = self._beginning(reader, position, "data") if data is None else data
-        metadata = self._beginning(reader, position, "metadata") if metadata is None else metadata
+        data = self._read_prefix(reader, position, "data") if data is None else data
+        metadata = self._read_prefix(reader, position, "metadata") if metadata is None else metadata
         self._size += len(data) + len(metadata) + len(tags) + _OTHER_BYTES + extra_bytes
-        found = b.Preview(
+        preview = b.Preview(
             position=position,
             stream=stream,
             version=version,
@@ -146,13 +148,13 @@ class Previewer:
             metadata_size=metadata_size,
             tags=_tags(tags),
         )
-        self.events.append(found)
-        return found
+        self.events.append(preview)
+        return preview
 
-    def _beginning(self, reader: Reader, position: int, column: str) -> bytes:
+    def _read_prefix(self, reader: Reader, position: int, column: str) -> bytes:
         """Read the first bytes of a value. With `substr`, SQLite would read all of it."""
-        opened = reader.connection.blob_open("main", "event", column, position, writeable=False)
-        with closing(opened) as blob:
+        handle = reader.connection.blob_open("main", "event", column, position, writeable=False)
+        with closing(handle) as blob:
             return blob.read(self._data_bytes) if self._data_bytes else b""
 
 

@@ -21,12 +21,12 @@ def text_search(reader: Reader, query: b.TextSearch) -> b.PreviewPage:
     check_int(len(query.words), "the number of words of a search", most=b.WORDS_MAX)
     words = [
         (word, msgspec.json.encode(word).decode()[1:-1], word.replace("-", ""))
-        for word in map(_folded, query.words)
+        for word in map(_fold_case, query.words)
     ]
 
     def has_words(position: int) -> bool:
         stream, type_, id_, *contents = reader.all("event_texts", position)[0]
-        text = _folded("\n".join([stream, type_, *map(_text, contents)]))
+        text = _fold_case("\n".join([stream, type_, *map(_text, contents)]))
         return all(
             word in text
             or escaped in text
@@ -37,7 +37,7 @@ def text_search(reader: Reader, query: b.TextSearch) -> b.PreviewPage:
     return previews(reader, query.within, has_words)
 
 
-def _folded(text: str) -> str:
+def _fold_case(text: str) -> str:
     return normalize("NFC", text.casefold())
 
 
