@@ -33,12 +33,12 @@ def events_of(events: Any, stream: object, expected: object, types: Types | None
     An iterator is consumed only if the stream and its expected version are valid.
     """
     if events.__class__ is list:
-        found = events.copy()
+        items = events.copy()
     else:
         if types is None:
             target_of(stream, expected)
-        found = [*listed(events)]
-    return found[0] if len(found) == 1 and found[0].__class__ is NewEvent else found
+        items = [*listed(events)]
+    return items[0] if len(items) == 1 and items[0].__class__ is NewEvent else items
 
 
 def append(
@@ -52,22 +52,24 @@ def append(
     types: Types | None = None,
 ) -> c.AppendEvents:
     """Build the command that appends a NewEvent, or a list of events, to one stream."""
-    single = events.__class__ is NewEvent
-    default = expected is _ANY and types is None and stream.__class__ is str
-    if single and default and stream[:1] != "$":  # a single event cannot exceed a call's limits
+    is_single = events.__class__ is NewEvent
+    is_default = expected is _ANY and types is None and stream.__class__ is str
+    if (
+        is_single and is_default and stream[:1] != "$"
+    ):  # a single event cannot exceed a call's limits
         part = c.stream_append(valid_stream(stream), ANY, [events._record])
     else:
-        made = events if types is None else types.new_events(events, stream, command_id)
-        part = part_of(stream, made, expected)
+        new_events = events if types is None else types.new_events(events, stream, command_id)
+        part = part_of(stream, new_events, expected)
     id_ = uuid7_bytes() if command_id is None else check_uuid(command_id, "command_id").bytes
-    guard = None if condition is None else _condition(condition)
-    source = None if tracking is None else _tracking(tracking)
+    guard = None if condition is None else _check_condition(condition)
+    source = None if tracking is None else _check_tracking(tracking)
     place = store, part.stream
-    if single and events._reuse is None:
+    if is_single and events._reuse is None:
         events._reuse = place  # as in `take`
     else:
-        same = part.expected >= NO_STREAM or command_id is not None or source is not None
-        part = _with_ids(part, place, events, same=same)
+        keep_ids = part.expected >= NO_STREAM or command_id is not None or source is not None
+        part = _with_ids(part, place, events, same=keep_ids)
     return c.append_events(id_, (part,), guard, source)
 
 
@@ -84,19 +86,19 @@ def append_many(
     counts: dict[str | None, int] = {}
     begins: list[str] = []
     for append in appends:
-        earlier = counts.get(append.stream, 0)
-        parts.append(append.part(types, command_id, earlier))
+        offset = counts.get(append.stream, 0)
+        parts.append(append.part(types, command_id, offset))
         if append.first_version is not None and append.stream not in counts:
             begins.append(parts[-1].stream)
-        counts[append.stream] = earlier + len(append.events)
+        counts[append.stream] = offset + len(append.events)
     _check_many(parts)
     id_ = uuid7_bytes() if command_id is None else check_uuid(command_id, "command_id").bytes
-    guard = None if condition is None else _condition(condition)
-    source = None if tracking is None else _tracking(tracking)
-    same = command_id is not None or source is not None
-    same = same or any(part.expected >= NO_STREAM for part in parts)
+    guard = None if condition is None else _check_condition(condition)
+    source = None if tracking is None else _check_tracking(tracking)
+    keep_ids = command_id is not None or source is not None
+    keep_ids = keep_ids or any(part.expected >= NO_STREAM for part in parts)
     parts = [
-        _with_ids(part, (store, part.stream), append.events, same=same)
+        _with_ids(part, (store, part.stream), append.events, same=keep_ids)
         for part, append in zip(parts, appends, strict=True)
     ]
     return c.append_events(id_, parts, guard, source, many=True, begins=tuple(begins) or UNSET)
@@ -107,7 +109,7 @@ def _with_ids(part: c.StreamAppend, place: Place, events: Any, *, same: bool) ->
 
     If `same` is true, the call detects duplicates in another way, so all events keep their ids.
     """
-    records = take(_listed(events), part.events, place, same=same)
+    records = take(_to_list(events), part.events, place, same=same)
     if records is part.events:
         return part
     return c.stream_append(part.stream, part.expected, records)
@@ -118,11 +120,11 @@ def failed(store: Store, command: c.AppendEvents, events: list[Any]) -> None:
 
     `events` has one item for each part of the append.
     """
-    for part, given in zip(command.appends, events, strict=True):
-        give_back(_listed(given), part.events, (store, part.stream))
+    for part, part_events in zip(command.appends, events, strict=True):
+        give_back(_to_list(part_events), part.events, (store, part.stream))
 
 
-def _listed(events: Any) -> list[Any]:
+def _to_list(events: Any) -> list[Any]:
     return [events] if isinstance(events, NewEvent) else events
 
 
@@ -131,12 +133,12 @@ def appends_of(appends: object) -> list[Append]:
     if isinstance(appends, (Append, str, bytes, Mapping)) or not isinstance(appends, Iterable):
         name = type(appends).__name__  # pyright: ignore[reportUnknownArgumentType]
         raise InvalidEvent(f"append_many takes an iterable of Append, not {name}")
-    found: list[Append] = []
+    items: list[Append] = []
     for item in appends:
         if not isinstance(item, Append):
             raise InvalidEvent(f"append_many takes Append objects, not {type(item).__name__}")
-        found.append(item)
-    return found
+        items.append(item)
+    return items
 
 
 def _check_many(parts: list[c.StreamAppend]) -> None:
@@ -152,13 +154,13 @@ def _check_many(parts: list[c.StreamAppend]) -> None:
         )
 
 
-def _condition(condition: object) -> c.Condition:
+def _check_condition(condition: object) -> c.Condition:
     if not isinstance(condition, AppendCondition):
         raise RequestError(f"condition must be an AppendCondition, not {type(condition).__name__}")
     return c.condition_of(condition.fail_if_events_match, condition.after)
 
 
-def _tracking(tracking: object) -> tuple[str, int]:
+def _check_tracking(tracking: object) -> tuple[str, int]:
     if not isinstance(tracking, tuple) or len(tracking) != 2:  # pyright: ignore[reportUnknownArgumentType]
         raise RequestError(f"tracking must be (source, position), not {tracking!r:.60}")
     pair: tuple[Any, Any] = tracking  # pyright: ignore[reportUnknownVariableType]
@@ -168,11 +170,11 @@ def _tracking(tracking: object) -> tuple[str, int]:
 def appended(command: c.AppendEvents, outcome: Outcome, token: Token) -> Any:
     """Build the result of `append` or `append_many`."""
     if isinstance(outcome, Appended) and not command.many:
-        return _part(command.appends[0].stream, outcome, token)
-    return _of_append(outcome, [part.stream for part in command.appends], token)
+        return _stream_result(command.appends[0].stream, outcome, token)
+    return _to_result(outcome, [part.stream for part in command.appends], token)
 
 
-def _part(stream: str, outcome: Appended, token: Token, index: int = 0) -> AppendResult:
+def _stream_result(stream: str, outcome: Appended, token: Token, index: int = 0) -> AppendResult:
     """Build the result for one stream of an append."""
     _, count, version, position = outcome.results[index]
     return AppendResult(  # positional arguments halve this cost, which every append pays
@@ -187,20 +189,20 @@ def _part(stream: str, outcome: Appended, token: Token, index: int = 0) -> Appen
     )
 
 
-def _of_append(
+def _to_result(
     outcome: Outcome, streams: list[str], token: Token
 ) -> AppendResult | AppendManyResult:
     if not isinstance(outcome, Appended):
         raise RequestError("this command id belongs to a call that was not an append: use a new id")
-    found = tuple(
-        _part(stream, outcome, token, index)
+    results = tuple(
+        _stream_result(stream, outcome, token, index)
         for index, stream in zip(range(len(outcome.results)), streams, strict=True)
     )
     if not outcome.many:
-        return found[0]
-    positions = [result.position for result in found if result.count and result.position]
+        return results[0]
+    positions = [result.position for result in results if result.count and result.position]
     return AppendManyResult(
-        results=found,
+        results=results,
         position=max(positions, default=None),
         duplicate=outcome.duplicate,
         token=token,
@@ -213,4 +215,4 @@ def recorded(
     """Rebuild an append's result from the recorded outcome of its command."""
     if found.outcome is None:
         return None
-    return _of_append(found.outcome, found.streams, token) if found.streams else "not applied"
+    return _to_result(found.outcome, found.streams, token) if found.streams else "not applied"

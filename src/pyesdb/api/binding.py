@@ -32,7 +32,7 @@ class Binding(Generic[S]):
         if self._incarnation is None:
             self._incarnation = found.incarnation
         elif self._incarnation != found.incarnation:
-            raise self._replaced()
+            raise self._replaced_error()
         self.store = self.last = found
         return found
 
@@ -40,7 +40,7 @@ class Binding(Generic[S]):
         """Return `info`. Raises StoreRemoved if it describes another incarnation of the store."""
         self._check_history()
         if info.incarnation != self._incarnation:
-            raise self._replaced()
+            raise self._replaced_error()
         return info
 
     def _check_history(self) -> None:
@@ -51,7 +51,7 @@ class Binding(Generic[S]):
         if self.store is not None and isinstance(ended := self.store.ended, HistoryChanged):
             raise ended.with_traceback(None)
 
-    def _replaced(self) -> StoreRemoved:
+    def _replaced_error(self) -> StoreRemoved:
         return StoreRemoved(
             f"store {self.store_id!r} was removed, and another store has its id now"
             + advice(": get a new handle with store()", "new_handle")

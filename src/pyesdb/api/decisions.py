@@ -38,11 +38,11 @@ class Order(msgspec.Struct, Generic[S]):
     target: str | Selector
     decide: Callable[[S], Any]
     retries: int | None
-    """How often to retry after a conflict; None: until the deadline."""
+    """The maximum number of retries after conflicts. If None, only the deadline limits them."""
     snapshot_every: int | None
     command_id: UUID
     repeated: bool
-    """Whether the caller gave the command id: it may be a repeated call."""
+    """Whether the caller passed the command id, in which case the call may be a repetition."""
     types: Types | None = None
     """The registered event types. They determine what `evolve` gets, and so the state."""
 
@@ -70,8 +70,8 @@ def order_of(
     else:
         check_target(target)
     repeated = command_id is not None
-    found = check_uuid(command_id, "command_id") if repeated else UUID(bytes=uuid7_bytes())
-    return Order(decider, target, decide, retries, snapshot_every, found, repeated, types)
+    id_ = check_uuid(command_id, "command_id") if repeated else UUID(bytes=uuid7_bytes())
+    return Order(decider, target, decide, retries, snapshot_every, id_, repeated, types)
 
 
 def load_order_of(decider: Decider[S], target: str | Selector, types: Types | None) -> Order[S]:
@@ -98,9 +98,9 @@ def decision_of(answer: Any) -> list[Any]:
     return listed_or_one(answer, NewEvent, Append)
 
 
-_CROWD = 32
+_PAUSE_ATTEMPTS_MAX = 32
 """The longest pause after a conflict leaves time for this many attempts of other callers."""
-_CHANCES = 16
+_PAUSES_LEFT_MIN = 16
 """A pause leaves time for at least this many more pauses of its length."""
 _PAUSE_MAX_S = 1.0
 _QUEUE_SHARE = 0.75
@@ -128,11 +128,11 @@ class Deadline:
         attempt_s, left_s = now - self._attempt_began, self._end - now
         if left_s <= min(4 * attempt_s, _LAST_ATTEMPT_S):
             return None
-        attempts = min(2 << min(retries, 20), _CROWD)
-        found = random() * min(attempts * attempt_s, left_s / _CHANCES, _PAUSE_MAX_S)
-        found /= 1 + followers
-        self._attempt_began = now + found
-        return found
+        attempts = min(2 << min(retries, 20), _PAUSE_ATTEMPTS_MAX)
+        pause_s = random() * min(attempts * attempt_s, left_s / _PAUSES_LEFT_MIN, _PAUSE_MAX_S)
+        pause_s /= 1 + followers
+        self._attempt_began = now + pause_s
+        return pause_s
 
     @contextmanager
     def queueing(self) -> Generator[float]:
@@ -143,31 +143,35 @@ class Deadline:
     @property
     def left(self) -> float:
         """The remaining time in seconds. Raises DeadlineExceeded if the deadline has passed."""
-        found = self._end - time.monotonic()
-        if found <= 0:
+        left_s = self._end - time.monotonic()
+        if left_s <= 0:
             raise DeadlineExceeded(
                 "handle() timed out before its decision could be appended; nothing was stored: use "
                 "a longer timeout, or speed up loading with snapshot_every"
             )
-        return found
+        return left_s
 
 
 def proposal(
     order: Order[Any], events: list[Any], at: StreamVersion, place: Store, deadline: Deadline
 ) -> tuple[str, list[Any], dict[str, Any]]:
-    """Return the method name, arguments and keyword arguments that append a decision."""
+    """Return the method name, arguments and keyword arguments that append a decision.
+
+    A decision without events is an empty append, which still checks that the state was current. For
+    the same reason, the target gets an empty part if the decision writes only to other streams.
+    """
     stream = order.target
-    appends = _with_new_ids(order, [one for one in events if isinstance(one, Append)], place)
+    appends = _with_new_ids(order, [item for item in events if isinstance(item, Append)], place)
     plain = [item for item in events if not isinstance(item, Append)]
-    plain = _others(order, plain, stream if isinstance(stream, str) else None, place)
-    more: dict[str, Any] = {"command_id": order.command_id, "timeout": deadline.left}
+    plain = _renew_ids(order, plain, stream if isinstance(stream, str) else None, place)
+    options: dict[str, Any] = {"command_id": order.command_id, "timeout": deadline.left}
     expected: Any = at
     if isinstance(stream, Selector):
-        more["condition"] = AppendCondition(stream, after=_position(at))
+        options["condition"] = AppendCondition(stream, after=_position(at))
         stream, expected = None, StreamState.ANY
     if not appends:
-        return "append", [stream, plain], {**more, "expected": expected}
-    guarded = [_guarded(item, stream, expected) for item in appends]
+        return "append", [stream, plain], {**options, "expected": expected}
+    guarded = [_with_guard(item, stream, expected) for item in appends]
     if plain or (stream is not None and all(item.stream != stream for item in guarded)):
         guarded.insert(0, Append(stream, plain, expected=expected))
     if sum(item.stream == stream for item in guarded) > 1:  # its parts would lose their order
@@ -175,40 +179,40 @@ def proposal(
             "the target appears twice in one decision; nothing was stored: return its events "
             "either directly or in one Append"
         )
-    return "append_many", [guarded], more
+    return "append_many", [guarded], options
 
 
 def _with_new_ids(order: Order[Any], items: list[Append], place: Store) -> list[Append]:
-    found: list[Append] = []
+    appends: list[Append] = []
     counts = Counter[str | None]()
     for item in items:
-        events = _others(order, item.events, item.stream, place, counts[item.stream])
+        events = _renew_ids(order, item.events, item.stream, place, counts[item.stream])
         counts[item.stream] += len(events)
         expected = item.expected if item.first_version is None else StreamState.ANY
-        found.append(
+        appends.append(
             Append(item.stream, events, expected=expected, first_version=item.first_version)
         )
-    return found
+    return appends
 
 
-def _others(
-    order: Order[Any], events: list[Any], stream: str | None, store: Store, earlier: int = 0
+def _renew_ids(
+    order: Order[Any], events: list[Any], stream: str | None, store: Store, offset: int = 0
 ) -> list[Any]:
     """Assign new ids to events that were appended before, for example constant events.
 
     The ids are derived from the command id, so that a repeated call has identical content.
-    `earlier` is the number of events before these that the decision has for the same stream.
+    `offset` is the number of events before these that the decision has for the same stream.
     """
     place = store, stream or EVENTS
     return [
         with_id(event, derived_id(order.command_id, stream, number).bytes)
         if isinstance(event, NewEvent) and used(event, place)
         else event
-        for number, event in enumerate(events, earlier)
+        for number, event in enumerate(events, offset)
     ]
 
 
-def _guarded(item: Append, stream: str | None, at: Any) -> Append:
+def _with_guard(item: Append, stream: str | None, version: Any) -> Append:
     """Make an Append to the target stream expect the version that the decision was based on.
 
     That version replaces ANY. It also replaces EXISTS if the stream exists. Other expectations are
@@ -217,22 +221,22 @@ def _guarded(item: Append, stream: str | None, at: Any) -> Append:
     if stream is None or item.stream != stream:
         return item
     weak = item.expected is StreamState.ANY
-    weak = weak or (item.expected is StreamState.EXISTS and isinstance(at, int))
-    return Append(stream, item.events, expected=at) if weak else item
+    weak = weak or (item.expected is StreamState.EXISTS and isinstance(version, int))
+    return Append(stream, item.events, expected=version) if weak else item
 
 
-def _position(at: StreamVersion) -> int:
-    return at if isinstance(at, int) else 0
+def _position(version: StreamVersion) -> int:
+    return version if isinstance(version, int) else 0
 
 
 def cut(info: StreamInfo, config: StoreConfig) -> bool:
     """Return True if the stream has reached its `max_count`, so that retention hides events."""
-    most = config.max_count if info.max_count is None else info.max_count
-    return most is not None and info.count >= most
+    max_count = config.max_count if info.max_count is None else info.max_count
+    return max_count is not None and info.count >= max_count
 
 
 def part_of(result: Result, stream: str) -> AppendResult | None:
-    """The result of an append for one stream."""
+    """Return the result of an append for one stream."""
     parts = (result,) if isinstance(result, AppendResult) else result.results
     return next((part for part in parts if part.stream == stream), None)
 
@@ -245,17 +249,17 @@ def stored_span(order: Order[Any], result: Result) -> dict[str, Any] | None:
     target = order.target
     if isinstance(target, Selector):
         parts = result.results if isinstance(result, AppendManyResult) else (result,)
-        found = [part for part in parts if part.count]
-        chosen: Selector = target
+        stored_parts = [part for part in parts if part.count]
+        selector: Selector = target
     else:
         part = part_of(result, target)
-        found = [part] if part is not None and part.count else []
-        chosen = select.stream(target)
-    firsts = [part.first_position for part in found if part.first_position is not None]
-    lasts = [part.position for part in found if part.position is not None]
+        stored_parts = [part] if part is not None and part.count else []
+        selector = select.stream(target)
+    firsts = [part.first_position for part in stored_parts if part.first_position is not None]
+    lasts = [part.position for part in stored_parts if part.position is not None]
     if not firsts or not lasts:
         return None
     span = {"after": min(firsts) - 1, "before": max(lasts) + 1}
-    if isinstance(target, str) and lasts[0] - firsts[0] + 1 == found[0].count:
-        return span  # it has no other events, and a selector would cost several more statements
-    return span | {"select": chosen}
+    if isinstance(target, str) and lasts[0] - firsts[0] + 1 == stored_parts[0].count:
+        return span  # the range has no other events, and a selector would cost more statements
+    return span | {"select": selector}

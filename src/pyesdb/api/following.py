@@ -20,7 +20,7 @@ from pyesdb.model.selectors import Selector
 from pyesdb.model.versions import Cursor
 
 _FIRST_PAGE = 64
-_PATIENCE_S = 1.0
+_SERVER_WAIT_MIN_S = 1.0
 """The minimum time that a call with a timeout waits for an unreachable server."""
 
 
@@ -78,12 +78,12 @@ class Following:
 
     def take(self) -> RecordedEvent | None:
         """Return the next fetched event, or None if no fetched events remain."""
-        number = self._next
-        if number >= len(self._events):
+        index = self._next
+        if index >= len(self._events):
             self._events = ()  # a follower that waits keeps no events in memory
             return None
-        self._next = number + 1
-        return self._events[number]
+        self._next = index + 1
+        return self._events[index]
 
     def check(self) -> None:
         """Raise the error that ended the store."""
@@ -100,7 +100,7 @@ class Following:
         """Return the timeout for one query to a server, given the deadline `end` (monotonic)."""
         if end is None:
             return None
-        return min(self.store.timeout_s, max(_PATIENCE_S, end - time.monotonic()))
+        return min(self.store.timeout_s, max(_SERVER_WAIT_MIN_S, end - time.monotonic()))
 
     def next_part(self) -> tuple[q.Examine, int]:
         """Return the query for the next part of the store, and the failure count for `put`.

@@ -6,7 +6,13 @@ Only the error is inspected. The libraries that raise such errors are not import
 import errno
 import sqlite3
 
-_AWAY = {"OperationalError", "InterfaceError", "ConnectionError", "ConnectError", "TransportError"}
+_OUTAGE_NAMES = {
+    "OperationalError",
+    "InterfaceError",
+    "ConnectionError",
+    "ConnectError",
+    "TransportError",
+}
 """The names that database drivers (PEP 249) and service clients use for connection errors."""
 _NETWORK = {errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH}
 _SQLITE = {
@@ -16,7 +22,7 @@ _SQLITE = {
 
 
 class KnownOutage(ConnectionError):
-    """An outage that a handler of this package reports. It spares an event at any `max_retries`."""
+    """An outage that a built-in handler reports. A low `max_retries` does not park its event."""
 
     failures = 1
     """How often in a row the event has failed this way, including attempts that did not count."""
@@ -24,14 +30,14 @@ class KnownOutage(ConnectionError):
 
 def is_outage(error: BaseException | None) -> bool:
     """Return True if the error, or an error in its chain of causes, indicates an outage."""
-    found = False
+    is_down = False
     for _ in range(100):  # the chain may contain a cycle
         if error is None:
             break
         if isinstance(error, sqlite3.Error):  # SQLite also uses OperationalError for missing tables
             return getattr(error, "sqlite_errorcode", 0) & 0xFF in _SQLITE
         names = {cls.__name__ for cls in type(error).__mro__}
-        found = found or isinstance(error, TimeoutError) or bool(names & _AWAY)
-        found = found or (isinstance(error, OSError) and error.errno in _NETWORK)
+        is_down = is_down or isinstance(error, TimeoutError) or bool(names & _OUTAGE_NAMES)
+        is_down = is_down or (isinstance(error, OSError) and error.errno in _NETWORK)
         error = error.__cause__ or error.__context__
-    return found
+    return is_down

@@ -28,7 +28,7 @@ from pyesdb.telemetry.log import logger
 
 S = TypeVar("S")
 _LOADS = 20
-"""Repeated loads after a scavenge interfered. After that many, the cause must be another one."""
+"""The maximum number of attempts to load. A gap that outlasts them is not caused by a scavenge."""
 
 
 class DecisionCall(ABC, Generic[S]):
@@ -60,21 +60,24 @@ class DecisionCall(ABC, Generic[S]):
     async def _sleep(self, pause_s: float) -> None: ...
 
     async def state(self) -> CurrentState[S]:
-        """Load the state, from a snapshot if `handle` has stored one."""
+        """Load the state, from a snapshot if `handle` has stored one.
+
+        Without the snapshot, a truncated stream would have a different state than in `handle`.
+        """
         order = self._order
         if isinstance(order.target, str):
             with suppress(e.RequestError):  # a state that cannot be stored has no snapshots
                 self._keeping = keeping_of(order.decider, order.types)
-        fold, at = await self._load()
-        return CurrentState(fold.state, at)
+        fold, version = await self._load()
+        return CurrentState(fold.state, version)
 
     async def handle(self) -> Handled[S]:
         """Load, decide and append."""
         order = self._order
         if order.snapshot_every is not None:
             self._keeping = keeping_of(order.decider, order.types)
-        if order.repeated and (done := await self._find_earlier()):
-            return done
+        if order.repeated and (handled := await self._find_earlier()):
+            return handled
         ticket = self._ticket((self._store._place, order.target))
         try:
             return await self._retry_conflicts(ticket)
@@ -84,15 +87,15 @@ class DecisionCall(ABC, Generic[S]):
     async def _retry_conflicts(self, ticket: Ticket) -> Handled[S]:
         conflict: e.PyesdbError | None = None
         while True:
-            if ahead := ticket.join(conflicted=conflict is not None):
+            if turn := ticket.join(conflicted=conflict is not None):
                 with self._deadline.queueing() as limit_s:
-                    await self._wait(ahead, limit_s)
+                    await self._wait(turn, limit_s)
             decision = await self._load_and_decide()
             if isinstance(decision, Handled):
                 return decision
-            fold, at, events = decision
+            fold, version, events = decision
             try:
-                result = await self._append(events, at)
+                result = await self._append(events, version)
                 break
             except (e.WrongExpectedVersion, e.ConditionFailed) as error:
                 if self._retries == self._order.retries or not await self._pause(ticket):
@@ -104,40 +107,42 @@ class DecisionCall(ABC, Generic[S]):
                 raise conflict from error  # the conflicts used up the time
             except (e.CommandMismatch, e.OutcomeUnknown):  # an earlier call may have stored it
                 with suppress(e.PyesdbError):
-                    if done := await self._find_earlier():
-                        return done
+                    if handled := await self._find_earlier():
+                        return handled
                 raise
         ticket.leave()
         await self._reread(fold, result)
-        await self._record_snapshot(fold, at, result)
+        await self._record_snapshot(fold, version, result)
         return Handled(fold.state, result, self._retries)
 
     async def _load_and_decide(self) -> tuple[Fold[S], StreamVersion, list[Any]] | Handled[S]:
         """If `decide` refuses a state that proves outdated, decide once more."""
-        fold, at = await self._load()
+        fold, version = await self._load()
         try:
-            return fold, at, await self._decide(fold.state)
+            return fold, version, await self._decide(fold.state)
         except Exception:
             backend = await self._result(self._store._store())
             if not backend.may_lag:
                 raise
             await self._result(backend.catch_up(self._deadline.left))
-            refused = fold.extent
-            fold, at = await self._load()
-            if self._order.repeated and (done := await self._find_earlier()):
-                return done  # the lagging node did not know the earlier call
-            if fold.extent == refused:
+            refused_extent = fold.extent
+            fold, version = await self._load()
+            if self._order.repeated and (handled := await self._find_earlier()):
+                return handled  # the lagging node did not know the earlier call
+            if fold.extent == refused_extent:
                 raise
-        return fold, at, await self._decide(fold.state)
+        return fold, version, await self._decide(fold.state)
 
     async def _decide(self, state: S) -> list[Any]:
         answer = decisions.decided(self._order.decide, state)
         return decisions.decision_of(await self._decision(answer))
 
-    def _append(self, events: list[Any], at: StreamVersion) -> Awaitable[Result]:
+    def _append(self, events: list[Any], version: StreamVersion) -> Awaitable[Result]:
         place = self._store._place
-        name, arguments, more = decisions.proposal(self._order, events, at, place, self._deadline)
-        return self._result(getattr(self._store, name)(*arguments, **more))
+        name, arguments, options = decisions.proposal(
+            self._order, events, version, place, self._deadline
+        )
+        return self._result(getattr(self._store, name)(*arguments, **options))
 
     async def _pause(self, ticket: Ticket) -> bool:
         """Wait after a conflict. Returns False if no time remains for a retry."""
@@ -147,7 +152,10 @@ class DecisionCall(ABC, Generic[S]):
         return pause_s is not None
 
     async def _load(self) -> tuple[Fold[S], StreamVersion]:
-        """The current state, and its version or head. Repeats the load if a scavenge interfered."""
+        """Return the current state, and its version or head.
+
+        The load is repeated if a scavenge interfered, because the folded state never existed.
+        """
         target = self._order.target
         for _ in range(_LOADS):
             fold = Fold(self._order.decider, self._keeping)
@@ -155,9 +163,9 @@ class DecisionCall(ABC, Generic[S]):
                 events = self._store.read_all(select=target)
                 await self._for_each(events, fold.add_selected)
                 return fold, events.head
-            at = await self._fold_stream(fold, target)
-            if not fold.torn(at):
-                return fold, at
+            version = await self._fold_stream(fold, target)
+            if not fold.torn(version):
+                return fold, version
         raise e.Corrupt(f"stream {target!r} has a gap in its events: run verify()")
 
     async def _fold_stream(self, fold: Fold[S], stream: str) -> StreamVersion:
@@ -174,7 +182,11 @@ class DecisionCall(ABC, Generic[S]):
         return loaded.version
 
     async def _reread(self, fold: Fold[S], result: Result) -> None:
-        """Fold the stored events. An error here must say that the decision is stored."""
+        """Fold the stored events. An error here must say that the decision is stored.
+
+        The events are read back by position, because retention may have hidden some already, and an
+        appended object may differ from the object that is read.
+        """
         try:
             if span := decisions.stored_span(self._order, result):
                 await self._for_each(self._store.read_all(**span), fold.add_stored)
@@ -192,7 +204,7 @@ class DecisionCall(ABC, Generic[S]):
         outcome: Result | str | None = await self._result(self._store.outcome(command_id))
         if outcome is None or isinstance(outcome, str):
             return None
-        if not _may_be_of(outcome, target) and not _nowhere(outcome):
+        if not _may_belong_to(outcome, target) and not _has_no_stream(outcome):
             where = repr(target) if isinstance(target, str) else "the events of the selector"
             raise e.CommandMismatch(
                 f"command id {command_id} belongs to an append that did not change {where}: use "
@@ -204,7 +216,7 @@ class DecisionCall(ABC, Generic[S]):
             outcome = replace(outcome, stream=target)
         return Handled(fold.state, outcome, self._retries)
 
-    async def _record_snapshot(self, fold: Fold[S], at: StreamVersion, result: Result) -> None:
+    async def _record_snapshot(self, fold: Fold[S], version: StreamVersion, result: Result) -> None:
         """Record a snapshot if one is due. It is an optimisation: the events are stored already."""
         keeping, stream, every = self._keeping, self._order.target, self._order.snapshot_every
         if keeping is None or not every or not isinstance(stream, str):
@@ -213,10 +225,10 @@ class DecisionCall(ABC, Generic[S]):
         last = fold.base if fold.source == keeping.source else -1
         if part is None or part.version is None or part.version - last < every:
             return
-        if fold.fresh != part.count:  # a scavenge removed some: this is not a state of the stream
+        if fold.fresh != part.count:  # a scavenge removed events, so the state is incomplete
             return
         try:
-            if fold.old and isinstance(at, int) and await self._is_deleted(fold, at):
+            if fold.old and isinstance(version, int) and await self._is_deleted(fold, version):
                 return  # a deleted state must not return as a snapshot
             metadata, data = keeping.metadata(fold.types), keeping.data(fold.state)
             await self._result(
@@ -230,7 +242,7 @@ class DecisionCall(ABC, Generic[S]):
                 error,
             )
 
-    async def _is_deleted(self, fold: Fold[S], at: int) -> bool:
+    async def _is_deleted(self, fold: Fold[S], version: int) -> bool:
         """True if the stream was deleted since the load. Deletion also drops its snapshots."""
         store, stream = self._store, self._order.target
         if fold.base >= 0:
@@ -240,13 +252,13 @@ class DecisionCall(ABC, Generic[S]):
                 return True
             return False
         info = await self._result(store.stream_info(stream))
-        if info.first_version <= at:
+        if info.first_version <= version:
             return False
         return not decisions.cut(info, (await self._result(store.info())).config)
 
 
-def _may_be_of(result: Result, target: str | Selector) -> bool:
-    """Whether an append may be a decision about the target.
+def _may_belong_to(result: Result, target: str | Selector) -> bool:
+    """Return True if an append may be a decision about the target.
 
     A decision about a selector is stored by `append` without a stream, or by `append_many` in any
     streams. Its events need not match the selector.
@@ -256,6 +268,6 @@ def _may_be_of(result: Result, target: str | Selector) -> bool:
     return isinstance(result, AppendManyResult) or result.stream == EVENTS
 
 
-def _nowhere(result: Result) -> bool:
-    """Whether it was an empty append to streams that did not exist: no name is recorded."""
+def _has_no_stream(result: Result) -> bool:
+    """Return True for an empty append to a missing stream, whose name is not recorded."""
     return isinstance(result, AppendResult) and not result.stream

@@ -37,17 +37,17 @@ def delete(
     stream: object, expected: object, *, tombstone: bool, missing_ok: object = False
 ) -> c.DeleteStream:
     """Build the command for `delete_stream` or `tombstone_stream`."""
-    code, missing = expected_code(expected), _flag(missing_ok, "missing_ok")
+    code, missing = expected_code(expected), _optional_flag(missing_ok, "missing_ok")
     name = check_target(stream)
     return c.with_digest(c.DeleteStream, uuid7_bytes(), name, code, tombstone, missing)
 
 
-def _flag(value: object, name: str) -> bool | UnsetType:
+def _optional_flag(value: object, name: str) -> bool | UnsetType:
     """Check a flag that older releases do not know. It is sent only if it is set."""
     return check_bool(value, name) or UNSET
 
 
-def _number(value: object, name: str) -> int | UnsetType:
+def _optional_number(value: object, name: str) -> int | UnsetType:
     """Check a number that older releases do not know. It is sent only if it is given."""
     return UNSET if value is None else check_int(value, name)
 
@@ -55,10 +55,10 @@ def _number(value: object, name: str) -> int | UnsetType:
 def truncate(stream: object, before_version: object) -> c.TruncateStream:
     """Build the command for `truncate_stream`."""
     before = check_int(before_version, "before_version")
-    return c.with_digest(c.TruncateStream, uuid7_bytes(), _kept(stream), before)
+    return c.with_digest(c.TruncateStream, uuid7_bytes(), _check_retention_target(stream), before)
 
 
-def _kept(stream: object) -> str:
+def _check_retention_target(stream: object) -> str:
     """Check that users may set this stream's retention. Only user streams and `EVENTS` qualify."""
     return EVENTS if stream == EVENTS else check_target(stream)
 
@@ -88,25 +88,25 @@ def stream_metadata(
             )
         changes["max_count"] = max_count
     if custom is not UNCHANGED:
-        changes["custom"] = None if custom is None else _custom(custom)
+        changes["custom"] = None if custom is None else _encode_custom(custom)
     return c.with_digest(
         c.SetStreamMetadata,
         uuid7_bytes(),
-        _kept(stream),
+        _check_retention_target(stream),
         changes,
-        _number(before_version, "before_version"),
-        _number(expected_revision, "expected_revision"),
-        _flag(missing_ok, "missing_ok"),
+        _optional_number(before_version, "before_version"),
+        _optional_number(expected_revision, "expected_revision"),
+        _optional_flag(missing_ok, "missing_ok"),
     )
 
 
 def revised(info: StreamInfo, outcome: Outcome) -> StreamInfo:
-    """Give `info` the revision that a command has made, although another one may have followed."""
+    """Return `info` with the revision that the command created, even if a later revision exists."""
     revision = outcome.value if isinstance(outcome, Done) else None
     return info if revision is None else replace(info, revision=revision)
 
 
-def _custom(custom: object) -> bytes:
+def _encode_custom(custom: object) -> bytes:
     encoded = encoding.encode_metadata(custom, "custom metadata")
     if len(encoded) > limits.EVENT_BYTES_MAX:
         raise over("bytes of custom", "max_event_bytes", limits.EVENT_BYTES_MAX, len(encoded))
@@ -177,10 +177,10 @@ def snapshot_at(source: object, stream: object, version: object) -> q.SnapshotAt
 
 def snapshot_to_load(stream: object, source: object, to_version: object) -> q.SnapshotToLoad | None:
     """Build the query for the snapshot that `load` starts from. Return None without a `source`."""
-    name, most = check_stream(stream), check_optional_int(to_version, "to_version")
+    name, max_version = check_stream(stream), check_optional_int(to_version, "to_version")
     if source is None:
         return None
-    return q.SnapshotToLoad(check_label(source, "source"), name, most)
+    return q.SnapshotToLoad(check_label(source, "source"), name, max_version)
 
 
 # -- reading
@@ -200,7 +200,7 @@ def read_stream(
     missing_ok: object,
 ) -> q.ReadStream:
     """Build the query for `read`."""
-    until, until_time = (None, None) if as_of is None else _until(as_of)
+    until, until_time = (None, None) if as_of is None else _split_as_of(as_of)
     return q.ReadStream(  # positional, because keyword arguments slow down short reads
         check_stream(stream),
         None if from_version is None else check_int(from_version, "from_version"),
@@ -225,7 +225,7 @@ def read_all(
     hidden: object = True,
 ) -> q.ReadAll:
     """Build the query for `read_all`."""
-    until, until_time = _until(as_of)
+    until, until_time = _split_as_of(as_of)
     return q.ReadAll(
         check_int(after, "after"),
         check_optional_int(before, "before"),
@@ -240,11 +240,11 @@ def read_all(
 
 
 def check_hidden(hidden: object) -> bool | UnsetType:
-    """Validate the argument `hidden`. A query has it only if it is False."""
+    """Validate the argument `hidden`. It is sent with a query only if it is False."""
     return UNSET if check_bool(hidden, "hidden") else False
 
 
-def _until(as_of: object) -> tuple[int | None, int | None]:
+def _split_as_of(as_of: object) -> tuple[int | None, int | None]:
     """Split `as_of` into (position, time in microseconds). At most one of the two is set."""
     if as_of is None:
         return None, None
@@ -309,8 +309,8 @@ def stream_names(prefix: object, after: object, limit: object, *, system: object
     name = check_stream(prefix) if prefix else ""
     check_optional_int(limit, "limit")
     check_bool(system, "system")
-    behind = "" if after is None else check_stream(after)
-    return q.StreamNames(name, behind, NAMES_PAGE, bool(system))
+    start_after = "" if after is None else check_stream(after)
+    return q.StreamNames(name, start_after, NAMES_PAGE, bool(system))
 
 
 # -- subscriptions
@@ -353,7 +353,7 @@ def save_subscription(
         _after(after),
         checked_settings(settings),
         check_bool(exist_ok, "exist_ok"),
-        _flag(exclusive, "exclusive"),
+        _optional_flag(exclusive, "exclusive"),
         _subscription_custom(custom) or UNSET,
     )
 
@@ -363,9 +363,9 @@ def update_subscription(
 ) -> c.UpdateSubscription:
     """Build the command that changes a subscription's settings."""
     changes = checked_settings(settings)
-    own = UNSET if custom is UNCHANGED else _subscription_custom(custom)
+    metadata = UNSET if custom is UNCHANGED else _subscription_custom(custom)
     return c.with_digest(
-        c.UpdateSubscription, uuid7_bytes(), check_subscription(name), changes, own
+        c.UpdateSubscription, uuid7_bytes(), check_subscription(name), changes, metadata
     )
 
 
@@ -407,8 +407,8 @@ class Unparking:
         return self._command(self._parts.pop(0), 0) if self._parts else None
 
     def _command(self, positions: tuple[int, ...] | None, after: int) -> c.Unpark:
-        place = self._name, self._replay, positions, after, CLAIM_EVENTS_MAX
-        return c.with_digest(c.Unpark, uuid7_bytes(), *place)
+        fields = self._name, self._replay, positions, after, CLAIM_EVENTS_MAX
+        return c.with_digest(c.Unpark, uuid7_bytes(), *fields)
 
     def done(self, answer: Any) -> None:
         """Record the result of the last command."""
@@ -420,10 +420,10 @@ def _parts(positions: object) -> list[tuple[int, ...]]:
     if isinstance(positions, (str, bytes, Mapping)) or not isinstance(positions, Iterable):
         name = type(positions).__name__  # pyright: ignore[reportUnknownArgumentType]
         raise RequestError(f"positions must be an iterable of positions, not {name}")
-    found = sorted({check_int(position, "a position", least=1) for position in positions})
+    unique = sorted({check_int(position, "a position", least=1) for position in positions})
     step = CLAIM_EVENTS_MAX
     # an empty list still yields one command, which checks that the subscription exists
-    return [tuple(found[i : i + step]) for i in range(0, len(found) or 1, step)]
+    return [tuple(unique[i : i + step]) for i in range(0, len(unique) or 1, step)]
 
 
 def check_parked(name: object, after: object, limit: object) -> tuple[str, int, int | None]:

@@ -23,20 +23,20 @@ class Outage:
 
     def __init__(self, store: RunningStore, who: str) -> None:
         self._store = store
-        self._who = who
-        self._now = False
+        self._description = who
+        self._is_logged = False
 
     def began(self, error: BaseException) -> bool:
         """Return True if the error means that the server is unreachable, so the caller retries."""
         if not self._store.is_away(error):
             return False
-        if not self._now and isinstance(error, DeadlineExceeded):
-            self._now = True
-            logger.warning("%s is waiting for the server: %s", self._who, error)
+        if not self._is_logged and isinstance(error, DeadlineExceeded):
+            self._is_logged = True
+            logger.warning("%s is waiting for the server: %s", self._description, error)
         return True
 
     def over(self) -> None:
         """Record that the server has answered."""
-        if self._now:
-            self._now = False
-            logger.info("%s goes on", self._who)
+        if self._is_logged:
+            self._is_logged = False
+            logger.info("%s goes on", self._description)

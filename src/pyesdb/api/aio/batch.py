@@ -60,9 +60,11 @@ async def claim(
             return None
         events = steps.take_batch(first)
         await consumer.flush()
-        left = timedelta(seconds=steps.in_flight.next_lease_end - time.monotonic())
+        lease_left = timedelta(seconds=steps.in_flight.next_lease_end - time.monotonic())
         steps.detach()
-        return Batch(events, steps.number, steps.in_flight.lease, to_datetime(now_us()) + left)
+        return Batch(
+            events, steps.number, steps.in_flight.lease, to_datetime(now_us()) + lease_left
+        )
 
 
 def _size(events: Sequence[DeliveredEvent]) -> int:
@@ -89,15 +91,19 @@ class _BatchSteps(ConsumerSteps):
             raise
 
     def _read_again(
-        self, again: list[Any], lease: Lease
+        self, redeliveries: list[Any], lease: Lease
     ) -> Generator[Step, Any, list[DeliveredEvent]]:
         """Read only the redeliveries that can fit in the batch, and release the others."""
         events: list[DeliveredEvent] = []
         size = 0
-        while again and size < BATCH_BYTES:
-            read = yield from super()._read_again(again[:_READ_EVENTS], lease)
-            events, size, again = events + read, size + _size(read), again[_READ_EVENTS:]
-        self.in_flight.return_unread([position for position, _, _ in again])
+        while redeliveries and size < BATCH_BYTES:
+            page = yield from super()._read_again(redeliveries[:_READ_EVENTS], lease)
+            events, size, redeliveries = (
+                events + page,
+                size + _size(page),
+                redeliveries[_READ_EVENTS:],
+            )
+        self.in_flight.return_unread([position for position, _, _ in redeliveries])
         return events
 
     def take_batch(self, first: DeliveredEvent) -> list[DeliveredEvent]:

@@ -84,12 +84,12 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         if self._steps is not None:
             return self._steps
         self._loop.check()
-        store, made = await self._begin()
+        store, steps = await self._begin()
         if self._steps is None:  # if two tasks started the consumer, the first one wins
-            self._store, self._steps = store, made
-            made.set_share(self._share)  # it may have changed before the start
+            self._store, self._steps = store, steps
+            steps.set_share(self._share)  # it may have changed before the start
             if self._stopped:
-                made.stop()
+                steps.stop()
         return self._steps
 
     async def _drive(self, steps: Generator[Step, Any, Any], waiter: AsyncWaiter) -> Any:
@@ -102,15 +102,15 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
                     if store is None:
                         raise AssertionError(step)
                     if isinstance(step, Ask):
-                        found = await store.ask(*step)
+                        result = await store.ask(*step)
                     elif isinstance(step, Submit):
-                        found = await store.submit(step.command, step.timeout_s)
+                        result = await store.submit(step.command, step.timeout_s)
                     else:
-                        found = await waiter.wait(step.timeout_s)
+                        result = await waiter.wait(step.timeout_s)
                 except BaseException as error:  # noqa: BLE001  (the generator handles it)
                     step = steps.throw(error)
                 else:
-                    step = steps.send(found)
+                    step = steps.send(result)
         except StopIteration as end:
             return end.value
         finally:
@@ -192,26 +192,26 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         count = check_run(handler, workers)
         try:
             if count == 1:
-                await self._work(handler)
+                await self._run_worker(handler)
             else:
-                await self._work_together(handler, count)
+                await self._run_workers(handler, count)
         except BaseException as error:
             await self._close(error)
             raise
         await self._close(None)
 
-    async def _work(self, handler: Handler) -> None:
+    async def _run_worker(self, handler: Handler) -> None:
         async for event in self:
             async with self.handling(event):
-                found = handler(event)
-                if isawaitable(found):
-                    await found
+                result = handler(event)
+                if isawaitable(result):
+                    await result
 
-    async def _work_together(self, handler: Handler, count: int) -> None:
+    async def _run_workers(self, handler: Handler, count: int) -> None:
         try:
             async with asyncio.TaskGroup() as group:
                 for _ in range(count):
-                    group.create_task(self._work(handler))
+                    group.create_task(self._run_worker(handler))
         except BaseExceptionGroup as errors:
             raise errors.exceptions[0] from None
 

@@ -24,7 +24,7 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         self._page: list[RecordedEvent] = []
         self._next = 0
         self._closed = False
-        self._coming: asyncio.Future[list[RecordedEvent]] | None = None
+        self._pending_fetch: asyncio.Future[list[RecordedEvent]] | None = None
 
     async def _start(self) -> None:
         if self._read is None and not self._closed:
@@ -32,7 +32,7 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
             self._page = await read.begin()
             self._read = read
 
-    def _started(self) -> "AsyncRead":
+    def _require_read(self) -> "AsyncRead":
         if self._read is None:
             raise RuntimeError(
                 "the read has not started: enter it with `async with`, or iterate over it"
@@ -42,25 +42,25 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
     @property
     def version(self) -> StreamVersion:
         """The stream's last version when the read started. Raises RuntimeError before the start."""
-        return self._started().version
+        return self._require_read().version
 
     @property
     def head(self) -> int:
         """See `Events.head`. Raises RuntimeError if the read has not started."""
-        return self._started().head
+        return self._require_read().head
 
     async def to_list(self) -> list[RecordedEvent]:
         """Return the remaining events as a list."""
-        found = self._page[self._next :]
-        while await self._turn():
-            found += self._page
-        return found
+        events = self._page[self._next :]
+        while await self._next_page():
+            events += self._page
+        return events
 
     async def first(self) -> RecordedEvent | None:
         """Return the next event, or None, and end the read."""
-        found = await anext(self, None)
+        event = await anext(self, None)
         await self.close()
-        return found
+        return event
 
     async def close(self) -> None:
         """End the read."""
@@ -71,15 +71,15 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         return self
 
     async def __anext__(self) -> RecordedEvent:
-        number = self._next
-        if number >= len(self._page):
-            if not await self._turn():
+        index = self._next
+        if index >= len(self._page):
+            if not await self._next_page():
                 raise StopAsyncIteration
-            number = 0
-        self._next = number + 1
-        return self._page[number]
+            index = 0
+        self._next = index + 1
+        return self._page[index]
 
-    async def _turn(self) -> bool:
+    async def _next_page(self) -> bool:
         """Fetch the next page. Return False if there are no more pages."""
         if self._read is None:
             await self._start()
@@ -87,30 +87,30 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
             self._page = []
         self._next = 0
         read = self._read
-        while not (self._page or self._closed) and read is not None and self._goes_on(read):
+        while not (self._page or self._closed) and read is not None and self._has_more(read):
             self._page = await self._fetch(read)
         return bool(self._page)
 
-    def _goes_on(self, read: "AsyncRead") -> bool:
+    def _has_more(self, read: "AsyncRead") -> bool:
         """Return True if more pages remain. Most streams fit into one page."""
-        return not read.over or self._coming is not None
+        return not read.over or self._pending_fetch is not None
 
     async def _fetch(self, read: "AsyncRead") -> list[RecordedEvent]:
         """Fetch the next page, which may be empty.
 
         If this call is cancelled, the next call returns that page.
         """
-        coming = self._coming
-        if coming is None:
-            coming = self._coming = asyncio.ensure_future(read.piece())
+        fetch = self._pending_fetch
+        if fetch is None:
+            fetch = self._pending_fetch = asyncio.ensure_future(read.piece())
         try:
-            piece = await shielded(coming)
+            page = await shielded(fetch)
         except BaseException:
-            if coming.done() and (coming.cancelled() or coming.exception() is not None):
-                self._coming = None
+            if fetch.done() and (fetch.cancelled() or fetch.exception() is not None):
+                self._pending_fetch = None
             raise
-        self._coming = None
-        return piece
+        self._pending_fetch = None
+        return page
 
     async def __aenter__(self) -> Self:
         await self._start()

@@ -38,7 +38,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         self._loop = loop
         self._check_open = check_open
         self._started: tuple[AsyncStoreBackend, Following, AsyncWaiter] | None = None
-        self._filling: asyncio.Future[Part] | None = None
+        self._pending_fetch: asyncio.Future[Part] | None = None
         self._stopped = False
 
     @property
@@ -87,7 +87,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         if self._stopped:
             return None
         store, follow, waiter = self._started or await self._start()
-        return follow.take() or await self._wait_for_one(store, follow, waiter, end)
+        return follow.take() or await self._wait_for_event(store, follow, waiter, end)
 
     async def _start(self) -> "tuple[AsyncStoreBackend, Following, AsyncWaiter]":
         loop = self._loop.check()
@@ -96,15 +96,15 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
             self._started = store, follow, AsyncWaiter(loop)
         return self._started
 
-    async def _wait_for_one(
+    async def _wait_for_event(
         self, store: "AsyncStoreBackend", follow: Following, waiter: AsyncWaiter, end: float | None
     ) -> RecordedEvent | None:
         loop = self._loop.check()
-        enough: int | None = None  # the store's head when the deadline passed
+        head_at_deadline: int | None = None
         while not self._stopped:
             self._check_open()
             follow.check()
-            if follow.behind or self._filling is not None:
+            if follow.behind or self._pending_fetch is not None:
                 try:
                     await self._fill(store, follow, end)
                 except PyesdbError as error:
@@ -115,10 +115,10 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
                 if event is not None:
                     return event
             if end is not None and loop.time() >= end:
-                if enough is None:
-                    enough = await store.ask(q.Head(), follow.patience(end))
-                    store.changes.head.seen(enough)
-                if follow.scanned >= enough:
+                if head_at_deadline is None:
+                    head_at_deadline = await store.ask(q.Head(), follow.patience(end))
+                    store.changes.head.seen(head_at_deadline)
+                if follow.scanned >= head_at_deadline:
                     return None
             elif not follow.behind:
                 await self._wait(store, follow, waiter, None if end is None else end - loop.time())
@@ -129,19 +129,21 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
 
         If the caller is cancelled, the next call awaits the same fetch.
         """
-        filling = self._filling
-        if filling is None:
-            filling = self._filling = asyncio.ensure_future(_fetch(store, follow, end))
+        fetch = self._pending_fetch
+        if fetch is None:
+            fetch = self._pending_fetch = asyncio.ensure_future(_fetch(store, follow, end))
         try:
-            part = await shielded(filling)
+            part = await shielded(fetch)
         except BaseException:
-            failed = filling.done() and (filling.cancelled() or filling.exception() is not None)
-            if failed and self._filling is filling:
-                self._filling = None
+            failed = fetch.done() and (fetch.cancelled() or fetch.exception() is not None)
+            if failed and self._pending_fetch is fetch:
+                self._pending_fetch = None
             raise
-        if self._filling is filling:  # if two tasks awaited this fetch, only one uses the result
+        if (
+            self._pending_fetch is fetch
+        ):  # if two tasks awaited this fetch, only one uses the result
             follow.put(*part)
-            self._filling = None
+            self._pending_fetch = None
 
     async def _wait(
         self,

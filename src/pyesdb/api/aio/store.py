@@ -80,17 +80,17 @@ class AsyncStoreCalls:
     async def _store(self, timeout: object = None) -> "AsyncStoreBackend":
         """See `StoreCalls._store`."""
         binding = self._binding
-        found = binding.store
-        if found is not None and found.ended is None:
-            return found
+        store = binding.store
+        if store is not None and store.ended is None:
+            return store
         limit = None if timeout is None else timeout_s(timeout)
         try:
             return binding.bind(await self._database.find(self.id, self._types, limit))
         except PyesdbError as error:
-            other = binding.error(error)
-            if other is error:
+            translated = binding.error(error)
+            if translated is error:
                 raise
-            raise other from None
+            raise translated from None
 
     async def _submit(self, command: "Command", timeout: object = None) -> Outcome:
         store = self._binding.store
@@ -189,14 +189,14 @@ class AsyncSubscribing(AsyncStoreCalls):
         Call it without `await`; the consumer starts when it is entered or first read.
         """
         name, share = requests.check_subscription(name), check_share(window)
-        shown = requests.check_hidden(hidden)
+        hidden_flag = requests.check_hidden(hidden)
         self._database.check_writable()
 
         async def start() -> "tuple[AsyncStoreBackend, ConsumerSteps]":
             store = await self._store()
             row = await store.ask(q.SubscriptionToConsume(name))
             return store, ConsumerSteps(
-                store, name, row, share, task_gone, self._database.check, hidden=shown
+                store, name, row, share, task_gone, self._database.check, hidden=hidden_flag
             )
 
         return AsyncConsumer(start, self._database.loop, share)
@@ -205,19 +205,21 @@ class AsyncSubscribing(AsyncStoreCalls):
         self, name: str, *, after: int = 0, limit: int | None = None
     ) -> AsyncIterator[ParkedEvent]:
         """See `Store.parked`. A missing subscription raises an error when the iteration starts."""
-        return self._parked(*requests.check_parked(name, after, limit))
+        return self._iter_parked(*requests.check_parked(name, after, limit))
 
-    async def _parked(self, name: str, after: int, left: int | None) -> AsyncIterator[ParkedEvent]:
+    async def _iter_parked(
+        self, name: str, after: int, remaining: int | None
+    ) -> AsyncIterator[ParkedEvent]:
         await self.subscription_info(name)
-        while left is None or left > 0:
-            most = PARKED_PAGE if left is None else min(left, PARKED_PAGE)
-            page = await self._ask(q.ParkedEvents(name, after, most))
+        while remaining is None or remaining > 0:
+            page_size = PARKED_PAGE if remaining is None else min(remaining, PARKED_PAGE)
+            page = await self._ask(q.ParkedEvents(name, after, page_size))
             if not page:
                 return
             for parked in page:
                 yield parked
             after = page[-1].event.position
-            left = None if left is None else left - len(page)
+            remaining = None if remaining is None else remaining - len(page)
 
     async def replay_parked(self, name: str, positions: Iterable[int] | None = None) -> int:
         """See `Store.replay_parked`."""
@@ -288,8 +290,8 @@ class AsyncStore(AsyncSubscribing):
         self, command_id: UUID
     ) -> AppendResult | AppendManyResult | Literal["not applied"] | None:
         """See `Store.outcome`."""
-        found = await self._ask(q.CommandOutcome(check_uuid(command_id, "command_id").bytes))
-        return appending.recorded(found, self._binding.last.token(found.applied))
+        record = await self._ask(q.CommandOutcome(check_uuid(command_id, "command_id").bytes))
+        return appending.recorded(record, self._binding.last.token(record.applied))
 
     async def tracked(self, source: str) -> int | None:
         """See `Store.tracked`."""
@@ -365,12 +367,12 @@ class AsyncStore(AsyncSubscribing):
 
     async def _read(
         self,
-        waiting: tuple[Any, Any, Any],
+        wait_options: tuple[Any, Any, Any],
         query: Callable[[], q.ReadStream | q.ReadAll],
     ) -> "AsyncRead":
         """Create the backend's read. The arguments are validated only now, when the read starts."""
-        if waiting != _NO_WAIT:
-            await self._wait(*waiting)
+        if wait_options != _NO_WAIT:
+            await self._wait(*wait_options)
         return (await self._store()).read(query())
 
     async def version(self, stream: str) -> StreamVersion:
@@ -393,17 +395,17 @@ class AsyncStore(AsyncSubscribing):
         return self._streams(prefix, after, limit, system=system)
 
     async def _streams(
-        self, prefix: str | None, after: str | None, left: int | None, *, system: bool
+        self, prefix: str | None, after: str | None, remaining: int | None, *, system: bool
     ) -> AsyncIterator[str]:
-        query = requests.stream_names(prefix, after, left, system=system)
-        while left != 0:
-            names, following = await self._ask(query)
-            for name in names if left is None else names[:left]:
+        query = requests.stream_names(prefix, after, remaining, system=system)
+        while remaining != 0:
+            names, next_after = await self._ask(query)
+            for name in names if remaining is None else names[:remaining]:
                 yield name
-            if not following:
+            if not next_after:
                 return
-            left = None if left is None else max(0, left - len(names))
-            query = replace(query, after=following)
+            remaining = None if remaining is None else max(0, remaining - len(names))
+            query = replace(query, after=next_after)
 
     async def stream_info(self, stream: str) -> StreamInfo:
         """See `Store.stream_info`."""
@@ -473,8 +475,8 @@ class AsyncStore(AsyncSubscribing):
         """See `Store.scavenge`. `on_progress` runs on another thread. Cancelling stops the job."""
         self._database.check_writable()
         check_progress(on_progress)
-        wanted = None if rewrite is None else check_bool(rewrite, "rewrite")
-        return await (await self._store()).run(a.Scavenge(wanted), on_progress)
+        should_rewrite = None if rewrite is None else check_bool(rewrite, "rewrite")
+        return await (await self._store()).run(a.Scavenge(should_rewrite), on_progress)
 
     async def record_snapshot(
         self,
@@ -506,16 +508,16 @@ class AsyncStore(AsyncSubscribing):
         self, stream: str, *, source: str | None = None, to_version: int | None = None
     ) -> AsyncLoaded:
         """See `Store.load`. The read in the result's `events` has already started."""
-        newest = requests.snapshot_to_load(stream, source, to_version)
-        snapshot = None if newest is None else await self._ask(newest)
+        query = requests.snapshot_to_load(stream, source, to_version)
+        snapshot = None if query is None else await self._ask(query)
         while True:
-            behind = None if snapshot is None else snapshot.version + 1
-            events = self.read(stream, from_version=behind, to_version=to_version, missing_ok=True)
+            start = None if snapshot is None else snapshot.version + 1
+            events = self.read(stream, from_version=start, to_version=to_version, missing_ok=True)
             await events.__aenter__()
-            now = None if newest is None or snapshot is None else await self._ask(newest)
-            if now == snapshot:
+            current = None if query is None or snapshot is None else await self._ask(query)
+            if current == snapshot:
                 return AsyncLoaded(snapshot, events)
-            snapshot = now  # as in `Store.load`
+            snapshot = current  # as in `Store.load`
 
     async def handle(
         self,
@@ -562,7 +564,7 @@ class AsyncStore(AsyncSubscribing):
 
         async def start() -> "tuple[AsyncStoreBackend, Following]":
             selector, all_streams = requests.selected(select), check_bool(system, "system")
-            shown = requests.check_hidden(hidden)
+            hidden_flag = requests.check_hidden(hidden)
             store = await self._store()
             first = requests.position_after(after, store.store_id, store.incarnation)
             head = await store.ask(q.Head())
@@ -570,7 +572,9 @@ class AsyncStore(AsyncSubscribing):
                 await store.catch_up(store.timeout_s)
                 head = await store.ask(q.Head())
                 check_not_past(after, head, store.store_id)
-            return store, Following(store, first, selector, head, system=all_streams, hidden=shown)
+            return store, Following(
+                store, first, selector, head, system=all_streams, hidden=hidden_flag
+            )
 
         return AsyncFollower(start, self._database.loop, self._database.check)
 

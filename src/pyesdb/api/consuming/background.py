@@ -1,6 +1,7 @@
 """Sends a consumer's acks and nacks promptly, even while the consumer is busy in a handler.
 
-The process-wide timer queues the command without blocking. The answer arrives on another thread.
+The process-wide timer queues the command without blocking, so a store with a blocked write queue
+does not delay other stores. The answer arrives on another thread.
 
 Invariants:
 - Every ack and nack is stored, in flight, or queued in `InFlight`.
@@ -54,7 +55,7 @@ class BackgroundSender:
         self._on_answer = on_answer
         # reentrant, because garbage collection of a task can call `leave` at any point
         self._mutex = new_rlock()
-        self._armed = inf
+        self._fires_at = inf
         """When the timer fires next (monotonic seconds)."""
         self._posted: tuple[Command, Settlements | None] | None = None
         """The command in flight and its batch. The `Gone` command has no batch."""
@@ -67,7 +68,7 @@ class BackgroundSender:
         self.stopped = False
         self._left_at: float | None = None
         """When `leave` was called (monotonic seconds)."""
-        self._send_all_again = False
+        self._must_resend_all = False
         """Whether all batches in flight must be resent."""
         self.tried = threading.Event()
         """Set when everything is stored, or when an attempt after `leave` has failed."""
@@ -81,21 +82,21 @@ class BackgroundSender:
     def arm(self) -> None:
         """Set the timer for the next due work, unless it is already set to fire earlier."""
         when = self._next_time
-        if when >= self._armed or self.stopped:
+        if when >= self._fires_at or self.stopped:
             return
         when = min(when, time.monotonic() + FAR_S)
-        if when >= self._armed:
+        if when >= self._fires_at:
             return
         with self._mutex:
-            if when >= self._armed:
+            if when >= self._fires_at:
                 return
-            self._armed = when
+            self._fires_at = when
         armed = False
         try:
-            armed = timer().at(when, self._on_time)
+            armed = timer().at(when, self._on_timer)
         finally:
             if not armed:  # the next ack or nack tries again
-                self._armed = inf
+                self._fires_at = inf
 
     def send_again(self, batch: Settlements) -> None:
         """Schedule a batch to be resent, because no caller waits for its answer any more.
@@ -116,7 +117,7 @@ class BackgroundSender:
             return
         self.tried.clear()
         self._not_before = 0.0
-        self._left_at, self._send_all_again = time.monotonic(), True
+        self._left_at, self._must_resend_all = time.monotonic(), True
         self.arm()
 
     def wait_until_left(self, end: float) -> None:
@@ -124,83 +125,83 @@ class BackgroundSender:
 
         If the timer has no thread, send the commands from the calling thread.
         """
-        while not self.tried.is_set() and (left := end - time.monotonic()) > 0:
+        while not self.tried.is_set() and (left_s := end - time.monotonic()) > 0:
             if timer().running:
-                self.tried.wait(left)
+                self.tried.wait(left_s)
             else:
-                self._on_time()
-                self._armed = inf
-                self.tried.wait(min(left, _POLL_S))
+                self._on_timer()
+                self._fires_at = inf
+                self.tried.wait(min(left_s, _POLL_S))
 
     def stop(self) -> None:
         """Stop sending."""
         self.stopped = True
-        timer().drop(self._on_time)
+        timer().drop(self._on_timer)
         self.tried.set()
 
-    def _on_time(self) -> float | None:
+    def _on_timer(self) -> float | None:
         """Send what is due, on the timer's thread. Return the time of the next call, or None."""
         with self._mutex:
-            self._armed = inf
+            self._fires_at = inf
         if self.stopped or self._store.ended is not None:
             self.tried.set()
             return None
         in_flight = self._in_flight
         now = time.monotonic()
-        if self._send_all_again:
-            self._send_all_again = False
+        if self._must_resend_all:
+            self._must_resend_all = False
             in_flight.close()
             in_flight.send_all_again()
         while self._abandoned:
             in_flight.send_again(self._abandoned.popleft())
         in_flight.check_leases()
-        left = self._left_at is not None
-        due = left or now >= in_flight.since + in_flight.send_after_s
-        if in_flight.unsent and due and now >= self._not_before:
-            self._post(lambda: in_flight.send(self._take))
-        elif left and now >= self._not_before:
-            self._post(self._take_farewell)
+        has_left = self._left_at is not None
+        is_due = has_left or now >= in_flight.since + in_flight.send_after_s
+        if in_flight.unsent and is_due and now >= self._not_before:
+            self._post(lambda: in_flight.send(self._prepare_settle))
+        elif has_left and now >= self._not_before:
+            self._post(self._prepare_gone)
         when = max(self._next_time, self._not_before)
         if when == inf:
             return None
         when = max(min(when, now + FAR_S), now + in_flight.send_after_s / 4)
         with self._mutex:
-            if when >= self._armed:
+            if when >= self._fires_at:
                 return None
-            self._armed = when
+            self._fires_at = when
         return when
 
-    def _take(self, batch: Settlements) -> bool:
+    def _prepare_settle(self, batch: Settlements) -> bool:
         if not batch:
             return False
         consumer = self._in_flight.lease.consumer
-        place = self._number, batch.epoch, consumer, batch.acks, batch.nacks
-        self._posted = with_digest(Settle, uuid7_bytes(), *place), batch
+        fields = self._number, batch.epoch, consumer, batch.acks, batch.nacks
+        self._posted = with_digest(Settle, uuid7_bytes(), *fields), batch
         return True
 
-    def _take_farewell(self) -> None:
+    def _prepare_gone(self) -> None:
         consumer = self._in_flight.lease.consumer
         self._posted = with_digest(Gone, uuid7_bytes(), self._number, consumer, well=True), None
 
-    def _post(self, take: Callable[[], None]) -> None:
+    def _post(self, prepare: Callable[[], None]) -> None:
         with self._mutex:
             if self._posted is not None:
                 return
-            take()
+            prepare()
             posted = self._posted
         if posted is None:
             return
         command = posted[0]
 
-        def answered(outcome: Outcome | None, error: BaseException | None) -> None:
-            self._answered(command, outcome, error)
+        def on_answer(outcome: Outcome | None, error: BaseException | None) -> None:
+            self._on_outcome(command, outcome, error)
 
         try:
-            self._store.post(command, answered)
+            self._store.post(command, on_answer)
         except Exception as error:  # noqa: BLE001  (the batch is kept after any error)
-            answered(None, error)
+            on_answer(None, error)
 
-    def _answered(
+    def _on_outcome(
         self, command: Command, outcome: Outcome | None, error: BaseException | None
     ) -> None:
         """Record the outcome, or requeue the batch after a failure. This may be called twice."""

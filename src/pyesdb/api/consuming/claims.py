@@ -67,14 +67,14 @@ class PageSize:
 
     def __init__(self) -> None:
         self.events = self._FIRST
-        self._received: tuple[int, int, float] | None = None
+        self._last_claim: tuple[int, int, float] | None = None
         """The last claim's number of events, their size in bytes, and its time (monotonic)."""
 
     def received(self, events: Sequence[RecordedEvent]) -> None:
         """Record the events that a claim returned."""
         if events:
             size = sum([len(event.data) for event in events])
-            self._received = len(events), size, time.monotonic()
+            self._last_claim = len(events), size, time.monotonic()
 
     def none_free(self, taken: int) -> None:
         """Double the claim size if a claim selected a full page and every event was blocked."""
@@ -83,17 +83,19 @@ class PageSize:
 
     def delivered(self, lease_s: float) -> None:
         """Adapt the size to the time that it took to deliver the last claim's events."""
-        if self._received is None:
+        if self._last_claim is None:
             return
-        count, size, since = self._received
-        self._received = None
-        took = time.monotonic() - since
-        slow = min(self._SLOW_S, lease_s / 8)
-        fits = count * self._BYTES // max(1, size)
-        if took > slow or fits < count:
-            self.events = max(1, min(fits, int(count * slow / took) if took > slow else count))
-        elif took < min(self._QUICK_S, slow / 2) and count >= self.events:
-            self.events = min(CLAIM_EVENTS_MAX, self.events * 2, max(1, fits))
+        count, size, received_at = self._last_claim
+        self._last_claim = None
+        took_s = time.monotonic() - received_at
+        slow_s = min(self._SLOW_S, lease_s / 8)
+        capacity = count * self._BYTES // max(1, size)
+        if took_s > slow_s or capacity < count:
+            self.events = max(
+                1, min(capacity, int(count * slow_s / took_s) if took_s > slow_s else count)
+            )
+        elif took_s < min(self._QUICK_S, slow_s / 2) and count >= self.events:
+            self.events = min(CLAIM_EVENTS_MAX, self.events * 2, max(1, capacity))
 
 
 class SentCommand(NamedTuple):
@@ -154,41 +156,41 @@ class Claims:
 
     def _send(
         self,
-        make: Callable[[Settlements], c.Command | None],
+        build: Callable[[Settlements], c.Command | None],
         events: list[RecordedEvent],
         timeout_s: float,
     ) -> Generator[Step, Any, Any]:
-        """Build a command from the next acks and nacks with `make`, and submit it.
+        """Build a command from the next acks and nacks with `build`, and submit it.
 
-        If `make` returns None, nothing is sent. The command is kept and resent until its outcome is
-        known.
+        If `build` returns None, nothing is sent. The command is kept and resent until its outcome
+        is known.
         """
-        made: list[SentCommand] = []
+        sent: list[SentCommand] = []
 
         def take(batch: Settlements) -> bool:
-            command = make(batch)
+            command = build(batch)
             if command is not None:
-                made.append(SentCommand(command, batch, events, time.monotonic()))
+                sent.append(SentCommand(command, batch, events, time.monotonic()))
                 self._awaited.add(command.id)
-                self.unknown.append(made[0])
+                self.unknown.append(sent[0])
             return command is not None
 
         try:
             self.in_flight.send(take)
-            return (yield from self._decided(made[0], timeout_s)) if made else None
+            return (yield from self._submit(sent[0], timeout_s)) if sent else None
         finally:
-            if made:
-                self._not_awaited(made[0])
-                if made[0].batch and made[0] in self.unknown:  # a duplicate ack beats a late ack
-                    self.background.send_again(made[0].batch)
+            if sent:
+                self._stop_awaiting(sent[0])
+                if sent[0].batch and sent[0] in self.unknown:  # a duplicate ack beats a late ack
+                    self.background.send_again(sent[0].batch)
 
-    def _not_awaited(self, sent: SentCommand) -> None:
+    def _stop_awaiting(self, sent: SentCommand) -> None:
         """Record that no call is waiting for this command any more, and wake flushing callers."""
         self._awaited.discard(sent.command.id)
         for waiter in list(self.flushing):
             waiter.wake()
 
-    def _decided(
+    def _submit(
         self, sent: SentCommand, timeout_s: float, *, again: bool = False
     ) -> Generator[Step, Any, Any]:
         try:
@@ -196,90 +198,90 @@ class Claims:
         except OutcomeUnknown as error:
             if again or self.store.is_away(error):  # waiting for the server has used up the time
                 raise
-            return (yield from self._decided(sent, timeout_s, again=True))
+            return (yield from self._submit(sent, timeout_s, again=True))
         except PyesdbError:
             if not again or time.monotonic() > sent.made + _EXPIRED_S:
                 self.in_flight.send_again(sent.batch)
                 self.unknown.remove(sent)
             raise
         value = outcome.value if isinstance(outcome, Done) else None
-        found: Any = None
+        claim: Any = None
         if isinstance(sent.command, c.Claim):
-            found = yield from self._claimed(sent, value)
+            claim = yield from self._on_claimed(sent, value)
         else:
             self.in_flight.stored(sent.batch, int(value or 0))
         self.unknown.remove(sent)
-        return found
+        return claim
 
-    def _claimed(self, sent: SentCommand, answer: Any) -> Generator[Step, Any, Claimed]:
+    def _on_claimed(self, sent: SentCommand, answer: Any) -> Generator[Step, Any, Claimed]:
         """Put the events of a committed claim into `InFlight`."""
-        epoch, cursor, counted, again, taken, waiting, alone = answer
+        epoch, cursor, counted, redeliveries, taken, waiting, alone = answer
         if epoch != self.in_flight.lease.epoch:
             self.in_flight.stored(sent.batch, len(sent.batch))
             return Claimed()  # the subscription was reset meanwhile; the next poll detects that
         self.in_flight.stored(sent.batch, counted)
-        not_free = set(waiting)
+        blocked = set(waiting)
         lease = self.in_flight.lease
-        given = [
+        deliveries = [
             delivered(event, 1, "", lease)
             for event in sent.events[:taken]
-            if event.position not in not_free
+            if event.position not in blocked
         ]
-        if again:
-            given += yield from self._read_again(again, lease)
-        self.in_flight.receive(given, sent.made)
+        if redeliveries:
+            deliveries += yield from self._read_again(redeliveries, lease)
+        self.in_flight.receive(deliveries, sent.made)
         if cursor != self.cursor:
             self.cursor = self.scanned = cursor
-        self.page.received(given)
+        self.page.received(deliveries)
         self.background.arm()
-        return Claimed(bool(given), taken, alone, bool(sent.batch))
+        return Claimed(bool(deliveries), taken, alone, bool(sent.batch))
 
     def _read_again(
-        self, again: list[Any], lease: Lease
+        self, redeliveries: list[Any], lease: Lease
     ) -> Generator[Step, Any, list[DeliveredEvent]]:
         """Read the events to redeliver. Events that were removed are acknowledged instead."""
-        positions = [position for position, _, _ in again]
+        positions = [position for position, _, _ in redeliveries]
         events: dict[int, RecordedEvent] = {}
-        left: list[int] = sorted(positions)
+        unread: list[int] = sorted(positions)
         hidden = self.hidden if self.shows_after is UNSET else UNSET
-        while left:
-            read: list[RecordedEvent] = yield Ask(q.EventsAt(left, hidden))
-            if not read:
+        while unread:
+            page: list[RecordedEvent] = yield Ask(q.EventsAt(unread, hidden))
+            if not page:
                 break
-            events |= {event.position: event for event in read}
-            last = max(event.position for event in read)
-            left = [position for position in left if position > last]
-        self.in_flight.skip_missing([place for place in positions if place not in events])
+            events |= {event.position: event for event in page}
+            last = max(event.position for event in page)
+            unread = [position for position in unread if position > last]
+        self.in_flight.skip_missing([position for position in positions if position not in events])
         return [
             delivered(events[position], attempt, reason, lease)
-            for position, attempt, reason in again
+            for position, attempt, reason in redeliveries
             if position in events
         ]
 
     def _settle(self, timeout_s: float) -> Steps:
         """Store the next acks and nacks."""
-        yield from self._send(self._settlement, [], timeout_s)
+        yield from self._send(self._build_settle, [], timeout_s)
 
-    def _settlement(self, batch: Settlements) -> c.Command | None:
+    def _build_settle(self, batch: Settlements) -> c.Command | None:
         if not batch:
             return None
-        place = self.number, batch.epoch, self.in_flight.lease.consumer
-        return c.with_digest(c.Settle, uuid7_bytes(), *place, batch.acks, batch.nacks)
+        fields = self.number, batch.epoch, self.in_flight.lease.consumer
+        return c.with_digest(c.Settle, uuid7_bytes(), *fields, batch.acks, batch.nacks)
 
     def _resolve(self, timeout_s: float) -> Generator[Step, Any, bool]:
         """Resend the commands with an unknown outcome, under their original ids.
 
         Return True if any command was resent, in which case `InFlight` may have new events.
         """
-        found = False
+        has_resent = False
         for sent in list(self.unknown):
             with self._mutex:
                 if sent not in self.unknown or sent.command.id in self._awaited:
                     continue
                 self._awaited.add(sent.command.id)
             try:
-                yield from self._decided(sent, timeout_s, again=True)
+                yield from self._submit(sent, timeout_s, again=True)
             finally:
-                self._not_awaited(sent)
-            found = True
-        return found
+                self._stop_awaiting(sent)
+            has_resent = True
+        return has_resent

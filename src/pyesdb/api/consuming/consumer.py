@@ -99,7 +99,7 @@ class ConsumerSteps(Claims):
         self.kept = row.kept
         self._selector = restriction(row.select)
         self._share = share
-        self._defers = False
+        self._can_defer = False
         """Whether the store accepted deferred events at the last poll."""
         self._check_open = check_open
         self.stopped = self.closed = False
@@ -111,9 +111,9 @@ class ConsumerSteps(Claims):
         Errors that ended the database or the store are kept there instead.
         """
         self._waiting: list[Waiter] = []
-        self._asking: list[Owner] = []
+        self._waiting_owners: list[Owner] = []
         """The owners (threads or tasks) that are waiting for more events."""
-        self._wanted = False
+        self._wake_on_settle = False
         """Whether a thread or task is waiting for events that another thread or task holds."""
         self._warn_at = 0.0
         self._idle = False
@@ -141,12 +141,16 @@ class ConsumerSteps(Claims):
         return in_flight.take(owner)
 
     def get(self, owner: Owner, waiter: Waiter, timeout_s: float | None) -> Steps:
-        """Return the next event, or None after the timeout or after `stop`."""
+        """Return the next event, or None after the timeout or after `stop`.
+
+        A poll does not see a batch of acks and nacks that is still in flight. Such a poll is
+        repeated, for up to `_GRACE_S` past the timeout.
+        """
         end = inf if timeout_s is None else time.monotonic() + timeout_s
         polls = 0
         grace_s: float | None = None
         self._waiting.append(waiter)
-        self._asking.append(owner)
+        self._waiting_owners.append(owner)
         try:
             while not self.stopped:
                 event = self.take(owner)
@@ -176,7 +180,7 @@ class ConsumerSteps(Claims):
         finally:
             self.group.leave(waiter)  # first, because other waiters may need only the turn
             self._waiting.remove(waiter)
-            self._asking.remove(owner)
+            self._waiting_owners.remove(owner)
             for signal in self._signals:
                 signal.discard(waiter)
 
@@ -206,10 +210,10 @@ class ConsumerSteps(Claims):
         No further event could then arrive.
         """
         in_flight = self.in_flight
-        if self._room() <= 0:
+        if self._capacity() <= 0:
             in_flight.check_leases()  # events with an expired lease do not count
-        full = self._room() <= 0 and not in_flight.ready and not in_flight.unsent
-        if full and in_flight.held and in_flight.all_held_by(self._asking):
+        full = self._capacity() <= 0 and not in_flight.ready and not in_flight.unsent
+        if full and in_flight.held and in_flight.all_held_by(self._waiting_owners):
             raise WindowFull(
                 f"all {len(in_flight.held)} events of this consumer's window are unsettled, and "
                 "the code that holds them asks for more: ack or nack some events first, or consume "
@@ -219,12 +223,12 @@ class ConsumerSteps(Claims):
     def set_share(self, share: int | None) -> None:
         """Change the maximum number of events to hold. Delivered events stay with the consumer."""
         self._share = share
-        if self._room() < 0 and self.in_flight.ready:
+        if self._capacity() < 0 and self.in_flight.ready:
             self.in_flight.return_ready()
             self.background.arm()
         self.wake()
 
-    def _room(self) -> int:
+    def _capacity(self) -> int:
         share = self.kept.window if self._share is None else min(self._share, self.kept.window)
         return share - len(self.in_flight.held) - len(self.in_flight.ready)
 
@@ -238,7 +242,7 @@ class ConsumerSteps(Claims):
             limit = yield from self._poll(min(self.timeout_s, left))
         except DeadlineExceeded as error:
             if self._outage.began(error):
-                return self._pause()
+                return self._next_pause_s()
             if time.monotonic() < end:
                 raise
             if grace_s is None:  # this process may have been suspended, so try once more
@@ -247,7 +251,7 @@ class ConsumerSteps(Claims):
         except StoreFrozen as error:
             if self._pause_s == _PAUSE_S:
                 logger.warning("subscription %r is waiting: %s", self.name, error)
-            return self._pause()
+            return self._next_pause_s()
         except Ended as error:
             self._end(error)
             self.check()
@@ -255,14 +259,14 @@ class ConsumerSteps(Claims):
         except PyesdbError as error:
             if not self._outage.began(error):
                 raise
-            return self._pause()
+            return self._next_pause_s()
         self._outdated = is_storing
         return limit
 
-    def _pause(self) -> float:
-        found = self._pause_s
-        self._pause_s = min(_PAUSE_MAX_S, found * 2)
-        return found
+    def _next_pause_s(self) -> float:
+        pause_s = self._pause_s
+        self._pause_s = min(_PAUSE_MAX_S, pause_s * 2)
+        return pause_s
 
     def _poll(self, timeout_s: float) -> Generator[Step, Any, float]:
         in_flight = self.in_flight
@@ -272,82 +276,82 @@ class ConsumerSteps(Claims):
         in_flight.check_leases()
         if not in_flight.ready:
             self.page.delivered(in_flight.lease_s)
-        most = self._room()
-        if most <= 0 and not in_flight.unsent:
-            self._wanted = True
+        capacity = self._capacity()
+        if capacity <= 0 and not in_flight.unsent:
+            self._wake_on_settle = True
             return max(0.001, in_flight.next_lease_end - time.monotonic())
-        page = min(most, self.page.events)
+        page_size = min(capacity, self.page.events)
         consumer, unsent = in_flight.lease.consumer, in_flight.unsent
-        place = page, unsent, self.cursor, self.scanned, self.hidden, self.shows_after
-        found: q.PollResult | None = yield Ask(
-            q.Poll(self.number, consumer, self._selector, *place), timeout_s
+        fields = page_size, unsent, self.cursor, self.scanned, self.hidden, self.shows_after
+        poll: q.PollResult | None = yield Ask(
+            q.Poll(self.number, consumer, self._selector, *fields), timeout_s
         )
         self._outage.over()
-        if found is None:
+        if poll is None:
             raise SubscriptionRemoved("removed")
-        self._use(found)
-        if found.late:
+        self._use(poll)
+        if poll.late:
             yield from self._settle(timeout_s)  # store acks first, so they do not count as late
             yield Submit(c.with_digest(c.Tick, uuid7_bytes(), self.number), timeout_s)
             return 0
-        selected = found.events and (found.more or not self._held_back(found))
-        if most > 0 and (found.due or selected or self._far(found)):
-            return (yield from self._claim(found, min(most, self.page.events), timeout_s))
+        selected = poll.events and (poll.more or not self._is_held_back(poll))
+        if capacity > 0 and (poll.due or selected or self._must_store_cursor(poll)):
+            return (yield from self._claim(poll, min(capacity, self.page.events), timeout_s))
         if in_flight.unsent:
             yield from self._settle(timeout_s)
             return 0
-        if found.more:
+        if poll.more:
             return 0
-        self._wanted = found.full
-        self._idle = found.idle
-        held_back = self._hold_until - time.monotonic() if found.events else inf
-        return max(0.001, min(_wait_s(found), held_back, self._unrecorded_s(found)))
+        self._wake_on_settle = poll.full
+        self._idle = poll.idle
+        hold_s = self._hold_until - time.monotonic() if poll.events else inf
+        return max(0.001, min(_wait_s(poll), hold_s, self._cursor_due_s(poll)))
 
-    def _use(self, found: q.PollResult) -> None:
-        if found.kept != self.kept:
-            self.in_flight.use(found.kept)
-            self.kept = found.kept
-        self._defers = found.defers
-        self.cursor, self.scanned = found.cursor, found.scanned
-        if found.events:  # they are not claimed yet
-            self.scanned = found.events[0].position - 1
+    def _use(self, poll: q.PollResult) -> None:
+        if poll.kept != self.kept:
+            self.in_flight.use(poll.kept)
+            self.kept = poll.kept
+        self._can_defer = poll.defers
+        self.cursor, self.scanned = poll.cursor, poll.scanned
+        if poll.events:  # they are not claimed yet
+            self.scanned = poll.events[0].position - 1
 
-    def _held_back(self, found: q.PollResult) -> bool:
+    def _is_held_back(self, poll: q.PollResult) -> bool:
         """Return True if all selected events belong to streams that were blocked a moment ago."""
         if time.monotonic() >= self._hold_until:
             return False
-        return all(event.stream in self._hold_streams for event in found.events)
+        return all(event.stream in self._hold_streams for event in poll.events)
 
-    def _far(self, found: q.PollResult) -> bool:
+    def _must_store_cursor(self, poll: q.PollResult) -> bool:
         """Return True if the cursor must be stored now, although no event has matched."""
-        return found.scanned - found.cursor >= _CURSOR_LAG or self._unrecorded_s(found) <= 0
+        return poll.scanned - poll.cursor >= _CURSOR_LAG or self._cursor_due_s(poll) <= 0
 
-    def _unrecorded_s(self, found: q.PollResult) -> float:
+    def _cursor_due_s(self, poll: q.PollResult) -> float:
         """Return the seconds until the cursor must be stored, although no event has matched."""
-        if found.events or found.scanned <= found.cursor:
+        if poll.events or poll.scanned <= poll.cursor:
             return inf
         now = time.monotonic()
-        if found.scanned != self._examined:
-            self._examined, self._examined_at = found.scanned, now
+        if poll.scanned != self._examined:
+            self._examined, self._examined_at = poll.scanned, now
         return 0 if self._eager else self._examined_at + _QUIET_S - now
 
     def _claim(
-        self, found: q.PollResult, most: int, timeout_s: float
+        self, poll: q.PollResult, capacity: int, timeout_s: float
     ) -> Generator[Step, Any, float]:
         in_flight = self.in_flight
-        positions = tuple([event.position for event in found.events])
+        positions = tuple([event.position for event in poll.events])
         # a caller that asks for more while holding events wants a batch, even of redeliveries
-        together = bool(in_flight.held) and in_flight.all_held_by(self._asking)
+        wants_batch = bool(in_flight.held) and in_flight.all_held_by(self._waiting_owners)
         consumer = in_flight.lease.consumer
-        place = self.number, self.kept.epoch, consumer, found.cursor, found.scanned
+        fields = self.number, self.kept.epoch, consumer, poll.cursor, poll.scanned
 
         def claim(batch: Settlements) -> c.Command | None:
             if in_flight.closed:  # the claim would come after the consumer has left
                 return None
-            rest = positions, most, together, batch.acks, batch.nacks
-            return c.with_digest(c.Claim, uuid7_bytes(), *place, *rest)
+            rest = positions, capacity, wants_batch, batch.acks, batch.nacks
+            return c.with_digest(c.Claim, uuid7_bytes(), *fields, *rest)
 
-        claimed: Claimed | None = yield from self._send(claim, found.events, timeout_s)
+        claimed: Claimed | None = yield from self._send(claim, poll.events, timeout_s)
         if claimed is None:  # the consumer is closing
             return inf
         if claimed.given or claimed.settled:
@@ -355,18 +359,18 @@ class ConsumerSteps(Claims):
         if claimed.given:
             return 0
         if claimed.alone:
-            self._wanted = True
-            return 0 if claimed.settled else _wait_s(found)
-        stale = self.cursor != found.cursor and not claimed.taken
+            self._wake_on_settle = True
+            return 0 if claimed.settled else _wait_s(poll)
+        stale = self.cursor != poll.cursor and not claimed.taken
         self.page.none_free(claimed.taken)
-        if claimed.settled or found.more or stale:
+        if claimed.settled or poll.more or stale:
             return 0
-        if not found.events:
-            return _wait_s(found)
-        self._wanted = True  # the selected events are blocked, so claim in small steps
-        pause = self._pause()
+        if not poll.events:
+            return _wait_s(poll)
+        self._wake_on_settle = True  # the selected events are blocked, so claim in small steps
+        pause = self._next_pause_s()
         self._hold_until = time.monotonic() + pause
-        self._hold_streams = {event.stream for event in found.events}
+        self._hold_streams = {event.stream for event in poll.events}
         return pause
 
     # -- settling
@@ -376,20 +380,20 @@ class ConsumerSteps(Claims):
         self._check_not_closed()
         self.in_flight.ack(events)
         self._warn_if_slow()
-        self._settled()
+        self._on_settled()
 
     def ack_late(self, event: DeliveredEvent) -> None:
-        """Acknowledge an event that this consumer has rejected, like one whose lease has ended."""
+        """Acknowledge an event that this consumer has already nacked. It counts as a late ack."""
         self._check_not_closed()
         self.in_flight.ack_late(event)
-        self._settled()
+        self._on_settled()
 
     def ack_until(self, event: object) -> None:
         """Acknowledge all events up to this one, except those held by another owner."""
         self._check_not_closed()
         self.in_flight.ack_until(event)
         self._warn_if_slow()
-        self._settled()
+        self._on_settled()
 
     def nack(self, event: object, action: object, reason: object, delay: object) -> None:
         """Reject an event: retry it after a delay, park it, or skip it."""
@@ -400,23 +404,23 @@ class ConsumerSteps(Claims):
         if delay is not None and action != "retry":
             raise RequestError(f"only a retry can have a delay, not {action!r}")
         self.in_flight.nack(event, str(action), reason, delay_us(delay))
-        self._settled()
+        self._on_settled()
 
     def defer(self, event: object, until: object) -> None:
         """Deliver an event again at a time, and do not count this attempt."""
         self._check_not_closed()
         self.own(event)
         until_us = time_us(until, "until", now_us())
-        if not self._defers:  # an older server would refuse the whole batch, with its acks
+        if not self._can_defer:  # an older server would refuse the whole batch, with its acks
             raise not_upgraded("defer events")
         self.in_flight.defer(event, until_us)
-        self._settled()
+        self._on_settled()
 
     def give_back(self, event: object, reason: str, delay: float) -> None:
         """Retry an event after a delay, and do not count this attempt."""
         self._check_not_closed()
         self.in_flight.nack(event, "return", reason, delay_us(delay))
-        self._settled()
+        self._on_settled()
 
     def _check_not_closed(self) -> None:
         if self.closed:
@@ -427,16 +431,16 @@ class ConsumerSteps(Claims):
         if self.in_flight.closed:  # the database closed: nothing can be stored any more
             self._check_open()
 
-    def _settled(self) -> None:
+    def _on_settled(self) -> None:
         """Schedule the sending of the ack or nack, and wake the callers that it may unblock."""
         self.background.arm()
-        if self._waiting and (self._wanted or self.in_flight.ready):
+        if self._waiting and (self._wake_on_settle or self.in_flight.ready):
             self.wake()
 
     def _warn_if_slow(self) -> None:
         """Warn if a handler took longer than its lease, because its event may be handled twice."""
-        took = self.in_flight.slow_s
-        if not took:
+        duration_s = self.in_flight.slow_s
+        if not duration_s:
             return
         self.in_flight.slow_s = 0.0
         now = time.monotonic()
@@ -448,7 +452,7 @@ class ConsumerSteps(Claims):
             "is acknowledged, but other consumers may have handled it as well; raise ack_timeout "
             "with update_subscription()",
             self.name,
-            took,
+            duration_s,
             self.in_flight.lease_s,
         )
 
@@ -461,10 +465,10 @@ class ConsumerSteps(Claims):
         try:
             while True:
                 self.check()
-                yield from self._resolve(_left(end))
+                yield from self._resolve(_remaining_s(end))
                 unsent, sent = self.in_flight.unstored()
                 if unsent:
-                    yield from self._settle(_left(end))
+                    yield from self._settle(_remaining_s(end))
                     continue
                 # wait only for batches that were in flight when the last ack or nack was sent
                 others = sent if others is None else others & sent
@@ -488,7 +492,7 @@ class ConsumerSteps(Claims):
                 "none is lost, and they will be sent as soon as possible: flush again to wait for "
                 "them"
             )
-        return Wait(_left(end))
+        return Wait(_remaining_s(end))
 
     # -- stopping and closing
 
@@ -524,8 +528,8 @@ class ConsumerSteps(Claims):
     @property
     def abandoned(self) -> bool:
         """Whether the consumer is still open and holds events."""
-        over = self.closed or self._error or self.store.ended or self.in_flight.closed
-        return not (over or self.in_flight.empty)
+        has_ended = self.closed or self._error or self.store.ended or self.in_flight.closed
+        return not (has_ended or self.in_flight.empty)
 
     def close(self, waiter: Waiter, cause: BaseException | None = None) -> Steps:
         """Store the last acks and nacks, and release the held events without counting an attempt.
@@ -565,19 +569,21 @@ class ConsumerSteps(Claims):
             self.background.stop()
 
     def _return_all(self, waiter: Waiter, end: float) -> Steps:
-        holds = bool(self.unknown) or not self.in_flight.empty or bool(self.in_flight.unstored()[1])
+        has_events = (
+            bool(self.unknown) or not self.in_flight.empty or bool(self.in_flight.unstored()[1])
+        )
         yield from self.flush(waiter, end)
         self.flushing.append(waiter)
         try:
             while self.unknown:  # another thread's claim would leave its events in flight
-                if not (yield from self._resolve(_left(end))):
+                if not (yield from self._resolve(_remaining_s(end))):
                     yield self._wait_until(end)
         finally:
             self.flushing.remove(waiter)
-        if holds:
+        if has_events:
             consumer = self.in_flight.lease.consumer
             gone = c.with_digest(c.Gone, uuid7_bytes(), self.number, consumer, well=True)
-            yield Submit(gone, _left(end))
+            yield Submit(gone, _remaining_s(end))
 
     # -- closing the database; see `concurrency.groups.Member`
 
@@ -598,8 +604,10 @@ class ConsumerSteps(Claims):
         """Start releasing the held events without blocking. Return True if there is work to do."""
         self.in_flight.close()
         self.wake()
-        holds = bool(self.unknown) or not self.in_flight.empty or any(self.in_flight.unstored())
-        if not holds or self._error is not None or self.background.stopped:
+        has_events = (
+            bool(self.unknown) or not self.in_flight.empty or any(self.in_flight.unstored())
+        )
+        if not has_events or self._error is not None or self.background.stopped:
             return False
         self.background.leave()
         return True
@@ -615,9 +623,9 @@ class ConsumerSteps(Claims):
             )
 
 
-def _wait_s(found: q.PollResult) -> float:
-    return inf if found.wait_s is None else max(0.001, found.wait_s)
+def _wait_s(poll: q.PollResult) -> float:
+    return inf if poll.wait_s is None else max(0.001, poll.wait_s)
 
 
-def _left(end: float) -> float:
+def _remaining_s(end: float) -> float:
     return max(0.0, end - time.monotonic())

@@ -70,15 +70,15 @@ class InFlight:
 
     def __init__(self, consumer: bytes, kept: Kept, ended: Callable[[Owner], bool]) -> None:
         self._mutex = new_lock()
-        self._ended = ended
+        self._has_ended = ended
         self.ready: deque[DeliveredEvent] = deque()
         self.held: dict[int, Held] = {}
         self._deliveries = 0
         self._late: dict[int, Held] = {}
         """Events whose lease expired before they were settled. They can still be settled."""
-        self._before: dict[int, Held] = {}
+        self._previous: dict[int, Held] = {}
         """The previous delivery of each event that was redelivered to this consumer."""
-        self._done: set[int] = set()
+        self._postponed_acks: set[int] = set()
         """Events that were acked late, while another owner is handling their redelivery.
 
         The ack is sent only when that owner finishes, so that later events of the stream keep
@@ -101,7 +101,7 @@ class InFlight:
         """When undelivered `ready` events go back to the subscription (monotonic seconds)."""
         self._stale_us = 0
         """`stale_at` on the lease clock, which keeps running while the machine sleeps."""
-        self._until = 0.0
+        self._lease_end = 0.0
         self.lease = Lease(consumer, kept.epoch)
         self.use(kept)
 
@@ -113,9 +113,9 @@ class InFlight:
         if kept.epoch != self.lease.epoch:
             with self._mutex:
                 self.lease = Lease(self.lease.consumer, kept.epoch)
-                for events in (self.ready, self.held, self._late, self._streams, self._before):
+                for events in (self.ready, self.held, self._late, self._streams, self._previous):
                     events.clear()
-                self._done.clear()
+                self._postponed_acks.clear()
                 self._acks, self._nacks, self.since = [], [], inf
 
     @property
@@ -127,22 +127,22 @@ class InFlight:
 
     def receive(self, events: Iterable[DeliveredEvent], claimed: float) -> None:
         """Add the events of a committed claim, which was created at `claimed` (monotonic)."""
-        found = sorted(events, key=lambda event: event.position)
-        if not found:
+        deliveries = sorted(events, key=lambda event: event.position)
+        if not deliveries:
             return
         with self._mutex:
-            for event in found:  # the lease of any earlier delivery has expired
-                before = self.held.get(event.position) or self._late.get(event.position)
+            for event in deliveries:  # the lease of any earlier delivery has expired
+                previous = self.held.get(event.position) or self._late.get(event.position)
                 self._release(event.position)
-                if before is not None:
-                    self._before[event.position] = before
+                if previous is not None:
+                    self._previous[event.position] = previous
             stale_at = claimed + self.lease_s / 4
             stale_us = now_us() + round((stale_at - time.monotonic()) * 1_000_000)
             if self.ready:
                 stale_at, stale_us = min(self.stale_at, stale_at), min(self._stale_us, stale_us)
             self.stale_at, self._stale_us = stale_at, stale_us
-            self._until = claimed + self.lease_s
-            self.ready.extend(found)
+            self._lease_end = claimed + self.lease_s
+            self.ready.extend(deliveries)
 
     def take(self, owner: Owner) -> DeliveredEvent | None:
         """Return the next event that `owner` may handle, and record `owner` as its holder."""
@@ -152,31 +152,31 @@ class InFlight:
             if time.monotonic() > self.stale_at or now_us() > self._stale_us:
                 self._return_ready()
             for index, event in enumerate(self.ready):
-                if self._may_have(owner, event.stream):
+                if self._may_deliver(owner, event.stream):
                     if index:
                         del self.ready[index]
                     else:
                         self.ready.popleft()
                     self._deliveries += 1
                     self.held[event.position] = Held(
-                        owner, event.stream, self._until, self._deliveries, event.attempt
+                        owner, event.stream, self._lease_end, self._deliveries, event.attempt
                     )
                     if self._in_order:
                         self._streams.setdefault(event.stream, []).append(owner)
                     return event
         return None
 
-    def _may_have(self, owner: Owner, stream: str) -> bool:
+    def _may_deliver(self, owner: Owner, stream: str) -> bool:
         if not self._in_order:
             return True
         owners = self._streams.get(stream)
-        return owners is None or all(o == owner or self._ended(o) for o in owners)
+        return owners is None or all(o == owner or self._has_ended(o) for o in owners)
 
     def all_held_by(self, owners: Collection[Owner]) -> bool:
         """Return True if every held event belongs to one of `owners` or to an owner that ended."""
         with self._mutex:
             return all(
-                held.owner in owners or self._ended(held.owner) for held in self.held.values()
+                held.owner in owners or self._has_ended(held.owner) for held in self.held.values()
             )
 
     # -- settling
@@ -185,9 +185,9 @@ class InFlight:
         """Acknowledge one or more events."""
         if isinstance(events, DeliveredEvent) or not isinstance(events, Iterable):
             events = [events]
-        found = [self.own(event) for event in events]  # pyright: ignore[reportUnknownVariableType]
+        deliveries = [self.own(event) for event in events]  # pyright: ignore[reportUnknownVariableType]
         with self._mutex:
-            for event in found:
+            for event in deliveries:
                 if (
                     self._is_current(event)
                     and not self._is_handled_again(event)
@@ -206,17 +206,19 @@ class InFlight:
 
     def _is_handled_again(self, event: DeliveredEvent) -> bool:
         """Defer the ack and return True if another owner is handling a redelivery of the event."""
-        held, before = self.held.get(event.position), self._before.get(event.position)
-        again = held is not None and event.attempt < held.attempt
-        self._note_time(before if again else held or self._late.get(event.position))
-        if held is None or not again or before is None:
+        held, previous = self.held.get(event.position), self._previous.get(event.position)
+        is_redelivered = held is not None and event.attempt < held.attempt
+        self._record_duration(
+            previous if is_redelivered else held or self._late.get(event.position)
+        )
+        if held is None or not is_redelivered or previous is None:
             return False
-        if before.owner == held.owner or self._ended(held.owner):
+        if previous.owner == held.owner or self._has_ended(held.owner):
             return False
-        self._done.add(event.position)
+        self._postponed_acks.add(event.position)
         return True
 
-    def _is_delivered_again(self, event: DeliveredEvent) -> bool:
+    def _is_redelivered(self, event: DeliveredEvent) -> bool:
         """Return True if the event has been redelivered to this consumer since this delivery."""
         held = self.held.get(event.position)
         if held is not None:
@@ -226,11 +228,11 @@ class InFlight:
             for other in self.ready
         )
 
-    def _note_time(self, held: Held | None) -> None:
+    def _record_duration(self, held: Held | None) -> None:
         """Record how long the handler took, if its lease has expired."""
-        late = 0 if held is None else time.monotonic() - held.until
-        if late > 0:
-            self.slow_s = max(self.slow_s, late + self.lease_s)
+        overdue_s = 0 if held is None else time.monotonic() - held.until
+        if overdue_s > 0:
+            self.slow_s = max(self.slow_s, overdue_s + self.lease_s)
 
     def ack_until(self, event: object) -> None:
         """Acknowledge this event and the events that were delivered before it.
@@ -245,18 +247,18 @@ class InFlight:
                 return
             held = self.held.get(last.position) or self._late.get(last.position)
             if held is None:
-                done = [last.position] if self._settle(last) else list[int]()
+                positions = [last.position] if self._settle(last) else list[int]()
             else:
-                done = [
+                positions = [
                     position
                     for position, other in (*self._late.items(), *self.held.items())
                     if other.number <= held.number
-                    and (other.owner == held.owner or self._ended(other.owner))
+                    and (other.owner == held.owner or self._has_ended(other.owner))
                 ]
-            for position in done:
-                self._note_time(self._late.get(position) or self.held.get(position))
+            for position in positions:
+                self._record_duration(self._late.get(position) or self.held.get(position))
                 self._release(position)
-            self._acks += done
+            self._acks += positions
             self._note_unsent()
 
     def nack(self, event: object, action: str, reason: str, delay_us: int) -> None:
@@ -265,27 +267,30 @@ class InFlight:
         If the event now blocks its stream, also return the stream's `ready` events to the
         subscription.
         """
-        found = self.own(event)
+        delivery = self.own(event)
         with self._mutex:
-            if self._is_delivered_again(found):
+            if self._is_redelivered(delivery):
                 return  # too late
-            done, before = found.position in self._done, self._before.get(found.position)
-            if not self._settle(found):
+            was_acked, previous = (
+                delivery.position in self._postponed_acks,
+                self._previous.get(delivery.position),
+            )
+            if not self._settle(delivery):
                 return
-            if done:  # the earlier delivery was acknowledged late
-                self._acks.append(found.position)
+            if was_acked:  # the earlier delivery was acknowledged late
+                self._acks.append(delivery.position)
                 self._note_unsent()
                 return
-            if before is not None:
-                self._late[found.position] = before  # the earlier delivery may still be acked
-            nack = Nack(found.position, action, reason[:REASON_CHARACTERS_MAX], delay_us)
+            if previous is not None:
+                self._late[delivery.position] = previous  # the earlier delivery may still be acked
+            nack = Nack(delivery.position, action, reason[:REASON_CHARACTERS_MAX], delay_us)
             self._nacks.append(nack)
-            stays = action in ("retry", "return") or (action == "park" and self._parks_streams)
-            if self._in_order and stays:
-                following = [e for e in self.ready if e.stream == found.stream]
-                if following:
-                    self.ready = deque(e for e in self.ready if e.stream != found.stream)
-                    self._nacks += [Nack(e.position, "return", "", 0) for e in following]
+            blocks = action in ("retry", "return") or (action == "park" and self._parks_streams)
+            if self._in_order and blocks:
+                later_events = [e for e in self.ready if e.stream == delivery.stream]
+                if later_events:
+                    self.ready = deque(e for e in self.ready if e.stream != delivery.stream)
+                    self._nacks += [Nack(e.position, "return", "", 0) for e in later_events]
             self._note_unsent()
 
     def defer(self, event: object, until_us: int) -> None:
@@ -294,9 +299,9 @@ class InFlight:
         The next delivery has the same attempt, so the ack at the end of a `handling` block could
         otherwise settle that delivery.
         """
-        found = self.own(event)
-        self.nack(found, "defer", "", until_us)
-        force_setattr(found, "_lease", Lease(self.lease.consumer, _NO_EPOCH))
+        delivery = self.own(event)
+        self.nack(delivery, "defer", "", until_us)
+        force_setattr(delivery, "_lease", Lease(self.lease.consumer, _NO_EPOCH))
 
     def skip_missing(self, positions: Iterable[int]) -> None:
         """Acknowledge claimed events that no longer exist."""
@@ -335,8 +340,8 @@ class InFlight:
         return event._lease.epoch == self.lease.epoch  # pyright: ignore[reportPrivateUsage]
 
     def _release(self, position: int) -> bool:
-        self._done.discard(position)
-        self._before.pop(position, None)
+        self._postponed_acks.discard(position)
+        self._previous.pop(position, None)
         held = self.held.pop(position, None)
         if held is not None:
             self._drop_owner(held)
@@ -382,16 +387,16 @@ class InFlight:
         """
         with self._mutex:
             acks, nacks, since = self._acks, self._nacks, self.since
-            most, few = CLAIM_EVENTS_MAX, _fitting(nacks)
+            max_acks, max_nacks = CLAIM_EVENTS_MAX, _count_fitting(nacks)
             batch = Settlements(
-                tuple(acks[:most]), tuple(nacks[:few]), self.lease.epoch, self._number
+                tuple(acks[:max_acks]), tuple(nacks[:max_nacks]), self.lease.epoch, self._number
             )
             self._number += 1
             try:
                 if take(batch):
                     if batch:
                         self._sent[batch.number] = batch
-                    self._acks, self._nacks = acks[most:], nacks[few:]
+                    self._acks, self._nacks = acks[max_acks:], nacks[max_nacks:]
                     if not self.unsent:
                         self.since = inf
             except BaseException:
@@ -402,16 +407,16 @@ class InFlight:
         """Requeue a batch that was not stored."""
         with self._mutex:
             if self._sent.pop(batch.number, None) is not None:
-                self._put_back(batch)
+                self._requeue(batch)
 
     def send_all_again(self) -> None:
         """Requeue all batches in flight, because no caller waits for their outcomes any more."""
         with self._mutex:
             for batch in self._sent.values():
-                self._put_back(batch)
+                self._requeue(batch)
             self._sent.clear()
 
-    def _put_back(self, batch: Settlements) -> None:
+    def _requeue(self, batch: Settlements) -> None:
         if batch.epoch == self.lease.epoch:
             self._acks[:0] = batch.acks
             self._nacks[:0] = batch.nacks
@@ -431,8 +436,8 @@ class InFlight:
         """Stop claiming. Claims are created under the mutex, so no claim can follow this call."""
         with self._mutex:
             self.closed = True
-            self._acks += self._done
-            self._done.clear()
+            self._acks += self._postponed_acks
+            self._postponed_acks.clear()
             self._note_unsent()
 
     # -- leases and timers
@@ -445,9 +450,9 @@ class InFlight:
             for position, held in late.items():
                 del self.held[position]
                 self._drop_owner(held)
-            done = self._done & late.keys()
-            self._acks += done
-            self._done -= done
+            late_acks = self._postponed_acks & late.keys()
+            self._acks += late_acks
+            self._postponed_acks -= late_acks
             if late:
                 if len(self._late) > _LATE_MAX:
                     self._late.clear()
@@ -483,7 +488,7 @@ class InFlight:
         return min(self.since + self.send_after_s, self.stale_at if self.ready else inf)
 
 
-def _fitting(nacks: list[Nack]) -> int:
+def _count_fitting(nacks: list[Nack]) -> int:
     """Return how many of these nacks fit into one command."""
     characters = 0
     for count, nack in enumerate(nacks[:CLAIM_EVENTS_MAX]):

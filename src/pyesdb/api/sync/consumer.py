@@ -47,29 +47,29 @@ def check_run(handler: object, workers: object) -> int:
 
 def is_any(handler: object, *kinds: Callable[[Any], bool]) -> bool:
     """Return True if the handler, or its `__call__` method, satisfies one of the predicates."""
-    called = getattr(type(handler), "__call__", None)  # noqa: B004  (the method itself is needed)
-    return any(kind(handler) or kind(called) for kind in kinds)
+    call_method = getattr(type(handler), "__call__", None)  # noqa: B004  (the method itself is needed)
+    return any(predicate(handler) or predicate(call_method) for predicate in kinds)
 
 
 def run(consumer: "Consumer", handler: Handler, workers: int) -> None:
     """Handle events until the consumer is stopped."""
     count = check_run(handler, workers)
     if is_any(handler, inspect.iscoroutinefunction):
-        raise _awaits(handler)
+        raise _awaitable_error(handler)
     try:
         if count == 1:
-            _work(consumer, handler)
+            _run_worker(consumer, handler)
         else:
-            _work_together(consumer, handler, count)
+            _run_workers(consumer, handler, count)
     except _Unawaited:
-        raise _awaits(handler) from None
+        raise _awaitable_error(handler) from None
 
 
 class _Unawaited(BaseException):
     """A handler returned an awaitable. This exception leaves the event unsettled."""
 
 
-def _awaits(handler: Handler) -> RequestError:
+def _awaitable_error(handler: Handler) -> RequestError:
     return RequestError(
         f"{handler!r:.60} returns an awaitable, which a synchronous consumer cannot await, so no "
         "event would be handled: open the database with open_async(), or make the handler a plain "
@@ -77,23 +77,23 @@ def _awaits(handler: Handler) -> RequestError:
     )
 
 
-def _work(consumer: "Consumer", handler: Handler) -> None:
+def _run_worker(consumer: "Consumer", handler: Handler) -> None:
     for event in consumer:
         with consumer.handling(event):
-            found = handler(event)
-            if found is not None and inspect.isawaitable(found):
-                if inspect.iscoroutine(found):
-                    found.close()
+            result = handler(event)
+            if result is not None and inspect.isawaitable(result):
+                if inspect.iscoroutine(result):
+                    result.close()
                 raise _Unawaited
 
 
-def _work_together(consumer: "Consumer", handler: Handler, count: int) -> None:
+def _run_workers(consumer: "Consumer", handler: Handler, count: int) -> None:
     """Run `count` workers until one of them ends."""
     errors: list[BaseException] = []
 
     def work() -> None:
         try:
-            _work(consumer, handler)
+            _run_worker(consumer, handler)
         except BaseException as error:  # noqa: BLE001  (raised in the calling thread)
             errors.append(error)
         finally:
@@ -145,7 +145,7 @@ def retry_after_s(attempt: int) -> float:
     return min(_RETRY_MOST_S, _RETRY_FIRST_S * 2 ** min(attempt - 1, 20))
 
 
-_PATIENT = 10
+_OUTAGE_ATTEMPT = 10
 """From this attempt on, failures caused by an outage do not count as attempts.
 
 An event reaches this attempt after nearly a minute. By default, it is parked if the next attempt
@@ -196,9 +196,9 @@ def settled(steps: ConsumerSteps, event: DeliveredEvent, error: BaseException | 
         exc_info=error,
     )
     delay, reason = retry_after_s(attempt), f"{type(error).__name__}: {error}"
-    alone = time.monotonic() - steps.handled_at > _ALONE_S
+    no_recent_success = time.monotonic() - steps.handled_at > _ALONE_S
     would_park_early = is_known and event.attempt > steps.kept.max_retries
-    if (alone and is_outage(error)) if attempt >= _PATIENT else would_park_early:
+    if (no_recent_success and is_outage(error)) if attempt >= _OUTAGE_ATTEMPT else would_park_early:
         steps.give_back(event, reason, delay)
     else:
         steps.nack(event, "retry", reason, delay)
@@ -236,15 +236,15 @@ class Consumer(Iterator[DeliveredEvent]):
             while True:
                 try:
                     if isinstance(step, Ask):
-                        found = store.ask(*step)
+                        result = store.ask(*step)
                     elif isinstance(step, Submit):
-                        found = store.submit(step.command, step.timeout_s)
+                        result = store.submit(step.command, step.timeout_s)
                     else:
-                        found = waiter.wait(step.timeout_s)
+                        result = waiter.wait(step.timeout_s)
                 except BaseException as error:  # noqa: BLE001  (the generator handles it)
                     step = steps.throw(error)
                 else:
-                    step = steps.send(found)
+                    step = steps.send(result)
         except StopIteration as end:
             return end.value
         finally:
@@ -326,7 +326,7 @@ class Consumer(Iterator[DeliveredEvent]):
 
         This does not count as an attempt, and later events of the stream do not wait. Once due, the
         event waits for the events of its stream that are in flight or parked. Like `ack`, this does
-        not block. A later ack or nack of this delivery has no effect, even that of `handling`.
+        not block. A later ack or nack of this delivery has no effect, even from `handling`.
 
         Raises NewerFormat if the server or the cluster has not been upgraded to support this.
         """

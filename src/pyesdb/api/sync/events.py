@@ -56,9 +56,9 @@ class Events(Iterator[RecordedEvent]):
 
     def first(self) -> RecordedEvent | None:
         """Return the next event, or None, and end the read."""
-        found = next(self._events, None)
+        event = next(self._events, None)
         self.close()
-        return found
+        return event
 
     def close(self) -> None:
         """End the read."""

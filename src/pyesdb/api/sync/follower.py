@@ -69,7 +69,7 @@ class Follower(Iterator[RecordedEvent]):
         return self
 
     def __next__(self) -> RecordedEvent:
-        event = None if self._stopped else self._take() or self._wait_for_one(None)
+        event = None if self._stopped else self._take() or self._wait_for_event(None)
         if event is None:
             raise StopIteration
         return event
@@ -84,11 +84,11 @@ class Follower(Iterator[RecordedEvent]):
         if self._stopped:
             return None
         end = None if limit is None else time.monotonic() + limit
-        return self._take() or self._wait_for_one(end)
+        return self._take() or self._wait_for_event(end)
 
-    def _wait_for_one(self, end: float | None) -> RecordedEvent | None:
+    def _wait_for_event(self, end: float | None) -> RecordedEvent | None:
         follow = self._follow
-        enough: int | None = None  # the store's head when the deadline passed
+        head_at_deadline: int | None = None
         while not self._stopped:
             self._check_open()
             follow.check()
@@ -99,11 +99,11 @@ class Follower(Iterator[RecordedEvent]):
                 if event is not None:
                     return event
             if end is not None and time.monotonic() >= end:
-                if enough is None:
+                if head_at_deadline is None:
                     # only a waiting follower is notified of events from other processes
-                    enough = self._store.ask(q.Head(), follow.patience(end))
-                    self._store.changes.head.seen(enough)
-                if follow.scanned >= enough:
+                    head_at_deadline = self._store.ask(q.Head(), follow.patience(end))
+                    self._store.changes.head.seen(head_at_deadline)
+                if follow.scanned >= head_at_deadline:
                     return None
             elif not follow.behind:
                 self._wait(end)
@@ -116,12 +116,12 @@ class Follower(Iterator[RecordedEvent]):
         """
         query, failures = self._follow.next_part()
         try:
-            found = self._store.ask(query, self._follow.patience(end))
+            part = self._store.ask(query, self._follow.patience(end))
         except PyesdbError as error:
             if not self._follow.outage.began(error) or passed(end):
                 raise
             return False
-        self._follow.put(found, failures)
+        self._follow.put(part, failures)
         return True
 
     def _wait(self, end: float | None) -> None:

@@ -81,17 +81,17 @@ class StoreCalls:
         timeout.
         """
         binding = self._binding
-        found = binding.store
-        if found is not None and found.ended is None:
-            return found
+        store = binding.store
+        if store is not None and store.ended is None:
+            return store
         limit = None if timeout is None else timeout_s(timeout)
         try:
             return binding.bind(self._database.find(self.id, self._types, limit))
         except PyesdbError as error:
-            other = binding.error(error)
-            if other is error:
+            translated = binding.error(error)
+            if translated is error:
                 raise
-            raise other from None
+            raise translated from None
 
     def _submit(self, command: "Command", timeout: object = None) -> Outcome:
         """Submit a command and return its outcome. Raises an error if the command is refused."""
@@ -204,12 +204,12 @@ class Subscribing(StoreCalls):
         from pyesdb.api.sync.consumer import Consumer, thread_gone
 
         name, share = requests.check_subscription(name), check_share(window)
-        shown = requests.check_hidden(hidden)
+        hidden_flag = requests.check_hidden(hidden)
         self._database.check_writable()
         store = self._store()
         row = store.ask(q.SubscriptionToConsume(name))
         steps = ConsumerSteps(
-            store, name, row, share, thread_gone, self._database.check, hidden=shown
+            store, name, row, share, thread_gone, self._database.check, hidden=hidden_flag
         )
         return Consumer(store, steps, self._owner)
 
@@ -219,17 +219,17 @@ class Subscribing(StoreCalls):
         """Iterate over the parked events past the position `after`, in order of position."""
         name, after, limit = requests.check_parked(name, after, limit)
         self.subscription_info(name)
-        return self._parked(name, after, limit)
+        return self._iter_parked(name, after, limit)
 
-    def _parked(self, name: str, after: int, left: int | None) -> Iterator[ParkedEvent]:
-        while left is None or left > 0:
-            most = PARKED_PAGE if left is None else min(left, PARKED_PAGE)
-            page = self._ask(q.ParkedEvents(name, after, most))
+    def _iter_parked(self, name: str, after: int, remaining: int | None) -> Iterator[ParkedEvent]:
+        while remaining is None or remaining > 0:
+            page_size = PARKED_PAGE if remaining is None else min(remaining, PARKED_PAGE)
+            page = self._ask(q.ParkedEvents(name, after, page_size))
             if not page:
                 return
             yield from page
             after = page[-1].event.position
-            left = None if left is None else left - len(page)
+            remaining = None if remaining is None else remaining - len(page)
 
     def replay_parked(self, name: str, positions: Iterable[int] | None = None) -> int:
         """Redeliver parked events in order, starting at attempt 1, and return their count.
@@ -327,8 +327,8 @@ class Store(Subscribing):
         stream name is "" in two cases: the stream was since deleted and scavenged, which erases its
         name, or the append was empty and its stream did not exist.
         """
-        found = self._ask(q.CommandOutcome(check_uuid(command_id, "command_id").bytes))
-        return appending.recorded(found, self._binding.last.token(found.applied))
+        record = self._ask(q.CommandOutcome(check_uuid(command_id, "command_id").bytes))
+        return appending.recorded(record, self._binding.last.token(record.applied))
 
     def tracked(self, source: str) -> int | None:
         """Return the last position recorded by `append(tracking=(source, position))`, or None."""
@@ -416,14 +416,14 @@ class Store(Subscribing):
         self._store()
         return self._streams(query, limit)
 
-    def _streams(self, query: q.StreamNames, left: int | None) -> Iterator[str]:
-        while left != 0:
-            names, following = self._ask(query)
-            yield from names if left is None else names[:left]
-            if not following:
+    def _streams(self, query: q.StreamNames, remaining: int | None) -> Iterator[str]:
+        while remaining != 0:
+            names, next_after = self._ask(query)
+            yield from names if remaining is None else names[:remaining]
+            if not next_after:
                 return
-            left = None if left is None else max(0, left - len(names))
-            query = replace(query, after=following)
+            remaining = None if remaining is None else max(0, remaining - len(names))
+            query = replace(query, after=next_after)
 
     def stream_info(self, stream: str) -> StreamInfo:
         """Return a stream's versions, state and retention, even if the stream is deleted.
@@ -520,8 +520,8 @@ class Store(Subscribing):
         """
         self._database.check_writable()
         check_progress(on_progress)
-        wanted = None if rewrite is None else check_bool(rewrite, "rewrite")
-        return self._store().run(a.Scavenge(wanted), on_progress)
+        should_rewrite = None if rewrite is None else check_bool(rewrite, "rewrite")
+        return self._store().run(a.Scavenge(should_rewrite), on_progress)
 
     # -- snapshots
 
@@ -556,19 +556,20 @@ class Store(Subscribing):
     ) -> Loaded:
         """Load the newest snapshot of `source` and the events after it.
 
-        Without `source`, all events are loaded. A missing stream loads as empty, with the version
-        NO_STREAM, so a new aggregate is not an error. A snapshot is ignored if the events directly
-        after it are hidden, for example by retention, because the loaded history would have a gap.
+        Without `source`, all events are loaded, so that no snapshot of another aggregate type is
+        used by accident. A missing stream loads as empty, with the version NO_STREAM, so a new
+        aggregate is not an error. A snapshot is ignored if the events directly after it are hidden,
+        for example by retention, because the loaded history would have a gap.
         """
-        newest = requests.snapshot_to_load(stream, source, to_version)
-        snapshot = None if newest is None else self._ask(newest)
+        query = requests.snapshot_to_load(stream, source, to_version)
+        snapshot = None if query is None else self._ask(query)
         while True:
-            behind = None if snapshot is None else snapshot.version + 1
-            events = self.read(stream, from_version=behind, to_version=to_version, missing_ok=True)
-            now = None if newest is None or snapshot is None else self._ask(newest)
-            if now == snapshot:
+            start = None if snapshot is None else snapshot.version + 1
+            events = self.read(stream, from_version=start, to_version=to_version, missing_ok=True)
+            current = None if query is None or snapshot is None else self._ask(query)
+            if current == snapshot:
                 return Loaded(snapshot, events)
-            snapshot = now  # the stream was deleted or truncated meanwhile, so read it again
+            snapshot = current  # the stream was deleted or truncated meanwhile, so read it again
 
     # -- deciding
 
@@ -642,7 +643,7 @@ class Store(Subscribing):
         left out.
         """
         selector, system = requests.selected(select), check_bool(system, "system")
-        shown = requests.check_hidden(hidden)
+        hidden_flag = requests.check_hidden(hidden)
         store = self._store()
         start = requests.position_after(after, store.store_id, store.incarnation)
         head = store.ask(q.Head())
@@ -650,7 +651,7 @@ class Store(Subscribing):
             store.catch_up(store.timeout_s)
             head = store.ask(q.Head())
             check_not_past(after, head, store.store_id)
-        state = Following(store, start, selector, head, system=system, hidden=shown)
+        state = Following(store, start, selector, head, system=system, hidden=hidden_flag)
         return Follower(store, state, self._database.check, self._owner)
 
     def sql(
