@@ -77,14 +77,14 @@ def parse(target: str) -> Address:
         raise InvalidTarget(  # otherwise the token would be sent to DNS and shown in errors
             f"the host is missing after the token: {SCHEME}://TOKEN@HOST"
         )
-    places = re.split("[/?#]", rest)[0]  # urlsplit refuses a list that has an IPv6 address
-    parts = urlsplit(f"//{rest.removeprefix(places)}")
+    host_list = re.split("[/?#]", rest)[0]  # urlsplit refuses a list that has an IPv6 address
+    parts = urlsplit(f"//{rest.removeprefix(host_list)}")
     options = dict(parse_qsl(parts.query, keep_blank_values=True))
     for name in options:
         if name not in _OPTIONS:
             raise InvalidTarget(f"unknown option {name!r} in the address. Use one of {_OPTIONS}")
-    hosts = tuple(_host(place) for place in places.split(","))
-    tls, authority = _tls(options, hosts)
+    hosts = tuple(_parse_host(entry) for entry in host_list.split(","))
+    tls, authority = _parse_tls(options, hosts)
     consistency = options.get("consistency", "local")
     if consistency not in ("local", "linearizable"):
         raise InvalidTarget(f"consistency must be local or linearizable, not {consistency!r}")
@@ -93,7 +93,7 @@ def parse(target: str) -> Address:
         raise InvalidTarget(f"spread must be on or off, not {spread!r}")
     default = unquote(parts.path.strip("/")) or None
     prefix = options.get("path", "").strip("/")
-    token, token_file = _token(secret)
+    token, token_file = _find_token(secret)
     return Address(
         hosts,
         token,
@@ -107,7 +107,9 @@ def parse(target: str) -> Address:
     )
 
 
-def _tls(options: dict[str, str], hosts: tuple[tuple[str, int], ...]) -> tuple[bool, str | None]:
+def _parse_tls(
+    options: dict[str, str], hosts: tuple[tuple[str, int], ...]
+) -> tuple[bool, str | None]:
     """Return whether to use TLS, and the path of the CA file."""
     authority = options.get("tls_ca")
     is_local = all(host in _LOOPBACK for host, _ in hosts)
@@ -125,21 +127,21 @@ def _tls(options: dict[str, str], hosts: tuple[tuple[str, int], ...]) -> tuple[b
     return True, authority
 
 
-def _host(place: str) -> tuple[str, int]:
+def _parse_host(entry: str) -> tuple[str, int]:
     try:
-        found = urlsplit(f"//{place}")
+        parts = urlsplit(f"//{entry}")
     except ValueError as error:
-        raise InvalidTarget(f"{SCHEME}://{place:.200}: {error}") from None
+        raise InvalidTarget(f"{SCHEME}://{entry:.200}: {error}") from None
     try:
-        port = found.port or PORT
+        port = parts.port or PORT
     except ValueError:
-        raise InvalidTarget(f"invalid port in {place!r}. Use a number from 1 to 65535") from None
-    if not found.hostname:
+        raise InvalidTarget(f"invalid port in {entry!r}. Use a number from 1 to 65535") from None
+    if not parts.hostname:
         raise InvalidTarget("the address has no host. Write it like pyesdb://127.0.0.1:2115")
-    return found.hostname, port
+    return parts.hostname, port
 
 
-def _token(in_address: str) -> tuple[Secret, str | None]:
+def _find_token(in_address: str) -> tuple[Secret, str | None]:
     """Return the token, and the path of its file if it has one.
 
     The token comes from the address, PYESDB_TOKEN or PYESDB_TOKEN_FILE.

@@ -56,23 +56,23 @@ _AT_ONCE, _QUICK_S = 4, 0.25
 
 On a slow connection, several parts would share the bandwidth and might miss their deadlines.
 """
-_OWN = ("pyesdb.json", "stores", "trash", "locks", "drafts", "swap")
+_DATA_ENTRIES = ("pyesdb.json", "stores", "trash", "locks", "drafts", "swap")
 """The entries of a database's directory."""
 
 
 def _answers(begin: Begin, requests: Iterable[Request[T]]) -> Iterator[T]:
     """Yield the answers to pipelined requests, in order. The first request is sent alone."""
-    waiting: deque[tuple[float, Callable[[], T]]] = deque()
-    most = 1
+    in_flight: deque[tuple[float, Callable[[], T]]] = deque()
+    window = 1
     for request in requests:
-        waiting.append((time.monotonic(), begin(request)))
-        while len(waiting) >= most:
-            began, answer = waiting.popleft()
-            found = answer()
-            most = _AT_ONCE if time.monotonic() - began < _QUICK_S else 1
-            yield found
-    for _, answer in waiting:
-        yield answer()
+        in_flight.append((time.monotonic(), begin(request)))
+        while len(in_flight) >= window:
+            began, wait = in_flight.popleft()
+            answer = wait()
+            window = _AT_ONCE if time.monotonic() - began < _QUICK_S else 1
+            yield answer
+    for _, wait in in_flight:
+        yield wait()
 
 
 def back_up(
@@ -96,10 +96,10 @@ def back_up(
     target = new_file.checked_path(wanted.path)
     new_file.check_new(target)
     if not own:
-        _check_not_own(target)
+        _check_outside_database(target)
     total = 0
 
-    def written(done: int, size: int) -> None:
+    def on_written(done: int, size: int) -> None:
         nonlocal total
         total = size
         report(done // 2)
@@ -113,7 +113,7 @@ def back_up(
     try:
         names = transfer, wanted.store_id, str(target)
         request = files.WriteTrashBackup(*names, removed) if removed else files.WriteBackup(*names)
-        info = ask(request, written)
+        info = ask(request, on_written)
         total = total or info.bytes
         _fetch(
             begin, transfer, info, part, lambda n: report((total + total * n // info.bytes) // 2)
@@ -122,7 +122,7 @@ def back_up(
     finally:
         with typed_errors(target):
             part.unlink(missing_ok=True)
-        _end(ask, transfer)
+        _end_transfer(ask, transfer)
     return replace(info, path=str(target))
 
 
@@ -130,22 +130,22 @@ def _fetch(
     begin: Begin, transfer: bytes, info: BackupInfo, part: Path, report: Callable[[int], None]
 ) -> None:
     """Download the server's file, verify it, and make it durable."""
-    hashed, done = sha256(), 0
+    digest, size = sha256(), 0
     with typed_errors(part):
         descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     offsets = range(0, info.bytes, files.PART_BYTES)
     with os.fdopen(descriptor, "wb") as file:
-        for found in _answers(begin, (files.FetchPart(transfer, offset) for offset in offsets)):
-            data = files.check_part(found)
+        for answer in _answers(begin, (files.FetchPart(transfer, offset) for offset in offsets)):
+            data = files.check_part(answer)
             with typed_errors(part):
                 file.write(data)
-            hashed.update(data)
-            done += len(data)
-            report(done)
+            digest.update(data)
+            size += len(data)
+            report(size)
         with typed_errors(part):
             file.flush()
             flush(file.fileno())
-    if (done, hashed.hexdigest()) != (info.bytes, info.sha256):
+    if (size, digest.hexdigest()) != (info.bytes, info.sha256):
         raise Corrupt("the backup was damaged during the download and was not saved. Try again")
 
 
@@ -166,16 +166,16 @@ def restore(ask: Ask, begin: Begin, wanted: RestoreBackup, on_progress: OnProgre
             file = source.open("rb")
         with file:
             size = os.fstat(file.fileno()).st_size
-            parts = (files.SendPart(transfer, part, size) for part in _parts(file, source))
+            parts = (files.SendPart(transfer, part, size) for part in _read_parts(file, source))
             for done in _answers(begin, parts):
                 report(manifest.bytes * done // max(size, done))
-        restored = files.RestoreSent(transfer, wanted.as_, str(source))
-        return ask(restored, lambda done, _: report(manifest.bytes + done // 2))
+        request = files.RestoreSent(transfer, wanted.as_, str(source))
+        return ask(request, lambda done, _: report(manifest.bytes + done // 2))
     finally:
-        _end(ask, transfer)
+        _end_transfer(ask, transfer)
 
 
-def _parts(file: Any, source: Path) -> Iterator[files.Part]:
+def _read_parts(file: Any, source: Path) -> Iterator[files.Part]:
     offset = 0
     while True:
         with typed_errors(source):
@@ -186,18 +186,18 @@ def _parts(file: Any, source: Path) -> Iterator[files.Part]:
         offset += len(data)
 
 
-def _end(ask: Ask, transfer: bytes) -> None:
+def _end_transfer(ask: Ask, transfer: bytes) -> None:
     try:
         ask(files.EndTransfer(transfer))
     except PyesdbError:
         pass  # the server eventually deletes its file anyway
 
 
-def _check_not_own(target: Path) -> None:
+def _check_outside_database(target: Path) -> None:
     """Raise RequestError for a path among the files of a local database."""
-    place = target.parent.resolve() / target.name
-    for base in place.parents:
-        if place.relative_to(base).parts[0] in _OWN and (base / "pyesdb.json").is_file():
+    path = target.parent.resolve() / target.name
+    for base in path.parents:
+        if path.relative_to(base).parts[0] in _DATA_ENTRIES and (base / "pyesdb.json").is_file():
             raise RequestError(f"{target} is among a database's own files. Choose another path")
 
 

@@ -80,14 +80,14 @@ class BlockingConnection:
         self._socket: socket.socket | None = None
         self._welcome: m.Welcome | None = None
         """The link's `welcome` at the time when this connection was opened."""
-        self._place = memoryview(bytearray(16 << 10))
+        self._buffer = memoryview(bytearray(16 << 10))
         """The receive buffer for small answers."""
-        self._held = b""
+        self._unparsed = b""
         """The bytes that were received after the last frame."""
         self._n = 0
-        self._alone = 0
+        self._eligible_calls = 0
         """How many consecutive calls could have used this connection."""
-        self._used = 0.0
+        self._used_at = 0.0
         self._not_before = 0.0
         self._closed = False
         self._deadline = 0.0
@@ -103,13 +103,13 @@ class BlockingConnection:
         Raises LostError or the server's error.
         """
         if self._link.busy or not self._mutex.acquire(blocking=False):
-            self._alone = 0
+            self._eligible_calls = 0
             return None
         try:
             self._link.check()
             now = time.monotonic()
-            if now > self._used + _IDLE_S or not self._is_beside_link:
-                self._end()
+            if now > self._used_at + _IDLE_S or not self._is_link_unchanged:
+                self._close_socket()
             if self._socket is None and not self._open(now, sent.timeout_s):
                 return None
             return self._ask(sent, now + sent.timeout_s)
@@ -117,43 +117,43 @@ class BlockingConnection:
             self._mutex.release()
 
     @property
-    def _is_beside_link(self) -> bool:
+    def _is_link_unchanged(self) -> bool:
         """Whether the link has stayed connected since this connection was opened."""
         return self._link.connected and self._welcome is self._link.welcome
 
-    def _ask(self, sent: OutgoingCall, end: float) -> Value:
+    def _ask(self, call: OutgoingCall, end: float) -> Value:
         self._n += 1
-        self._deadline, self._follows = end + GRACE_S if sent.id else end, sent.follows
+        self._deadline, self._follows = end + GRACE_S if call.id else end, call.follows
         assert self._welcome is not None
-        message = sent.encode(self._n, self._welcome, sent.timeout_s, traceparent(), again=False)
+        message = call.encode(self._n, self._welcome, call.timeout_s, traceparent(), again=False)
         try:
             self._send(message)
-            answer = self._answer()
+            answer = self._receive_answer()
         except HistoryChanged as error:
-            if sent.known is not None:
-                sent.known.end(error)
+            if call.known is not None:
+                call.known.end(error)
             raise
         except PyesdbError:
             raise
         except Exception as error:  # noqa: BLE001  (a network error or an invalid message)
             logger.debug("closing the blocking connection: %r", error)
-            self._end()
+            self._close_socket()
             raise LostError from None
         except BaseException:  # the caller has given up, so a queued command must not be stored
             self._deadline = 0.0
             with suppress(OSError):
                 if not self._half_sent:
                     self._send(m.encode(m.Cancel(self._n)))
-            self._end()
+            self._close_socket()
             raise
-        self._used = time.monotonic()
+        self._used_at = time.monotonic()
         return answer
 
-    def _answer(self) -> Value:
+    def _receive_answer(self) -> Value:
         """Receive the answer to the last call. Raises an error for any other message."""
         parts: list[bytes] = []
         while True:
-            for message in m.from_server(self._message()):
+            for message in m.from_server(self._receive_message()):
                 match message:
                     case m.Answer() if message.n == self._n:
                         parts.append(message.value)
@@ -161,13 +161,13 @@ class BlockingConnection:
                             return Value(b"".join(parts), message.applied)
                     case m.Failed():
                         error = decode_error(message)
-                        again = type(error) is Unavailable and error.retry_after is not None
-                        if again and not message.n:  # the server answers this call before it stops
-                            continue
-                        if again or message.n != self._n:
+                        is_retryable = type(error) is Unavailable and error.retry_after is not None
+                        if is_retryable and not message.n:
+                            continue  # the server answers this call before it stops
+                        if is_retryable or message.n != self._n:
                             raise ConnectionError(str(error))
                         raise error
-                    # A load balancer may have given the link another node, so an outage ends this.
+                    # Close in an outage: a load balancer may have moved the link to another node.
                     case m.Welcome(outage=""):
                         pass
                     case _:
@@ -180,10 +180,10 @@ class BlockingConnection:
 
         Return True if connected.
         """
-        self._alone += 1
-        if self._alone <= OPEN_AFTER or now < self._not_before or self._closed:
+        self._eligible_calls += 1
+        if self._eligible_calls <= OPEN_AFTER or now < self._not_before or self._closed:
             return False
-        self._alone, self._not_before = 0, now + _AGAIN_S
+        self._eligible_calls, self._not_before = 0, now + _AGAIN_S
         limit = min(_OPEN_S, timeout_s * _OPEN_SHARE)
         self._deadline, self._follows = now + limit, False
         try:
@@ -191,37 +191,37 @@ class BlockingConnection:
             first = cast("WebSocket | None", reconnector.socket)  # only a server has other sockets
             url, token, peer = reconnector.dialer.beside(first, *reconnector.place)
             self._socket = connected(url, token, peer, reconnector.address.context(), limit)
-            self._held, self._half_sent = b"", False
+            self._unparsed, self._half_sent = b"", False
             self._send(m.encode(m.Hello(m.PROTOCOL, m.package_version())))
-            (welcome,) = m.from_server(self._message())
+            (welcome,) = m.from_server(self._receive_message())
             if not isinstance(welcome, m.Welcome) or welcome.outage:
                 raise ConnectionError(f"{welcome!r:.80}")
         except Exception as error:  # noqa: BLE001  (the link sends the call instead)
             logger.debug("cannot open the blocking connection: %r", error)
-            self._end()
+            self._close_socket()
             return False
         self._not_before = 0.0
         return True
 
-    def _end(self) -> None:
-        found, self._socket = self._socket, None
-        if found is not None:
-            found.close()
+    def _close_socket(self) -> None:
+        sock, self._socket = self._socket, None
+        if sock is not None:
+            sock.close()
 
     def close(self) -> None:
         """Close the connection, even while a call waits on it. Any thread may call this."""
         self._closed = True
-        found = self._socket
-        if found is None:
+        sock = self._socket
+        if sock is None:
             return
         if not self._link.forked:  # otherwise the connection belongs to the parent process
             with suppress(OSError):
-                found.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)
             if self._mutex.acquire(blocking=False):  # otherwise the waiting call closes it
-                self._end()
+                self._close_socket()
                 self._mutex.release()
         else:
-            self._end()
+            self._close_socket()
 
     def _send(self, message: bytes) -> None:
         self._send_frame(binary(m.frame([message]), masked=True))
@@ -238,59 +238,59 @@ class BlockingConnection:
     def _transfer(self, method: str, data: bytes | memoryview) -> int:
         """Send or receive some bytes. After the deadline, try only once, without waiting."""
         while True:
-            if (found := self._socket) is None:
+            if (sock := self._socket) is None:
                 raise ConnectionError("the connection was closed")
             left = self._deadline - time.monotonic()
             wait_s = _LOOK_S if left > _LOOK_S else max(left, 0.001)
-            if wait_s != found.gettimeout():
-                found.settimeout(wait_s)
+            if wait_s != sock.gettimeout():
+                sock.settimeout(wait_s)
             try:
-                return getattr(found, method)(data)
+                return getattr(sock, method)(data)
             except TimeoutError:
-                if left <= _LOOK_S or not self._is_beside_link:
+                if left <= _LOOK_S or not self._is_link_unchanged:
                     raise
 
-    def _message(self) -> bytes | bytearray:
+    def _receive_message(self) -> bytes | bytearray:
         """Receive the server's next message, and answer any pings before it."""
         while True:
-            kind, data = self._frame()
+            kind, data = self._receive_frame()
             if kind == _BINARY:
                 return data
             if kind != _PING:  # a close frame, or a fragmented message
                 raise ConnectionError(f"unexpected frame {kind:#x}")
             self._send_pong(bytes(data))
 
-    def _frame(self) -> tuple[int, bytes | bytearray]:
+    def _receive_frame(self) -> tuple[int, bytes | bytearray]:
         """Receive the next frame, and return its first byte and its payload."""
-        data = self._held or self._receive()
-        while not (start := _header(data)):
+        data = self._unparsed or self._receive()
+        while not (start := _header_size(data)):
             data += self._receive()
         size = data[1] if start == 2 else int.from_bytes(data[2:start])
         if len(data) >= start + size:
-            self._held = data[start + size :]
+            self._unparsed = data[start + size :]
             return data[0], data[start : start + size]
         if size > m.FRAME_BYTES_MAX:
             raise ConnectionError("a message is too large")
-        self._held = b""
-        whole, at = bytearray(size), len(data) - start
-        whole[:at] = data[start:]
-        alive = time.monotonic()
-        with memoryview(whole) as view:
-            while at < size:
+        self._unparsed = b""
+        payload, offset = bytearray(size), len(data) - start
+        payload[:offset] = data[start:]
+        last_pong = time.monotonic()
+        with memoryview(payload) as view:
+            while offset < size:
                 now = time.monotonic()
                 if self._follows:
                     self._deadline = max(self._deadline, now + _STALLED_S)
-                if now > alive + _ALIVE_S:
-                    alive = now
+                if now > last_pong + _ALIVE_S:
+                    last_pong = now
                     self._send_pong(b"")
-                at += self._receive_into(view[at:])
-        return data[0], whole
+                offset += self._receive_into(view[offset:])
+        return data[0], payload
 
     def _receive(self) -> bytes:
-        return bytes(self._place[: self._receive_into(self._place)])
+        return bytes(self._buffer[: self._receive_into(self._buffer)])
 
-    def _receive_into(self, place: memoryview) -> int:
-        if not (count := self._transfer("recv_into", place)):
+    def _receive_into(self, buffer: memoryview) -> int:
+        if not (count := self._transfer("recv_into", buffer)):
             raise ConnectionError("the server closed the connection")
         return count
 
@@ -301,38 +301,38 @@ def connected(
     """Open a blocking socket to `peer`, and complete the WebSocket handshake for `url`."""
     end = time.monotonic() + timeout_s
 
-    def limit(blocking: socket.socket) -> None:
+    def set_timeout(blocking: socket.socket) -> None:
         if (left := end - time.monotonic()) <= 0:
             raise TimeoutError("the handshake took too long")
         blocking.settimeout(left)
 
-    found = socket.create_connection(peer, timeout_s)
+    sock = socket.create_connection(peer, timeout_s)
     try:
-        found.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        place = parse_uri(url)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        uri = parse_uri(url)
         if tls is not None:
-            limit(found)
-            found = tls.wrap_socket(found, server_hostname=place.host)
-        protocol = ClientProtocol(place)
+            set_timeout(sock)
+            sock = tls.wrap_socket(sock, server_hostname=uri.host)
+        protocol = ClientProtocol(uri)
         request = protocol.connect()
         if token:
             request.headers["Authorization"] = Secret(f"Bearer {token}")
         protocol.send_request(request)
-        found.sendall(b"".join(protocol.data_to_send()))
+        sock.sendall(b"".join(protocol.data_to_send()))
         while protocol.state is State.CONNECTING and protocol.handshake_exc is None:
-            limit(found)
-            if not (byte := found.recv(1)):  # do not read past the handshake
+            set_timeout(sock)
+            if not (byte := sock.recv(1)):  # do not read past the handshake
                 raise ConnectionError("the connection ended during the handshake")
             protocol.receive_data(byte)
         if protocol.handshake_exc is not None:
             raise protocol.handshake_exc
     except BaseException:
-        found.close()
+        sock.close()
         raise
-    return found
+    return sock
 
 
-def _header(data: bytes) -> int:
+def _header_size(data: bytes) -> int:
     """Return the size of a frame's header, or 0 if the header is incomplete."""
     size = 2 if len(data) < 2 else {126: 4, 127: 10}.get(data[1], 2)
     return size if len(data) >= size else 0

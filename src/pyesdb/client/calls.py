@@ -19,11 +19,11 @@ if TYPE_CHECKING:
     from pyesdb.client.read_ahead import ReadAhead
     from pyesdb.model.errors import PyesdbError
 
-_ENDING_S = 10.0
+_CANCEL_WAIT_S = 10.0
 """How long a call waits for its operation to stop after the progress callback raised an error."""
 _BRIEF_S = 0.01
 """Delays shorter than this are not deducted from a call's timeout."""
-_STEPS = 1_000
+_REPORTS_MAX = 1_000
 """The maximum number of progress reports queued for a slow callback. Older reports are dropped."""
 
 
@@ -48,7 +48,7 @@ class AwaitedAnswer:
     def progressed(self, done: int, total: int) -> None:
         """Record a progress report. Called on the link's thread."""
         if self._steps is None:
-            self._steps = deque(maxlen=_STEPS)
+            self._steps = deque(maxlen=_REPORTS_MAX)
         self._steps.append((done, total))
         self._waiter.wake()
 
@@ -67,7 +67,7 @@ class AwaitedAnswer:
 
     def wait_for_end(self) -> None:
         """Wait briefly until a cancelled operation has stopped."""
-        end = time.monotonic() + _ENDING_S
+        end = time.monotonic() + _CANCEL_WAIT_S
         while not self.over and (left := end - time.monotonic()) > 0:
             self._waiter.wait(left)
 
@@ -81,7 +81,7 @@ def call(
     """Make a call and block until it is answered. If `on_progress` raises, cancel the call."""
     if connection.check_thread is not None:
         connection.check_thread()
-    again = False
+    was_sent = False
     blocking = connection.blocking.get(connection.homes.of(sent.store))
     if blocking is not None and ahead is None and sent.kind in ("command", "query"):
         began = time.monotonic()
@@ -89,16 +89,16 @@ def call(
             if (answer := blocking.call(sent)) is not None:
                 return answer
         except LostError:
-            again = True
-        if again or (time.monotonic() - began) > _BRIEF_S:  # connecting takes time, too
+            was_sent = True
+        if was_sent or (time.monotonic() - began) > _BRIEF_S:  # connecting takes time, too
             left = began + sent.timeout_s - time.monotonic()
-            if again and left <= 0:
+            if was_sent and left <= 0:
                 raise late(sent)
             sent = sent.within(max(left, _BRIEF_S))
     reply = AwaitedAnswer()
     report = reply.progressed if on_progress else None
     if ahead is None:
-        cancel = connection.call(sent, reply.done, report, again=again)
+        cancel = connection.call(sent, reply.done, report, again=was_sent)
     else:
         cancel = ahead.call(sent, reply.done)
     try:

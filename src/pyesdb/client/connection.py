@@ -151,13 +151,13 @@ class RemoteConnection:
         """
 
         def link_to(hosts: Address) -> Link:
-            callbacks = self._changed, self._connected, self._ended
+            callbacks = self._on_changed, self._on_connected, self._ended
             return Link(hosts, running, *callbacks, caller, reconnector)
 
         self.homes = Homes(address, link_to, self._store_ids)
         self.link = self.homes.links[0]
         self._mutex = new_lock()
-        self._watching = new_rlock()
+        self._watch_lock = new_rlock()
         self.stores_changed = Signal(self._watch_all)
         """See `api.backend.WatchedDatabase`."""
         self._watches_all = False
@@ -209,77 +209,79 @@ class RemoteConnection:
         """Return the shared state of a store. There is one object for each history."""
         key, welcome = (store_id, found.incarnation), self.homes.of(store_id).welcome
         with self._mutex:
-            known = self._known.get(key)
-            if known is None or known.ended is not None:  # the store may have been recovered
+            history = self._known.get(key)
+            if history is None or history.ended is not None:  # the store may have been recovered
                 self._seen[key] = seen = self._seen.pop(key, None) or Seen()
                 if len(self._seen) > SEEN_MAX:
                     self._seen.popitem(last=False)
-                self._known[key] = known = Known(store_id, found, welcome, seen, self._watch)
-            known.timeout_s = found.timeout_s
-            return known
+                self._known[key] = history = Known(store_id, found, welcome, seen, self._watch)
+            history.timeout_s = found.timeout_s
+            return history
 
     def known_of(self, store_id: str) -> list[Known]:
         """Return this client's state for each history of a store id that still has handles."""
         with self._mutex:
-            return [known for known in alive(self._known) if known.store_id == store_id]
+            return [history for history in alive(self._known) if history.store_id == store_id]
 
     def _store_ids(self) -> list[str]:
         with self._mutex:
-            return [known.store_id for known in alive(self._known)]
+            return [history.store_id for history in alive(self._known)]
 
     # -- changes
 
-    def _watch(self, known: Known) -> None:
+    def _watch(self, history: Known) -> None:
         """Ask the server to report changes. Called when a follower or consumer starts to wait."""
-        with self._watching:  # a watch replaces the previous one, so it lists all subscriptions
-            subscriptions = known.subscriptions()
-            if known.watched and known.reported == subscriptions:
+        with self._watch_lock:  # a watch replaces the previous one, so it lists all subscriptions
+            subscriptions = history.subscriptions()
+            if history.watched and history.reported == subscriptions:
                 return
-            known.watched, known.reported = True, subscriptions
-            self._send_watch(known)
+            history.watched, history.reported = True, subscriptions
+            self._send_watch(history)
 
-    def _send_watch(self, known: Known) -> None:
-        def done(_: bytes, __: int, error: PyesdbError | None) -> None:
+    def _send_watch(self, history: Known) -> None:
+        def on_done(_: bytes, __: int, error: PyesdbError | None) -> None:
             if error is not None:  # waiters read again, and raise the error if it persists
-                known.watched = False
-                known.changes.check_failed()
+                history.watched = False
+                history.changes.check_failed()
 
-        known.link = self.homes.of(known.store_id)
-        body = _encode(m.Watch(on=True, subscriptions=known.reported))
-        sent = OutgoingCall("watch", known.store_id, known.incarnation, body, _WATCH_S, known=known)
-        self.call(sent, done)
+        history.link = self.homes.of(history.store_id)
+        body = _encode(m.Watch(on=True, subscriptions=history.reported))
+        call = OutgoingCall(
+            "watch", history.store_id, history.incarnation, body, _WATCH_S, known=history
+        )
+        self.call(call, on_done)
 
     def _watch_all(self) -> None:
         """Ask the server for notices about all stores, once for each connection."""
 
-        def done(_: bytes, __: int, error: PyesdbError | None) -> None:
+        def on_done(_: bytes, __: int, error: PyesdbError | None) -> None:
             if error is not None:
                 self._renew_watch_of_all()
 
         if not self._watches_all:
             self._watches_all = True
             body = _encode(m.Watch(on=True))
-            self.call(OutgoingCall("watch", m.ALL_STORES, None, body, _WATCH_S), done)
+            self.call(OutgoingCall("watch", m.ALL_STORES, None, body, _WATCH_S), on_done)
 
     def _renew_watch_of_all(self) -> None:
         """Wake the waiters. Their next request for a report raises any permanent error."""
         self._watches_all = False
         self.stores_changed.notify()
 
-    def _connected(self, link: Link) -> None:
+    def _on_connected(self, link: Link) -> None:
         """After a connect, renew the watches and wake the waiters, which may have missed events."""
         assert link.welcome is not None
         if self._identity != link.welcome.database:
             self._identity, self.catalog = link.welcome.database, 0
         if link is self.link:
             self._renew_watch_of_all()
-        for known in alive(self._known):
-            if self.homes.of(known.store_id) is link:
-                known.check_database(link.welcome)
-            if known.watched and known.link is link:
-                with self._watching:
-                    self._send_watch(known)
-                known.changes.notify_all()
+        for history in alive(self._known):
+            if self.homes.of(history.store_id) is link:
+                history.check_database(link.welcome)
+            if history.watched and history.link is link:
+                with self._watch_lock:
+                    self._send_watch(history)
+                history.changes.notify_all()
 
     def _ended(self, link: Link, error: PyesdbError) -> None:
         """Wake all waiters. Their next read raises the error that ended the link."""
@@ -287,36 +289,36 @@ class RemoteConnection:
             for other in self.homes.links[1:]:
                 other.reconnector.give_up(error)
             self._renew_watch_of_all()
-        for known in alive(self._known):
-            known.changes.notify_all()
+        for history in alive(self._known):
+            history.changes.notify_all()
 
-    def _changed(self, message: m.Changed) -> None:
+    def _on_changed(self, message: m.Changed) -> None:
         if message.store == m.ALL_STORES:
             self.stores_changed.notify()
-        known = self._known.get((message.store, message.incarnation))
-        if known is None:
+        history = self._known.get((message.store, message.incarnation))
+        if history is None:
             return
         if message.ended is not None:
             ended = message.ended
-            known.end(decode_error(ended))
+            history.end(decode_error(ended))
             return
         if message.reset:
-            known.changes.groups.reset()
-        known.changes.head.seen(message.position)
-        known.changes.external.notify()
+            history.changes.groups.reset()
+        history.changes.head.seen(message.position)
+        history.changes.external.notify()
         for number in message.subscriptions:
-            known.changes.groups.changed(number)
+            history.changes.groups.changed(number)
 
     def close_members(self) -> None:
         """Make this client's consumers release their events, and wait briefly for them."""
-        close_members([known.changes.groups for known in alive(self._known)], of_all=True)
+        close_members([history.changes.groups for history in alive(self._known)], of_all=True)
 
 
-def _end() -> None:
+def _on_exit() -> None:
     """At exit, make unclosed consumers send their acks and release their events."""
     for connection in alive(_open):
         if connection.link.ended is None:
             connection.close_members()
 
 
-atexit.register(_end)
+atexit.register(_on_exit)

@@ -36,9 +36,9 @@ def read_token(path: str) -> Secret:
         with open(path, "rb") as file:
             return check_token(file.read(_FILE_BYTES_MAX).decode("utf-8", "replace"), origin)
     except OSError as error:
-        why = error.strerror  # str(error) contains the path, which may be a token by mistake
+        reason = error.strerror  # str(error) contains the path, which may be a token by mistake
     advice = ". A token itself belongs in PYESDB_TOKEN" if has_token(path) else ""
-    raise InvalidTarget(f"{origin} cannot be read: {why}{advice}")
+    raise InvalidTarget(f"{origin} cannot be read: {reason}{advice}")
 
 
 def tls_context(authority: str | None) -> ssl.SSLContext:
@@ -59,8 +59,8 @@ def _system_state() -> tuple[object, ...]:
     state: list[object] = []
     for path in filter(None, (paths.cafile, paths.capath)):
         with suppress(OSError):
-            found = os.stat(path)
-            state += path, found.st_ino, found.st_size, found.st_ctime_ns
+            stat = os.stat(path)
+            state += path, stat.st_ino, stat.st_size, stat.st_ctime_ns
     return tuple(state)
 
 

@@ -52,7 +52,7 @@ _DEFAULT_S = BY_NAME["timeout"].default
 _OPEN_MIN_S = 1.0
 """The minimum timeout for opening a database. A call's timeout may be too short for a handshake."""
 _LONG_S = 24 * 3600.0
-_found = msgspec.msgpack.Decoder(m.Found)
+_found_decoder = msgspec.msgpack.Decoder(m.Found)
 
 
 class RemoteDatabase:
@@ -118,17 +118,17 @@ class RemoteDatabase:
                 self.check_writable()
             with self.connection.link.moving.postponed():
                 return cast(T, carry_out(self._administer, self._begin, request, on_progress))
-        with self._ending_handles(request):
+        with self._invalidate_if_removed(request):
             return self._answer(request, call(self.connection, self._request(request), on_progress))
 
     @contextmanager
-    def _ending_handles(self, request: Request[Any]) -> Generator[None]:
+    def _invalidate_if_removed(self, request: Request[Any]) -> Generator[None]:
         """Invalidate a removed store's handles now, because the server's notice may arrive late."""
         is_removal = isinstance(request, RemoveStore)
-        before = self.connection.known_of(request.store_id) if is_removal else []
+        histories = self.connection.known_of(request.store_id) if is_removal else []
         yield
-        for known in before:
-            known.end(StoreRemoved(f"store {known.store_id!r} was removed"))
+        for history in histories:
+            history.end(StoreRemoved(f"store {history.store_id!r} was removed"))
 
     def _begin(self, request: Request[T]) -> Callable[[], T]:
         """Send a request without blocking. Return a function that waits for the answer."""
@@ -136,7 +136,7 @@ class RemoteDatabase:
         self.connection.call(self._request(request), reply.done)
         return lambda: self._answer(request, reply.wait(None))
 
-    def _finding(
+    def _look_up(
         self, store_id: str, timeout_s: float | None
     ) -> Generator[OutgoingCall, Value, Known]:
         """Yield the calls that look up a store for a new handle. Usually one call is enough.
@@ -146,15 +146,15 @@ class RemoteDatabase:
         invalidated, and the next lookup succeeds.
         """
         end = time.monotonic() + (self._timeout_s if timeout_s is None else timeout_s)
-        known = yield from self._finding_at_home(store_id, end)
+        history = yield from self._look_up_at_home(store_id, end)
         welcome = self.connection.homes.of(store_id).welcome
-        if known.welcome is not welcome:
+        if history.welcome is not welcome:
             left = max(0.001, end - time.monotonic())
-            yield OutgoingCall("find", store_id, known.incarnation, b"", left, known=known)
-            known.welcome = welcome
-        return known
+            yield OutgoingCall("find", store_id, history.incarnation, b"", left, known=history)
+            history.welcome = welcome
+        return history
 
-    def _finding_at_home(self, store_id: str, end: float) -> Generator[OutgoingCall, Value, Known]:
+    def _look_up_at_home(self, store_id: str, end: float) -> Generator[OutgoingCall, Value, Known]:
         """Yield the calls that look up a store on its home node, before `end` (monotonic)."""
         connection, homes = self.connection, self.connection.homes
 
@@ -163,23 +163,23 @@ class RemoteDatabase:
             value = yield OutgoingCall(
                 "find", store_id, None, body, left, applied=connection.catalog
             )
-            return _found.decode(value.body)
+            return _found_decoder.decode(value.body)
 
         if homes.is_due(store_id) and not connection.known_of(store_id):
             homes.forget(store_id)
         if homes.knows(store_id):
-            found = yield from find()
-            if homes.knows(store_id, found.incarnation):
-                return connection.known(store_id, found)
-        asked = homes.of(store_id)
-        found = yield from find(m.encode(m.Find(connection.address.hosts)))
-        if homes.settle(store_id, found.incarnation, found.home) is not asked:
-            found = yield from find()  # the home node's catalog may not list the store yet
-        return connection.known(store_id, found)
+            answer = yield from find()
+            if homes.knows(store_id, answer.incarnation):
+                return connection.known(store_id, answer)
+        asked_link = homes.of(store_id)
+        answer = yield from find(m.encode(m.Find(connection.address.hosts)))
+        if homes.settle(store_id, answer.incarnation, answer.home) is not asked_link:
+            answer = yield from find()  # the home node's catalog may not list the store yet
+        return connection.known(store_id, answer)
 
     def _answer(self, request: Request[T], value: Value) -> T:
         connection, applied = self.connection, value.applied
-        if applied > connection.catalog:  # not max(), as in `RemoteStore._saw`
+        if applied > connection.catalog:  # not max(), as in `RemoteStore._record_applied`
             connection.catalog = applied
         return cast(T, codec.decode_answer(request, value.body, Origin(SYSTEM, 0)))
 
@@ -197,16 +197,16 @@ class SyncRemoteDatabase(RemoteDatabase):
     ) -> None:
         super().__init__(connection, timeout_s, read_only=read_only)
         self._thread = thread
-        self._closing = new_rlock()
+        self._close_lock = new_rlock()
         connection.check_thread = thread.check if thread.is_green else None
 
     def find(self, store_id: str, types: Types | None, timeout_s: float | None) -> SyncRemoteStore:
         """Find a running store. Raises StoreNotFound, StoreFailed or StoreStarting."""
-        calls = self._finding(store_id, timeout_s)
+        calls = self._look_up(store_id, timeout_s)
         try:
-            sent = next(calls)
+            outgoing = next(calls)
             while True:
-                sent = calls.send(call(self.connection, sent))
+                outgoing = calls.send(call(self.connection, outgoing))
         except StopIteration as end:
             return SyncRemoteStore(self.connection, end.value, types)
         except HistoryChanged:
@@ -224,8 +224,8 @@ class SyncRemoteDatabase(RemoteDatabase):
     def catch_up(self, timeout_s: float) -> None:
         """Wait until requests see every earlier change of the catalog, on any node."""
         request = ListTemplates()  # every token may ask for it, and every release answers it
-        sent = msgspec.structs.replace(self._request(request, timeout_s), applied=m.LATEST)
-        self._answer(request, call(self.connection, sent))
+        outgoing = msgspec.structs.replace(self._request(request, timeout_s), applied=m.LATEST)
+        self._answer(request, call(self.connection, outgoing))
 
     def copy_store(self, store_id: str, path: Path, removed: int = 0) -> None:
         """Write a backup of a store into a new file, which may be inside a data directory.
@@ -234,8 +234,8 @@ class SyncRemoteDatabase(RemoteDatabase):
         """
         from pyesdb.client.backups import back_up
 
-        wanted = BackUpStore(store_id, str(path))
-        back_up(self._administer, self._begin, wanted, own=True, removed=removed)
+        request = BackUpStore(store_id, str(path))
+        back_up(self._administer, self._begin, request, own=True, removed=removed)
 
     def close(self) -> None:
         """Release the events that consumers hold, and close the connection."""
@@ -250,7 +250,7 @@ class SyncRemoteDatabase(RemoteDatabase):
         if self._thread.is_current or self._thread.is_blocked:
             self._thread.end_after(self.connection.close())
             return
-        with self._closing:
+        with self._close_lock:
             if self._thread.ended:
                 return
             if link.ended is None:
@@ -292,11 +292,11 @@ class AsyncRemoteDatabase(RemoteDatabase):
     ) -> AsyncRemoteStore:
         """Find a running store. Raises StoreNotFound, StoreFailed or StoreStarting."""
         self.check()
-        calls = self._finding(store_id, timeout_s)
+        calls = self._look_up(store_id, timeout_s)
         try:
-            sent = next(calls)
+            outgoing = next(calls)
             while True:
-                sent = calls.send(await call_async(self.connection, sent))
+                outgoing = calls.send(await call_async(self.connection, outgoing))
         except StopIteration as end:
             return AsyncRemoteStore(self.connection, end.value, types)
         except HistoryChanged:
@@ -307,7 +307,7 @@ class AsyncRemoteDatabase(RemoteDatabase):
         self.check()
         if request.ROUTE == "client":
             return await self.loop.run_long(partial(self._administer, request), on_progress)
-        with self._ending_handles(request):
+        with self._invalidate_if_removed(request):
             value = await call_async(self.connection, self._request(request), on_progress)
         return self._answer(request, value)
 
@@ -317,8 +317,8 @@ class AsyncRemoteDatabase(RemoteDatabase):
         A repeated removal removes nothing, so only the server's notice ends a store's handles.
         """
         self.check()
-        sent = msgspec.structs.replace(self._request(request), id=id_)
-        return self._answer(request, await call_async(self.connection, sent))
+        outgoing = msgspec.structs.replace(self._request(request), id=id_)
+        return self._answer(request, await call_async(self.connection, outgoing))
 
     async def close(self) -> None:
         """Release the events that consumers hold, and close the connection."""
@@ -343,7 +343,7 @@ def _warn(database: RemoteDatabase) -> None:
     )
 
 
-async def _connected(address: Address, timeout_s: float | None) -> RemoteConnection:
+async def _connect(address: Address, timeout_s: float | None) -> RemoteConnection:
     import_module("pyesdb.client.websocket")  # the import must not count against the timeout
     loop = Loop()
     connection = RemoteConnection(address, loop, loop.check())
@@ -362,7 +362,7 @@ def open_server(
     thread = LoopThread()
     try:
         thread.check()
-        connection = thread.run(_connected(address, timeout_s))
+        connection = thread.run(_connect(address, timeout_s))
         connection.blocking = {link: BlockingConnection(link) for link in connection.homes.links}
         return SyncRemoteDatabase(thread, connection, timeout_s, read_only=read_only)
     except BaseException:
@@ -374,4 +374,4 @@ async def open_server_async(
     address: Address, timeout_s: float | None, *, read_only: bool
 ) -> AsyncRemoteDatabase:
     """Connect to a server and return the asynchronous backend, bound to the running loop."""
-    return AsyncRemoteDatabase(await _connected(address, timeout_s), timeout_s, read_only=read_only)
+    return AsyncRemoteDatabase(await _connect(address, timeout_s), timeout_s, read_only=read_only)

@@ -49,8 +49,8 @@ _UNMARKED_REFUSALS = (
 )
 """The first words of refusals by older servers, which do not send `REFUSAL_HEADER`."""
 
-_log_of_websockets = logging.getLogger("pyesdb.websockets")
-_log_of_websockets.setLevel(logging.INFO)  # DEBUG would log the handshake, and the token in it
+_websockets_logger = logging.getLogger("pyesdb.websockets")
+_websockets_logger.setLevel(logging.INFO)  # DEBUG would log the handshake, and the token in it
 
 
 class Dialer:
@@ -62,7 +62,7 @@ class Dialer:
         """The token from the address, or the token last read from the token file."""
         self._file_problem = ""
         """Why the last read of the token file returned no token."""
-        self._left_over = Secret("")
+        self._stale_token = Secret("")
         """A local token that the server has refused. A killed server left the file behind."""
         self._refusal: PyesdbError | None = None
         """The last refusal of a handshake."""
@@ -72,19 +72,19 @@ class Dialer:
         """Open a connection and complete the WebSocket handshake."""
         for _ in range(_TOKENS_MAX):
             url, token = self._endpoint(host, port)
-            found = await self._handshake(url, token, host, port, connect_s)
-            if not isinstance(found, PyesdbError):
-                return found
-            if isinstance(found, Unauthenticated):
+            result = await self._handshake(url, token, host, port, connect_s)
+            if not isinstance(result, PyesdbError):
+                return result
+            if isinstance(result, Unauthenticated):
                 if token and not self._token:
-                    self._left_over = token
+                    self._stale_token = token
                 _, next_token = self._endpoint(host, port)
                 if next_token != token:
                     continue
                 if self._file_problem:  # the new token may be written in a moment
                     raise ConnectionLost(f"the token was refused, and {self._file_problem}")
-            self._refusal = found
-            raise found
+            self._refusal = result
+            raise result
         raise ConnectionLost("the token was replaced during each attempt to connect")
 
     def beside(self, first: WebSocket | None, host: str, port: int) -> tuple[str, Secret, Place]:
@@ -117,7 +117,7 @@ class Dialer:
             except InvalidTarget as error:
                 self._file_problem = str(error)
         url, token = self._address._replace(token=self._token).door(host, port)
-        return url, Secret("") if token == self._left_over else token
+        return url, Secret("") if token == self._stale_token else token
 
     async def _handshake(
         self, url: str, token: Secret, host: str, port: int, connect_s: float
@@ -143,7 +143,7 @@ class Dialer:
                 ssl=address.context(),
                 server_hostname=host if address.tls else None,  # `url` may hold an IP address
                 max_queue=64,
-                logger=_log_of_websockets,
+                logger=_websockets_logger,
                 create_connection=WebSocket,
                 open_timeout=connect_s,
                 close_timeout=_CLOSE_S,
@@ -171,21 +171,21 @@ class Dialer:
 
 def _with_tls_advice(address: Address, error: Exception) -> str:
     """Describe an aborted handshake. The usual cause is that only one side uses TLS."""
-    what = str(error) or "the connection was closed during the handshake"
+    cause = str(error) or "the connection was closed during the handshake"
     if address.between_nodes:
-        return f"{what}. Check that the node runs, and that all nodes have the same TLS options"
+        return f"{cause}. Check that the node runs, and that all nodes have the same TLS options"
     if isinstance(error, ssl.SSLCertVerificationError):
         return (
-            f"{what}. The certificate must be valid for this host. If a private certificate "
+            f"{cause}. The certificate must be valid for this host. If a private certificate "
             "authority has signed it, add ?tls_ca=FILE to the address"
         )
     if not address.tls:
         return (
-            f"{what}. Check that `pyesdb serve` runs there. If it has a certificate, the address "
+            f"{cause}. Check that `pyesdb serve` runs there. If it has a certificate, the address "
             "needs ?tls=on"
         )
     return (
-        f"the TLS handshake failed ({what}). If the server has no certificate (--insecure), the "
+        f"the TLS handshake failed ({cause}). If the server has no certificate (--insecure), the "
         "address needs ?tls=off, which sends the token and the events unencrypted"
     )
 

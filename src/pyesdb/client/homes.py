@@ -53,34 +53,34 @@ class Homes:
         used: Callable[[], Collection[str]],
     ) -> None:
         hosts = address.hosts
-        turns = range(len(hosts) if address.spread else 1)
-        self.links = [link_to(address._replace(hosts=hosts[n:] + hosts[:n])) for n in turns]
+        offsets = range(len(hosts) if address.spread else 1)
+        self.links = [link_to(address._replace(hosts=hosts[n:] + hosts[:n])) for n in offsets]
         """The links, in the order of the address's hosts."""
-        self._used = used
+        self._stores_in_use = used
         self._mutex = new_lock()
         self._by_store: dict[str, _Home] = {}
 
     def of(self, store_id: str) -> Link:
         """Return the link that carries a store's calls."""
-        found = self._by_store.get(store_id)
-        return self.links[0] if found is None else found.link
+        home = self._by_store.get(store_id)
+        return self.links[0] if home is None else home.link
 
     def knows(self, store_id: str, incarnation: int | None = None) -> bool:
         """True if the store's home is cached (for `incarnation`), or if there is only one link."""
-        found = self._by_store.get(store_id)
-        if found is None:
+        home = self._by_store.get(store_id)
+        if home is None:
             return len(self.links) == 1
-        return incarnation is None or incarnation <= found.incarnation
+        return incarnation is None or incarnation <= home.incarnation
 
     def is_due(self, store_id: str) -> bool:
         """Return True if the store's home should be looked up again.
 
         This happens at most once per `ASK_AGAIN_S`.
         """
-        found = self._by_store.get(store_id)
-        if found is None or (now := time.monotonic()) < found.due:
+        home = self._by_store.get(store_id)
+        if home is None or (now := time.monotonic()) < home.due:
             return False
-        found.due = now + ASK_AGAIN_S
+        home.due = now + ASK_AGAIN_S
         return True
 
     def forget(self, store_id: str) -> None:
@@ -99,8 +99,8 @@ class Homes:
             link.moving.make_home()
         with self._mutex:
             if len(self._by_store) >= STORES_MAX:
-                used = set(self._used())
-                self._by_store = {id_: one for id_, one in self._by_store.items() if id_ in used}
+                used = set(self._stores_in_use())
+                self._by_store = {id_: home for id_, home in self._by_store.items() if id_ in used}
             if not self.knows(store_id, incarnation):
                 self._by_store[store_id] = _Home(incarnation, link, time.monotonic() + ASK_AGAIN_S)
             return self.of(store_id)

@@ -49,9 +49,10 @@ if TYPE_CHECKING:
 _LOST = "the connection was lost before the answer arrived"
 GRACE_S = 1.0
 """How long past its deadline the client still waits for the answer to a command in flight."""
-_TOGETHER = 32
+_BATCH_CALLS = 32
 """Once tasks have queued this many calls, the calls are sent before the loop's iteration ends. The
-server processes them while the other tasks prepare their calls."""
+server processes them while the other tasks prepare their calls. Smaller batches cost both sides
+more CPU time, without a higher rate."""
 _AWAY_S = 1.0
 """How long the query of a follower or consumer waits for a connection. Its caller then checks
 whether it was stopped, and retries."""
@@ -181,22 +182,22 @@ class Link:
         self._mutex = new_lock()
         self._new: deque[PendingCall] = deque()
         """New calls that the event loop has not picked up yet."""
-        self._waking = False
+        self._is_wake_pending = False
         self._waiting: deque[PendingCall] = deque()
         """Calls that wait for a connection, or for capacity on it."""
         self._sent: dict[int, PendingCall] = {}
         self.sent_bytes = 0
-        self._last = 0
+        self._last_number = 0
         self._out: list[bytes] = []
         self._timer: asyncio.TimerHandle | None = None
-        self._armed = float("inf")
+        self._fires_at = float("inf")
         self.connected = False
-        self._leaving = False
+        self._is_draining = False
         """Whether the server is shutting down. It answers calls in flight; new calls are queued."""
         self.welcome: m.Welcome | None = None
         """The server's greeting on the current or last connection."""
         self.closed: PyesdbError | None = None
-        self._made = self._answered_calls = 0
+        self._started_calls = self._answered_calls = 0
         """Calls made (counted under the mutex) and calls answered (counted on the loop)."""
 
     # -- calls
@@ -220,7 +221,7 @@ class Link:
     @property
     def busy(self) -> bool:
         """Whether any call is unanswered."""
-        return self._made != self._answered_calls
+        return self._started_calls != self._answered_calls
 
     def kinds_in_flight(self) -> set[m.Kind]:
         """Return the kinds of the calls in flight."""
@@ -234,20 +235,24 @@ class Link:
     def call(self, call: PendingCall) -> None:
         """Send a call. Any thread may call this."""
         if (ended := self.ended) is not None:
-            raise _unknown(call.sent, str(ended)) if call.doubtful else ended.with_traceback(None)
+            raise (
+                _unknown_outcome(call.sent, str(ended))
+                if call.doubtful
+                else ended.with_traceback(None)
+            )
         try:
             with self._mutex:
                 if self.closed is not None:  # closed a moment ago, so the call would never be sent
                     raise self.closed.with_traceback(None)
                 self._new.append(call)
-                self._made += 1
-                was_waking, self._waking = self._waking, True
+                self._started_calls += 1
+                was_waking, self._is_wake_pending = self._is_wake_pending, True
             if not was_waking:
                 if threading.get_ident() == self._thread:  # the loop is awake
                     self.loop.call_soon(self._take_new)
                 else:
                     self.loop.call_soon_threadsafe(self._take_new)
-            elif len(self._new) >= _TOGETHER and threading.get_ident() == self._thread:  # noqa: SIM102
+            elif len(self._new) >= _BATCH_CALLS and threading.get_ident() == self._thread:  # noqa: SIM102
                 # a user's task cannot interrupt the link in the middle of a step
                 if asyncio.current_task(self.loop) not in (None, self.reconnector.task):
                     self._take_new()
@@ -278,11 +283,11 @@ class Link:
             self._send_waiting()
         elif call in self._waiting:
             self._waiting.remove(call)
-            self._done(call, b"", 0, _not_sent(call, self.reconnector))
+            self._complete(call, b"", 0, _not_sent_error(call, self.reconnector))
 
     def _take_new(self) -> None:
         with self._mutex:
-            self._waking = False
+            self._is_wake_pending = False
             new, self._new = self._new, deque()
         for call in new:
             if self.closed is not None:
@@ -290,7 +295,7 @@ class Link:
                 call.on_done(b"", 0, self.closed)
                 continue
             self._waiting.append(call)
-            if call.end < self._armed:
+            if call.end < self._fires_at:
                 self._arm(call.end)
             if not self.connected:
                 self._limit_waiting(call)
@@ -313,7 +318,7 @@ class Link:
         if socket is None or welcome is None:
             return
         now = time.monotonic()
-        while self._waiting and not self._leaving:
+        while self._waiting and not self._is_draining:
             call = self._waiting[0]
             if call.paused:
                 break  # a timer calls this again
@@ -321,28 +326,28 @@ class Link:
             if too_large or len(self._sent) >= welcome.calls_max:
                 break
             self._waiting.popleft()
-            n = self._last + 1
+            n = self._last_number + 1
             try:
                 message = call.sent.encode(n, welcome, call.end - now, call.trace, call.doubtful)
             except HistoryChanged as error:
-                self._done(call, b"", 0, error)
+                self._complete(call, b"", 0, error)
                 continue
-            self._last, call.n, call.parts = n, n, ()
+            self._last_number, call.n, call.parts = n, n, ()
             self._sent[n] = call
             self.sent_bytes += call.size
             self._out.append(message)
         if self._out:
             out, self._out = self._out, []
-            socket.send_now(_frames(out))
+            socket.send_now(_pack_frames(out))
 
-    def _done(
+    def _complete(
         self, call: PendingCall, value: bytes, applied: int, error: PyesdbError | None
     ) -> None:
         if self._sent.pop(call.n, None) is not None:
             self.sent_bytes -= call.size
         if call.doubtful and isinstance(error, (Unavailable, DatabaseClosed)):
-            error = _unknown(call.sent, _LOST)
-        if self._leaving and not self._sent:
+            error = _unknown_outcome(call.sent, _LOST)
+        if self._is_draining and not self._sent:
             self.reconnector.hang_up()
         self._answered_calls += 1
         try:
@@ -355,11 +360,11 @@ class Link:
     def _arm(self, end: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._armed = end
+        self._fires_at = end
         self._timer = self.loop.call_later(end - time.monotonic(), self._check_deadlines)
 
     def _check_deadlines(self) -> None:
-        self._armed, self._timer = float("inf"), None
+        self._fires_at, self._timer = float("inf"), None
         now, socket = time.monotonic(), self.reconnector.socket
         for call in [call for call in self._waiting if call.end <= now]:
             self._cancel(call)
@@ -368,9 +373,9 @@ class Link:
                 call.end = now + GRACE_S
             elif not call.changes:
                 self._out.append(m.encode(m.Cancel(call.n)))
-                self._done(call, b"", 0, late(call.sent))
+                self._complete(call, b"", 0, late(call.sent))
             elif call.late:
-                self._done(call, b"", 0, late(call.sent))
+                self._complete(call, b"", 0, late(call.sent))
             else:  # the server either cancels the command or answers after its commit
                 call.late = True
                 call.end = now + GRACE_S
@@ -389,7 +394,7 @@ class Link:
     def attach(self, welcome: m.Welcome) -> None:
         """Start to use a new connection."""
         self.welcome, self.connected = welcome, True
-        self._leaving, self._out = False, []
+        self._is_draining, self._out = False, []
         self.moving.note_health(welcome)
         self._on_connected(self)
         self._send_waiting()
@@ -404,11 +409,11 @@ class Link:
         for call in reversed(sent.values()):
             if call.sent.kind == "job":
                 error = ConnectionLost("the connection was lost during the operation. Try again")
-                self._done(call, b"", 0, error)
+                self._complete(call, b"", 0, error)
                 continue
             call.n, call.doubtful = 0, call.changes
             if call.late:  # the call was cancelled, so it must not be stored later
-                self._done(call, b"", 0, _not_sent(call, self.reconnector))
+                self._complete(call, b"", 0, _not_sent_error(call, self.reconnector))
             else:
                 self._waiting.appendleft(call)
                 self._limit_waiting(call)
@@ -422,9 +427,9 @@ class Link:
                         call.parts += (message.value,)
                         continue
                     value = b"".join([*call.parts, message.value]) if call.parts else message.value
-                    self._done(call, value, message.applied, None)
+                    self._complete(call, value, message.applied, None)
                 case m.Failed():
-                    self._failed(message)
+                    self._on_failed(message)
                 case m.Progress() if (call := self._sent.get(message.n)) and call.on_progress:
                     call.on_progress(message.done, message.total)
                 case m.Changed():
@@ -435,13 +440,13 @@ class Link:
                     pass
         self._send_waiting()
 
-    def _failed(self, message: m.Failed) -> None:
+    def _on_failed(self, message: m.Failed) -> None:
         error = decode_error(message)
-        again = type(error) is Unavailable and error.retry_after is not None
+        is_retryable = type(error) is Unavailable and error.retry_after is not None
         if not message.n:
-            if not again:
+            if not is_retryable:
                 raise error
-            self._leaving, self.reconnector.trouble = True, error
+            self._is_draining, self.reconnector.trouble = True, error
             if not self._sent:
                 self.reconnector.hang_up()
             return
@@ -450,12 +455,12 @@ class Link:
             return
         if isinstance(error, HistoryChanged) and call.sent.known is not None:
             call.sent.known.end(error)
-        if again and not call.late:
-            self._refused_for_now(call, error.retry_after or 0.0)
+        if is_retryable and not call.late:
+            self._retry_later(call, error.retry_after or 0.0)
         else:
-            self._done(call, b"", 0, error)
+            self._complete(call, b"", 0, error)
 
-    def _refused_for_now(self, call: PendingCall, pause_s: float) -> None:
+    def _retry_later(self, call: PendingCall, pause_s: float) -> None:
         """Queue a call that the server has not started, and resend it after a pause."""
 
         def resume() -> None:
@@ -467,9 +472,9 @@ class Link:
         call.n, call.paused = 0, True
         self._waiting.append(call)
         self.loop.call_later(pause_s, resume)
-        if call.end < self._armed:
+        if call.end < self._fires_at:
             self._arm(call.end)
-        if self._leaving and not self._sent:
+        if self._is_draining and not self._sent:
             self.reconnector.hang_up()
 
     # -- closing
@@ -497,25 +502,27 @@ class Link:
             self._new.clear()
         self._waiting.clear()
         for call in calls:
-            doubtful = call.doubtful or (call.n > 0 and call.changes)
-            self._done(call, b"", 0, _unknown(call.sent, str(error)) if doubtful else error)
+            is_in_doubt = call.doubtful or (call.n > 0 and call.changes)
+            self._complete(
+                call, b"", 0, _unknown_outcome(call.sent, str(error)) if is_in_doubt else error
+            )
         self._on_ended(self, error)
 
 
 def late(sent: OutgoingCall) -> PyesdbError:
     """Build the error for a call that was sent but not answered in time."""
-    why = "the server did not answer in time"  # `unanswered` marks an error raised by the client
-    return _unknown(sent, why) if sent.id else DeadlineExceeded(why, unanswered=True)
+    reason = "the server did not answer in time"  # `unanswered` marks an error raised by the client
+    return _unknown_outcome(sent, reason) if sent.id else DeadlineExceeded(reason, unanswered=True)
 
 
-def _not_sent(call: PendingCall, reconnector: Reconnector) -> PyesdbError:
+def _not_sent_error(call: PendingCall, reconnector: Reconnector) -> PyesdbError:
     """Build the error for a call that timed out before it was sent on the current connection."""
     if call.doubtful:
-        return _unknown(call.sent, _LOST)
+        return _unknown_outcome(call.sent, _LOST)
     if reconnector.socket is None:
-        why = f" ({reconnector.trouble})" if reconnector.trouble else ""
+        reason = f" ({reconnector.trouble})" if reconnector.trouble else ""
         return ConnectionLost(
-            f"there was no connection to {reconnector.address} before the deadline{why}, so "
+            f"there was no connection to {reconnector.address} before the deadline{reason}, so "
             "nothing was stored. Check the server, and try again"
         )
     return DeadlineExceeded(
@@ -524,11 +531,11 @@ def _not_sent(call: PendingCall, reconnector: Reconnector) -> PyesdbError:
     )
 
 
-def _unknown(sent: OutgoingCall, why: str) -> OutcomeUnknown:
-    command_id = UUID(bytes=sent.id[:16])  # the id of a keyed request is longer
-    if sent.kind == "request":
+def _unknown_outcome(call: OutgoingCall, reason: str) -> OutcomeUnknown:
+    command_id = UUID(bytes=call.id[:16])  # the id of a keyed request is longer
+    if call.kind == "request":
         return OutcomeUnknown(
-            f"it is unknown whether the request was carried out ({why})"
+            f"it is unknown whether the request was carried out ({reason})"
             + advice(
                 ". Check with list_stores() or audit(), and repeat the call if it had no effect",
                 "check_outcome",
@@ -536,7 +543,7 @@ def _unknown(sent: OutgoingCall, why: str) -> OutcomeUnknown:
             command_id=command_id,
         )
     return OutcomeUnknown(
-        f"it is unknown whether the command was stored ({why})"
+        f"it is unknown whether the command was stored ({reason})"
         + advice(
             f". Repeat the call with command_id={command_id}, or check store.outcome(command_id)",
             "check_outcome",
@@ -546,19 +553,19 @@ def _unknown(sent: OutgoingCall, why: str) -> OutcomeUnknown:
     )
 
 
-def _frames(messages: list[bytes]) -> list[bytes]:
+def _pack_frames(messages: list[bytes]) -> list[bytes]:
     """Pack messages into as few frames as their size allows."""
     if sum(map(len, messages)) <= m.FRAME_BYTES_MAX // 2:
         return [m.frame(messages)]
-    found: list[bytes] = []
-    part: list[bytes] = []
+    frames: list[bytes] = []
+    batch: list[bytes] = []
     size = 0
     for message in messages:
-        if part and size + len(message) > m.FRAME_BYTES_MAX // 2:
-            found.append(m.frame(part))
-            part, size = [], 0
-        part.append(message)
+        if batch and size + len(message) > m.FRAME_BYTES_MAX // 2:
+            frames.append(m.frame(batch))
+            batch, size = [], 0
+        batch.append(message)
         size += len(message)
-    if part:
-        found.append(m.frame(part))
-    return found
+    if batch:
+        frames.append(m.frame(batch))
+    return frames

@@ -33,23 +33,23 @@ class LoopThread:
 
     def __init__(self) -> None:
         self._ending = False
-        made: Future[None] = Future()
-        arguments = threading.get_native_id(), made
+        ready: Future[None] = Future()
+        arguments = threading.get_native_id(), ready
         self._thread = threading.Thread(
             target=self._run, args=arguments, name="pyesdb-client", daemon=True
         )
         self._thread.start()
-        made.result()
+        ready.result()
 
-    def _run(self, creator: int, made: Future[None]) -> None:
+    def _run(self, creator: int, ready: Future[None]) -> None:
         self.is_green = threading.get_native_id() == creator
         try:
             # ignore the application's loop policy, because most calls come from other threads
             self.loop = loop = _GreenLoop() if self.is_green else asyncio.SelectorEventLoop()
         except Exception as error:  # noqa: BLE001  (raised by the constructor)
-            made.set_exception(error)
+            ready.set_exception(error)
             return
-        made.set_result(None)
+        ready.set_result(None)
         while not self._ending:
             loop.run_forever()
         loop.close()
@@ -91,8 +91,8 @@ class LoopThread:
 
     def end_after(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine on the loop, and then end the thread, without blocking."""
-        self._last = asyncio.run_coroutine_threadsafe(work, self.loop)
-        self._last.add_done_callback(lambda _: self.loop.call_soon_threadsafe(self._end))
+        self._final_task = asyncio.run_coroutine_threadsafe(work, self.loop)
+        self._final_task.add_done_callback(lambda _: self.loop.call_soon_threadsafe(self._end))
 
     def stop(self) -> None:
         """End the loop and its thread, from another thread."""

@@ -68,61 +68,61 @@ class Moving:
     def _probe(self) -> None:
         self.stop()
         count = self._unreachable
-        hosts, place = self._reconnector.address.hosts, self._reconnector.place
-        others = [host for host in hosts if host != place]
+        hosts, current = self._reconnector.address.hosts, self._reconnector.place
+        others = [host for host in hosts if host != current]
         if self.outage:  # the host may be a load balancer, which now leads to another node
-            others.append(place)
+            others.append(current)
         if count and others:
-            self._begin(self._search(count, others))
-        if self._is_home and place != hosts[0]:
-            self._begin(self._go_home(count, hosts[0]))
+            self._start_task(self._find_better_node(count, others))
+        if self._is_home and current != hosts[0]:
+            self._start_task(self._go_home(count, hosts[0]))
 
-    def _begin(self, work: Coroutine[None, None, None]) -> None:
+    def _start_task(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     async def _go_home(self, unreachable: int, home: Place) -> None:
-        was_well = False
+        was_healthy = False
         while True:
             await asyncio.sleep(HOME_S)
-            found = await self._welcome_of(home)
-            is_well = found is not None and found.unheard <= unreachable
+            welcome = await self._fetch_welcome(home)
+            is_healthy = welcome is not None and welcome.unheard <= unreachable
             # a request in flight would be executed twice
-            is_held = self._transfers or self._calls.kinds_in_flight() & {"job", "request"}
-            if was_well and is_well and not is_held and self._reconnector.switch_to(home):
+            is_busy = self._transfers or self._calls.kinds_in_flight() & {"job", "request"}
+            if was_healthy and is_healthy and not is_busy and self._reconnector.switch_to(home):
                 return
-            was_well = is_well
+            was_healthy = is_healthy
 
-    async def _search(self, unreachable: int, others: Sequence[Place]) -> None:
+    async def _find_better_node(self, unreachable: int, others: Sequence[Place]) -> None:
         pause = PAUSE_S
         while True:
             await asyncio.sleep(pause)
             pause = min(OUTAGE_PAUSE_MAX_S if self.outage else PAUSE_MAX_S, 2 * pause)
-            for place in others:
-                other = await self._welcome_of(place, pause if self.outage else 0.0)
-                if other and other.unheard < unreachable and self._go_to(place):
+            for host in others:
+                welcome = await self._fetch_welcome(host, pause if self.outage else 0.0)
+                if welcome and welcome.unheard < unreachable and self._go_to(host):
                     return
 
-    def _go_to(self, place: Place) -> bool:
+    def _go_to(self, host: Place) -> bool:
         """Move to a host, unless that would abort a job or a transfer. Return True if it moved."""
         if self._transfers or "job" in self._calls.kinds_in_flight():
             return False
         cause = Unavailable(
             self.outage or f"{self._reconnector.place[0]} is cut off from other nodes"
         )
-        return self._reconnector.switch_to(place, cause)
+        return self._reconnector.switch_to(host, cause)
 
-    async def _welcome_of(self, place: Place, patience_s: float = 0.0) -> Welcome | None:
+    async def _fetch_welcome(self, host: Place, min_timeout_s: float = 0.0) -> Welcome | None:
         """Probe another node over a new connection. Return its greeting, or None on failure.
 
-        `patience_s` extends the timeout, because even a busy node is better than an outage.
+        `min_timeout_s` extends the timeout, because even a busy node is better than an outage.
         """
-        limit = max(reconnecting.FIRST_CONNECT_S, patience_s)
+        limit = max(reconnecting.FIRST_CONNECT_S, min_timeout_s)
         try:
-            socket = await self._reconnector.dialer.connect(*place, limit)
+            socket = await self._reconnector.dialer.connect(*host, limit)
             try:
-                return await self._reconnector.greet(socket, place[0], limit)
+                return await self._reconnector.greet(socket, host[0], limit)
             finally:
                 socket.transport.abort()
                 await socket.wait_closed()

@@ -19,10 +19,10 @@ async def uses_proxy(host: str, port: int, *, tls: bool) -> bool:
     try:
         async with asyncio.timeout(_LOOKUP_S):
             loop = asyncio.get_running_loop()
-            found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+            addresses = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):
         return True
-    return not all(_is_loopback(str(place[0])) for *_, place in found)
+    return not all(_is_loopback(str(address[0])) for *_, address in addresses)
 
 
 def _is_loopback(host: str) -> bool:

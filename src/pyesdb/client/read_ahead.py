@@ -35,12 +35,12 @@ class _Asked:
         self.body = sent.body
         self._mutex = new_lock()
         self._answer: tuple[bytes, int, PyesdbError | None] | None = None
-        self._done: OnDone | None = None
-        self.cancel = connection.call(sent, self._answered)
+        self._on_done: OnDone | None = None
+        self.cancel = connection.call(sent, self._on_answer)
 
-    def _answered(self, value: bytes, applied: int, error: PyesdbError | None) -> None:
+    def _on_answer(self, value: bytes, applied: int, error: PyesdbError | None) -> None:
         with self._mutex:
-            done, self._done = self._done, None
+            done, self._on_done = self._on_done, None
             self._answer = None if done else (value, applied, error)
         if done is not None:
             done(value, applied, error)
@@ -49,7 +49,7 @@ class _Asked:
         """Call `done` with the answer, either now or when the answer arrives."""
         with self._mutex:
             answer, self._answer = self._answer, None
-            self._done = None if answer else done
+            self._on_done = None if answer else done
         if answer is not None:
             done(*answer)
 
@@ -67,31 +67,31 @@ class ReadAhead:
     def call(self, sent: OutgoingCall, done: OnDone) -> Callable[[], None]:
         """Request a page, like `RemoteConnection.call`. Use the prefetched page if it matches."""
         self._connection.link.check()
-        early, self._next = self._next, None
-        give = partial(self._give, done)
-        if early is None or early.body != sent.body:
-            return self._connection.call(sent, give)
-        end, withdraw = time.monotonic() + sent.timeout_s, early.cancel
+        prefetch, self._next = self._next, None
+        deliver = partial(self._deliver, done)
+        if prefetch is None or prefetch.body != sent.body:
+            return self._connection.call(sent, deliver)
+        end, cancel_call = time.monotonic() + sent.timeout_s, prefetch.cancel
 
-        def answered(value: bytes, applied: int, error: PyesdbError | None) -> None:
-            nonlocal withdraw
+        def on_answer(value: bytes, applied: int, error: PyesdbError | None) -> None:
+            nonlocal cancel_call
             if error is None or (left := end - time.monotonic()) <= 0:
-                give(value, applied, error)
+                deliver(value, applied, error)
                 return
             try:
-                withdraw = self._connection.call(sent.within(left), give)
+                cancel_call = self._connection.call(sent.within(left), deliver)
             except PyesdbError as ended:
-                give(b"", 0, ended)
+                deliver(b"", 0, ended)
 
         def cancel() -> None:
             nonlocal end
             end = -inf
-            withdraw()
+            cancel_call()
 
-        early.give_to(answered)
+        prefetch.give_to(on_answer)
         return cancel
 
-    def _give(self, done: OnDone, value: bytes, applied: int, error: PyesdbError | None) -> None:
+    def _deliver(self, done: OnDone, value: bytes, applied: int, error: PyesdbError | None) -> None:
         with suppress(PyesdbError):  # the caller gets the error with this page or the next
             if error is None and (state := codec.following_of(value)) is not None:
                 self._next = _Asked(self._connection, self._call_for(state))

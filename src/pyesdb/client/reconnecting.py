@@ -29,7 +29,7 @@ _RETRY_S, _RETRY_MAX_S = 0.05, 2.0
 together."""
 _CONNECT_S, FIRST_CONNECT_S = 10.0, 2.0
 """The connect timeouts. With several hosts, each host is first tried with the shorter timeout."""
-_OFTEN_S = 5.0
+_WARN_EVERY_S = 5.0
 """The minimum time between two warnings about a lost connection."""
 
 
@@ -92,28 +92,28 @@ class Reconnector:
         self._was_cancelled = False
         """Whether the application has cancelled `task`, and no new task is running yet."""
         self._started: asyncio.Future[None] = calls.loop.create_future()
-        self._share_s = float("inf")
+        self._host_timeout_s = float("inf")
         """How much of the first connection's timeout each host may use."""
         self._next_host = 0
-        self._is_further = False
+        self._is_additional = False
         """Whether this is one of the client's additional links, and not its first link.
 
         A refusal ends only the first link, because an additional link may reach a node that has not
         received a new token yet.
         """
         self._skips_pause = False
-        self._reported = -_OFTEN_S
+        self._reported_at = -_WARN_EVERY_S
         """When a lost connection was last logged."""
-        self._away = False
+        self._is_loss_logged = False
         """Whether the last logged message says that the connection is lost."""
 
     async def start(self, timeout_s: float | None) -> None:
         """Make the first connection, or raise the connection error."""
         if timeout_s is not None:  # a silent host must leave time for the others
-            self._share_s = timeout_s / len(self.address.hosts)
+            self._host_timeout_s = timeout_s / len(self.address.hosts)
         waits = [self._started, self._begin()]
         done, _ = await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
-        self._share_s = float("inf")
+        self._host_timeout_s = float("inf")
         if not done:
             raise self.dialer.unreachable(TimeoutError(f"no answer within {timeout_s:g} s"))
         if self._started.done():
@@ -121,7 +121,7 @@ class Reconnector:
 
     def start_further(self) -> None:
         """Connect an additional link in the background. Calls are queued until it is connected."""
-        self._is_further = True
+        self._is_additional = True
         self._started.set_result(None)
         self._begin()
 
@@ -167,14 +167,16 @@ class Reconnector:
             raise decode_error(first)
         if not isinstance(first, m.Welcome):
             raise ConnectionLost(f"{name} is not a PyESDB server. Check the address")
-        return next((one for one in reversed(later) if isinstance(one, m.Welcome)), first)
+        return next(
+            (message for message in reversed(later) if isinstance(message, m.Welcome)), first
+        )
 
     def _begin(self) -> asyncio.Task[None]:
         self.task = asyncio.create_task(self._run())
-        self.task.add_done_callback(self._stopped)
+        self.task.add_done_callback(self._on_task_done)
         return self.task
 
-    def _stopped(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         """Handle the end of the connection task.
 
         An application that cancels all tasks may still make calls to clean up. So the task restarts
@@ -194,28 +196,30 @@ class Reconnector:
         self._calls.loop.call_later(0 if self._calls.busy else _RETRY_MAX_S, self.resume)
 
     async def _run(self) -> None:
-        retry = _RETRY_S
+        pause_s = _RETRY_S
         hosts = self.address.hosts
-        number = failures = 0
-        attempts = len(hosts)  # the limit for the first connection
+        attempt = failures = 0
+        max_attempts = len(hosts)  # the limit for the first connection
         while self._calls.closed is None:
             self.place = hosts[self._next_host]
             self._next_host = (self._next_host + 1) % len(hosts)
             is_brief = len(hosts) > 1 and failures < len(hosts)
-            number += 1
+            attempt += 1
             failures += 1
             try:
-                await self._use(min(FIRST_CONNECT_S, self._share_s) if is_brief else _CONNECT_S)
-                retry, failures = _RETRY_S, 0
+                await self._use(
+                    min(FIRST_CONNECT_S, self._host_timeout_s) if is_brief else _CONNECT_S
+                )
+                pause_s, failures = _RETRY_S, 0
             except PyesdbError as error:
-                if self._refused(error):
+                if self._end_if_final(error):
                     return
                 self.trouble = error
             except Exception as error:  # noqa: BLE001  (from the network, library or server)
                 self.trouble = error
                 if is_brief and isinstance(error, TimeoutError):
-                    attempts = number + len(hosts)  # so that this host also gets the longer timeout
-            if not self._started.done() and number >= attempts:
+                    max_attempts = attempt + len(hosts)  # retry this host with the longer timeout
+            if not self._started.done() and attempt >= max_attempts:
                 self._started.set_exception(self.dialer.unreachable(self.trouble))
                 return
             if self._caller is not None:
@@ -225,12 +229,12 @@ class Reconnector:
                 self._skips_pause = False
             elif self._calls.closed is None:
                 self._report_lost()
-                await asyncio.sleep(retry * (0.5 + random()))
-                retry = min(_RETRY_MAX_S, retry * 2)
+                await asyncio.sleep(pause_s * (0.5 + random()))
+                pause_s = min(_RETRY_MAX_S, pause_s * 2)
 
-    def _refused(self, error: PyesdbError) -> bool:
+    def _end_if_final(self, error: PyesdbError) -> bool:
         """If a retry is pointless, fail all calls with the error and return True."""
-        if self._is_further or not self.dialer.is_final(error):
+        if self._is_additional or not self.dialer.is_final(error):
             return False
         if not self._started.done():
             self._started.set_exception(error)
@@ -243,36 +247,36 @@ class Reconnector:
 
         (host, port), calls = self.place, self._calls
         socket = await self.dialer.connect(host, port, connect_s)
-        ending = socket.end_when_silent(self._would_go_elsewhere, lambda: calls.sent_bytes)
-        guard = asyncio.create_task(ending)
+        keepalive = socket.end_when_silent(self._can_fail_over, lambda: calls.sent_bytes)
+        watchdog = asyncio.create_task(keepalive)
         try:
             welcome = await self.greet(socket, f"{host}:{port}", connect_s)
             self.socket, self.trouble = socket, None
-            socket.on_message = self._received
+            socket.on_message = self._on_message
             calls.attach(welcome)
             if not self._started.done():
                 self._started.set_result(None)
-            if self._away:
-                self._away = False
+            if self._is_loss_logged:
+                self._is_loss_logged = False
                 _log(logging.INFO, "connected to %s again", self.address)
             while True:
                 calls.receive(await socket.recv(decode=False))
         except ConnectionClosed as error:
-            if guard.done():
+            if watchdog.done():
                 self.trouble = TimeoutError(f"{host} does not answer")
             elif self.socket is None or self.trouble is None:  # else the cause is already recorded
                 self.trouble = error
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
             raise ConnectionLost(f"{host}:{port} sent an invalid message: {error}") from None
         finally:
-            guard.cancel()
+            watchdog.cancel()
             if self.socket is None:  # the server has not answered, so do not wait for it
                 socket.transport.abort()
             self.socket = None
             calls.detach()
             await socket.end()
 
-    def _received(self, data: BytesLike) -> bool:
+    def _on_message(self, data: BytesLike) -> bool:
         """Handle a message. Return False if it raises an error that must end the connection."""
         try:
             self._calls.receive(data)
@@ -280,7 +284,7 @@ class Reconnector:
             return False
         return True
 
-    def _would_go_elsewhere(self) -> bool:
+    def _can_fail_over(self) -> bool:
         """Return True if another node could answer the waiting calls. A job cannot be moved."""
         if len(self.address.hosts) == 1 and self._caller is None:
             return False
@@ -290,8 +294,8 @@ class Reconnector:
     def _report_lost(self) -> None:
         """Log a lost connection now, because an idle follower makes no call that would fail."""
         now = self._calls.loop.time()
-        if not self._away and now >= self._reported + _OFTEN_S:
-            self._away, self._reported = True, now
+        if not self._is_loss_logged and now >= self._reported_at + _WARN_EVERY_S:
+            self._is_loss_logged, self._reported_at = True, now
             why = str(self.trouble or "the server closed it")
             text = "the connection to %s was lost (%s): calls, followers and consumers wait for it"
             _log(logging.WARNING, text, self.address, why)

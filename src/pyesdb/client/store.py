@@ -34,7 +34,7 @@ T = TypeVar("T")
 JOB_S = 30 * 24 * 3600.0
 """The timeout of a job, which is practically unlimited."""
 _WITH_EVENTS = q.Page, q.Examined, q.PollResult
-_FROM_ANY_COPY = q.ContinueRead, q.Progress, q.Head, q.Examine, q.EventsAt, q.Poll
+_FROM_ANY_REPLICA = q.ContinueRead, q.Progress, q.Head, q.Examine, q.EventsAt, q.Poll
 """Queries that need not be linearizable.
 
 The first page of a read fixes where the read ends. Followers and consumers receive every event in
@@ -85,14 +85,14 @@ class RemoteStore:
     def post(self, command: Command, on_answer: OnAnswer) -> None:
         """Send a command without waiting for its outcome."""
 
-        def done(value: bytes, applied: int, error: PyesdbError | None) -> None:
-            self._saw(applied)
+        def on_done(value: bytes, applied: int, error: PyesdbError | None) -> None:
+            self._record_applied(applied)
             outcome = None if error else codec.decode_outcome(value)
             if isinstance(outcome, Done):
                 notify_consumers(self.changes.groups, [command])
             on_answer(outcome, error)
 
-        self.connection.call(self._command(command, self.timeout_s), done)
+        self.connection.call(self._command(command, self.timeout_s), on_done)
 
     def _command(self, command: Command, timeout_s: float | None) -> OutgoingCall:
         self.connection.check_writable()
@@ -101,7 +101,7 @@ class RemoteStore:
 
     def _query(self, query: q.Query[Any], timeout_s: float | None) -> OutgoingCall:
         limit = self.timeout_s if timeout_s is None else timeout_s
-        latest = self.connection.reads_latest() and not isinstance(query, _FROM_ANY_COPY)
+        latest = self.connection.reads_latest() and not isinstance(query, _FROM_ANY_REPLICA)
         latest = latest and not q.accepts_lag.get()
         applied = m.LATEST if latest else self.known.seen.entry
         body, follows = codec.encode_query(query), type(query) in _FOLLOWING
@@ -120,8 +120,8 @@ class RemoteStore:
 
     def read_ahead(self, read: q.ReadStream | q.ReadAll) -> ReadAhead:
         """Create the prefetcher for a long read."""
-        following = partial(q.ContinueRead, read, columns=True)
-        return ReadAhead(self.connection, lambda at: self._query(following(at), None))
+        next_page = partial(q.ContinueRead, read, columns=True)
+        return ReadAhead(self.connection, lambda state: self._query(next_page(state), None))
 
     def _job(self, job: Job[Any]) -> OutgoingCall:
         if job.CHANGES:
@@ -135,7 +135,7 @@ class RemoteStore:
             kind, self.store_id, self.incarnation, body, timeout_s, id_, applied, known=self.known
         )
 
-    def _latest(self, timeout_s: float) -> OutgoingCall | None:
+    def _barrier_call(self, timeout_s: float) -> OutgoingCall | None:
         """Build a call that a node answers once it has applied every earlier commit.
 
         Return None for a single server, which is always up to date.
@@ -145,30 +145,30 @@ class RemoteStore:
             return None
         return self._call("query", codec.encode_query(q.Progress()), timeout_s, applied=m.LATEST)
 
-    def _saw(self, applied: int) -> None:
+    def _record_applied(self, applied: int) -> None:
         seen = self.known.seen
         if applied > seen.entry:  # not max(): a function call would allow a thread switch
             seen.entry = applied
 
     def _outcome(self, command: Command, value: Value) -> Outcome:
-        self._saw(value.applied)
+        self._record_applied(value.applied)
         outcome = codec.decode_outcome(value.body)
         if isinstance(outcome, Appended):
-            self._saw_appended(command, outcome)
+            self._record_append(command, outcome)
         elif isinstance(outcome, Refused):
             raise error_of(outcome)
         else:
             notify_consumers(self.changes.groups, [command])
         return outcome
 
-    def _answer(self, asked: q.Query[T] | Job[T], value: Value) -> T:
-        self._saw(value.applied)
-        answer = codec.decode_answer(asked, value.body, self._origin)
+    def _answer(self, request: q.Query[T] | Job[T], value: Value) -> T:
+        self._record_applied(value.applied)
+        answer = codec.decode_answer(request, value.body, self._origin)
         if isinstance(answer, _WITH_EVENTS):
-            self._saw_read(answer)
+            self._record_read(answer)
         return cast(T, answer)
 
-    def _saw_appended(self, command: Command, outcome: Appended) -> None:
+    def _record_append(self, command: Command, outcome: Appended) -> None:
         """Wake this process's followers, and record the last event for checks of the history."""
         head = 0
         for _, _, _, position in outcome.results:
@@ -179,7 +179,7 @@ class RemoteStore:
             if events and not command.keys:  # with keys, the last event may have been skipped
                 self.known.saw(outcome.results[-1][3], events[-1][1])
 
-    def _saw_read(self, answer: q.Page | q.Examined | q.PollResult) -> None:
+    def _record_read(self, answer: q.Page | q.Examined | q.PollResult) -> None:
         """Record the newest event of an answer, whose events may be in reverse order."""
         for event in answer.events[:1] + answer.events[-1:]:
             self.known.saw(event.position, event._id)  # pyright: ignore[reportPrivateUsage]
@@ -188,11 +188,11 @@ class RemoteStore:
 
     def _result(self, job: Job[T], value: Value) -> T:
         """Decode a job's result, and correct `erased`, which older nodes set wrongly."""
-        found, welcome = self._answer(job, value), self.connection.link.welcome
-        if isinstance(found, ScavengeResult) and found.erased and welcome and welcome.shared:
+        result, welcome = self._answer(job, value), self.connection.link.welcome
+        if isinstance(result, ScavengeResult) and result.erased and welcome and welcome.shared:
             is_older = "kept_by_cluster" not in msgpack.decode(value.body)
-            return replace(found, erased=not is_older, kept_by_cluster=is_older)
-        return found
+            return replace(result, erased=not is_older, kept_by_cluster=is_older)
+        return result
 
 
 class SyncRemoteStore(RemoteStore):
@@ -206,13 +206,13 @@ class SyncRemoteStore(RemoteStore):
         self, query: q.Query[T], timeout_s: float | None = None, ahead: ReadAhead | None = None
     ) -> T:
         """Run a query and return its result."""
-        sent = self._query(query, timeout_s)
-        return self._answer(query, call(self.connection, sent, ahead=ahead))
+        outgoing = self._query(query, timeout_s)
+        return self._answer(query, call(self.connection, outgoing, ahead=ahead))
 
     def catch_up(self, timeout_s: float) -> None:
         """Wait until reads see everything that was committed before this call, on any node."""
-        if latest := self._latest(timeout_s):
-            self._saw(call(self.connection, latest).applied)
+        if latest := self._barrier_call(timeout_s):
+            self._record_applied(call(self.connection, latest).applied)
 
     def read(self, query: q.ReadStream | q.ReadAll) -> PagedRead:
         """Create a read that has not started yet."""
@@ -269,15 +269,15 @@ class PagedRead(_Position[SyncRemoteStore]):
 
         The page is empty only if the read is finished.
         """
-        found = self._take(self._store.ask(self._next()))
-        return found if found or self.over else self.next_page()
+        events = self._take(self._store.ask(self._next()))
+        return events if events or self.over else self.next_page()
 
     def next_page(self) -> list[RecordedEvent]:
         """Return the next page, or an empty list if the read is over."""
-        found: list[RecordedEvent] = []
-        while not found and not self.over:
-            found = self._take(self._store.ask(self._next(), ahead=self._ahead))
-        return found
+        events: list[RecordedEvent] = []
+        while not events and not self.over:
+            events = self._take(self._store.ask(self._next(), ahead=self._ahead))
+        return events
 
 
 class AsyncPagedRead(_Position["AsyncRemoteStore"]):
@@ -305,13 +305,13 @@ class AsyncRemoteStore(RemoteStore):
         self, query: q.Query[T], timeout_s: float | None = None, ahead: ReadAhead | None = None
     ) -> T:
         """Run a query and return its result."""
-        sent = self._query(query, timeout_s)
-        return self._answer(query, await call_async(self.connection, sent, ahead=ahead))
+        outgoing = self._query(query, timeout_s)
+        return self._answer(query, await call_async(self.connection, outgoing, ahead=ahead))
 
     async def catch_up(self, timeout_s: float) -> None:
         """Wait until reads see everything that was committed before this call, on any node."""
-        if latest := self._latest(timeout_s):
-            self._saw((await call_async(self.connection, latest)).applied)
+        if latest := self._barrier_call(timeout_s):
+            self._record_applied((await call_async(self.connection, latest)).applied)
 
     def read(self, query: q.ReadStream | q.ReadAll) -> AsyncPagedRead:
         """Create a read that has not started yet."""

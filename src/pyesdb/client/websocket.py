@@ -49,7 +49,7 @@ class WebSocket(ClientConnection):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self.on_message: Callable[[BytesLike], bool] | None = None
-        self._begun: list[BytesLike] = []
+        self._fragments: list[BytesLike] = []
         """The frames received so far, if a proxy has fragmented the current message."""
         self._incoming = Frames(masked=False)
         self._heard = False
@@ -86,10 +86,10 @@ class WebSocket(ClientConnection):
             return
         data = event.data
         if not event.fin:
-            self._begun.append(data)
+            self._fragments.append(data)
             return
-        if self._begun:
-            data, self._begun = b"".join([*self._begun, data]), []
+        if self._fragments:
+            data, self._fragments = b"".join([*self._fragments, data]), []
         if not self.on_message(data):
             super().process_event(Frame(Opcode.BINARY, data))
 
@@ -133,7 +133,7 @@ class WebSocket(ClientConnection):
                 ahead = unanswered_bytes() if ahead is None else ahead
                 self.protocol.send_ping(b"")
                 self.send_data()
-            extra = min(ahead or 0, unanswered_bytes()) // TICK_BYTES
-            if silent >= DEAD_TICKS + extra or urgent >= SILENT_TICKS + extra:
+            extra_ticks = min(ahead or 0, unanswered_bytes()) // TICK_BYTES
+            if silent >= DEAD_TICKS + extra_ticks or urgent >= SILENT_TICKS + extra_ticks:
                 break
         self.transport.abort()
