@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 S = TypeVar("S")
 _KEEPINGS = 16
-"""Sets of event types for which a decider caches its `Keeping`."""
+"""The maximum number of `Keeping` objects that a decider caches, one per set of event types."""
 
 
 class Decider(Generic[S]):
@@ -27,9 +27,10 @@ class Decider(Generic[S]):
     and returns the new state. It must be deterministic and must have no side effects, because it
     runs again for every decision. (The decider pattern is J. Chassaing's.)
 
-    `version` is for snapshots (`snapshot_every`). None: snapshots are used as long as the code of
-    `evolve` and of upcasters is unchanged. A number: code may change freely, and you raise the
-    number when the same events give another state.
+    `version` determines when snapshots (`snapshot_every`) are outdated. If it is None, snapshots
+    are used as long as the code of `evolve` and of the upcasters is unchanged. If it is a number,
+    the code may change freely, and you increase the number when the same events produce a different
+    state.
     """
 
     __slots__ = ("_keepings", "evolve", "initial", "version")
@@ -63,33 +64,36 @@ class Decider(Generic[S]):
 
 
 def _is_deferred(function: Any) -> bool:
-    """Whether a call returns a coroutine or a generator instead of a state."""
+    """Return True if a call returns a coroutine or a generator instead of a state."""
     while isinstance(function, partial):
         function = cast("partial[Any]", function).func
-    kinds = inspect.iscoroutinefunction, inspect.isasyncgenfunction, inspect.isgeneratorfunction
+    checks = inspect.iscoroutinefunction, inspect.isasyncgenfunction, inspect.isgeneratorfunction
     call = getattr(cast("type[Any]", type(function)), "__call__", None)  # noqa: B004
-    return any(kind(found) for kind in kinds for found in (function, call))
+    return any(check(candidate) for check in checks for candidate in (function, call))
 
 
 def keeping_of(decider: Decider[S], types: "Shapes | None") -> "Keeping[S]":
-    """How its states for events of these types are stored as snapshots. Raises RequestError if they
-    cannot be.
+    """Return the `Keeping` that stores the decider's states as snapshots, for these event types.
+
+    Raises RequestError if the states cannot be stored.
     """
     keepings = decider._keepings  # pyright: ignore[reportPrivateUsage]
-    found = keepings.get(types)
-    if found is None:
+    keeping = keepings.get(types)
+    if keeping is None:
         from pyesdb.deciders.snapshots import Keeping
 
-        found = Keeping(decider.initial, decider.evolve, decider.version, types)
+        keeping = Keeping(decider.initial, decider.evolve, decider.version, types)
         if len(keepings) >= _KEEPINGS:  # the program creates new types for every call
             keepings.clear()
-        keepings[types] = found
-    return found
+        keepings[types] = keeping
+    return keeping
 
 
 class Handled(msgspec.Struct, Generic[S], frozen=True):
-    """The result of `Store.handle`: the state with the new events, the result of the append, and
-    how often the decision was repeated because of concurrent writes.
+    """The result of `Store.handle`.
+
+    `state` includes the new events, and `result` is the result of the append. `retries` counts how
+    often the decision was repeated because of concurrent writes.
     """
 
     state: S

@@ -24,25 +24,25 @@ class Fold(Generic[S]):
         self._keeping = keeping
         self.state = decider.initial()
         self.base = -1
-        """The version of the snapshot that it started from."""
+        """The version of the snapshot that the fold started from, or -1."""
         self.source = "" if keeping is None else keeping.source
         """The source of that snapshot."""
         self.types: set[str] | None = set()
-        """The types of all folded events; None: the snapshot does not have them."""
+        """The types of all folded events, or None if the snapshot does not record them."""
         self.fresh = 0
         """How many of the events this call has stored."""
         self._count = self._position = 0
         """For a selector: the number of loaded events, and the position of the last one."""
         self._first: int | None = None
         self._next: int | None = None
-        self._torn = False
+        self._has_gap = False
 
     def start(self, snapshot: Snapshot | None) -> bool:
         """Start from a snapshot. Returns False if it cannot be used; then start without it."""
         keeping = self._keeping
         if snapshot is None or keeping is None:
             return True
-        if not keeping.fits(snapshot):  # it has just replaced one that did
+        if not keeping.fits(snapshot):  # it has just replaced a snapshot that was usable
             return False
         try:
             self.state = keeping.state(snapshot)
@@ -56,36 +56,38 @@ class Fold(Generic[S]):
         return True
 
     def instead(self, snapshots: list[Snapshot], first: int) -> str | None:
-        """Find a snapshot of another source for a stream without its own, whose events begin at
-        version `first`. It must cover the missing events, and be the same if computed today.
+        """Return the source of a substitute snapshot, for a stream that starts at version `first`.
+
+        The stream has no snapshot under the decider's own source. The substitute must cover the
+        missing events, and must hold the state that the decider would compute from them today.
         """
         keeping = self._keeping
-        covering = [s for s in snapshots if s.version + 1 >= first]
-        if keeping is None or not covering:
+        candidates = [s for s in snapshots if s.version + 1 >= first]
+        if keeping is None or not candidates:
             return None
-        covering.sort(key=lambda snapshot: snapshot.version, reverse=True)
-        found = next((s for s in covering if keeping.fits(s)), None)
-        if found is not None:
-            if found.source in keeping.former:
+        candidates.sort(key=lambda snapshot: snapshot.version, reverse=True)
+        usable = next((s for s in candidates if keeping.fits(s)), None)
+        if usable is not None:
+            if usable.source in keeping.former:
                 logger.warning(
                     "the state of %r starts from a snapshot of pyesdb 0.1.0 at version %d, because "
                     "the events before version %d are gone: this snapshot does not record its "
                     "event types and its initial state",
-                    found.stream,
-                    found.version,
+                    usable.stream,
+                    usable.version,
                     first,
                 )
-            return found.source
-        if other := next((s for s in covering if keeping.is_namesake(s)), None):
+            return usable.source
+        if outdated := next((s for s in candidates if keeping.is_namesake(s)), None):
             logger.warning(
                 "the state of %r is computed from its events from version %d on: those before are "
                 "gone, and the snapshot %r at version %d was computed with another evolve, "
                 "initial state or other event types than the current ones (Decider(version=...) "
                 "keeps snapshots in use while code changes)",
-                other.stream,
+                outdated.stream,
                 first,
-                other.source,
-                other.version,
+                outdated.source,
+                outdated.version,
             )
         return None
 
@@ -103,7 +105,11 @@ class Fold(Generic[S]):
 
     @property
     def extent(self) -> tuple[int | None, ...]:
-        """Identifies what was folded. A version would not, because a deletion keeps it."""
+        """Identifies the folded events.
+
+        A version would not: a deletion keeps a stream's version, and any append moves a selector's
+        head.
+        """
         return self.base, self._first, self._next, self._count, self._position
 
     def add_next(self, event: RecordedEvent) -> None:
@@ -111,14 +117,14 @@ class Fold(Generic[S]):
         if self._next is None:
             self._first = event.version
         elif self._next != event.version:
-            self._torn = True
+            self._has_gap = True
         self._next = event.version + 1
-        if not self._torn:
+        if not self._has_gap:
             self.add(event)
 
     def torn(self, at: StreamVersion) -> bool:
-        """Whether a scavenge removed events of the stream during the load."""
-        return self._torn or (self._next is not None and self._next - 1 != at)
+        """Return True if a scavenge removed events of the stream during the load."""
+        return self._has_gap or (self._next is not None and self._next - 1 != at)
 
     @property
     def old(self) -> bool:

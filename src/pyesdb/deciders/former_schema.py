@@ -1,8 +1,9 @@
 """The JSON schema of a state as msgspec 0.22 wrote it.
 
-The names of the snapshots of PyESDB 0.1.0 contain a digest of that schema (see `former`). Not
-restored: a TypedDict with a generic base or with `NotRequired` inside `Annotated`, an enum with its
-own metaclass, and what msgspec 0.21 wrote differently, such as an optional Struct.
+The snapshot names of PyESDB 0.1.0 contain a digest of that schema (see `former`). This module
+cannot reproduce it for a TypedDict with a generic base or with `NotRequired` inside `Annotated`,
+for an enum with its own metaclass, or for types that msgspec 0.21 wrote differently, such as an
+optional Struct.
 """
 
 import textwrap
@@ -16,10 +17,10 @@ from msgspec import inspect
 def former_schema(kind: Any) -> dict[str, Any]:
     """Return the schema of a type without what later releases of msgspec have added or changed."""
     classes = list(_classes_in(inspect.type_info(kind), set()))
-    kinds = [kind, *[found.cls for found in classes]]
+    kinds = [kind, *[info.cls for info in classes]]
     (schema, *references), definitions = msgspec.json.schema_components(kinds)
-    for found, reference in zip(classes, references, strict=True):
-        _restore(definitions[reference["$ref"].rpartition("/")[2]], found)
+    for info, reference in zip(classes, references, strict=True):
+        _restore(definitions[reference["$ref"].rpartition("/")[2]], info)
     if definitions:
         schema["$defs"] = definitions
     _drop_listed_keys(schema)
@@ -27,7 +28,7 @@ def former_schema(kind: Any) -> dict[str, Any]:
 
 
 def _classes_in(part: object, seen: set[int]) -> Iterator[Any]:
-    """The descriptions of the enums and of the classes with fields in a `msgspec.inspect.Type`."""
+    """Yield the type info of each enum and each class with fields in a `msgspec.inspect.Type`."""
     if id(part) in seen:
         return
     seen.add(id(part))
@@ -40,14 +41,14 @@ def _classes_in(part: object, seen: set[int]) -> Iterator[Any]:
                     yield from _classes_in(inner, seen)
 
 
-def _restore(definition: dict[str, Any], found: Any) -> None:
+def _restore(definition: dict[str, Any], info: Any) -> None:
     if "description" in definition:
-        text = getattr(found.cls, "__origin__", found.cls).__doc__ or ""
+        text = getattr(info.cls, "__origin__", info.cls).__doc__ or ""
         definition["description"] = textwrap.dedent(text).strip("\r\n")
-    if isinstance(found, inspect.EnumType):
-        definition["enum"] = sorted(member.value for member in found.cls)
-    elif isinstance(found, inspect.DataclassType):
-        for field in found.fields:
+    if isinstance(info, inspect.EnumType):
+        definition["enum"] = sorted(member.value for member in info.cls)
+    elif isinstance(info, inspect.DataclassType):
+        for field in info.fields:
             if field.default_factory is not msgspec.NODEFAULT:
                 definition["properties"][field.encode_name].pop("default", None)
     elif definition["type"] == "array" and "prefixItems" not in definition:

@@ -22,7 +22,7 @@ class Ticket:
     def __init__(self, key: Hashable, new_event: Callable[[], Any]) -> None:
         self._key = key
         self._new_event = new_event
-        self._left: Any = None
+        self._left_event: Any = None
         self._number = 0
 
     def join(self, *, conflicted: bool) -> Any:
@@ -31,25 +31,25 @@ class Ticket:
         A call from the `decide` of a queued call joins no queue, or it could wait for its caller.
         Returns the event that the preceding call sets when it leaves, or None.
         """
-        before = _last.get(self._key) if _last else None
-        if self._left is not None or not (before or conflicted):
+        previous = _last.get(self._key) if _last else None
+        if self._left_event is not None or not (previous or conflicted):
             return None
-        if (outer := _joined.get()) and not outer._left.is_set():
+        if (outer := _joined.get()) and not outer._left_event.is_set():
             return None
         _joined.set(self)
-        self._left, self._number = self._new_event(), before._number + 1 if before else 0
+        self._left_event, self._number = self._new_event(), previous._number + 1 if previous else 0
         _last[self._key] = self
-        return before._left if before else None
+        return previous._left_event if previous else None
 
     @property
     def followers(self) -> int:
         """How many calls have joined after this one."""
-        last = _last.get(self._key) if self._left is not None else None
+        last = _last.get(self._key) if self._left_event is not None else None
         return max(0, last._number - self._number) if last else 0
 
     def leave(self) -> None:
         """Let the next call proceed. Calling it again has no effect."""
-        if self._left is not None:
+        if self._left_event is not None:
             if _last.get(self._key) is self:
                 _last.pop(self._key, None)
-            self._left.set()
+            self._left_event.set()

@@ -1,4 +1,4 @@
-"""`Keeping`: a decider's states as snapshots.
+"""`Keeping`: converts a decider's states to snapshots and back.
 
 Invariants: a snapshot is used only if the same decider would compute the same state today, with its
 current `evolve`, initial state and event types. A state that changes when it is read back is not
@@ -25,10 +25,10 @@ _NAME_MAX = 120
 
 
 class Shapes(Protocol):
-    """Registered event types, as far as states depend on them."""
+    """The part of the registered event types that snapshots depend on."""
 
     def shapes(self, *, code: bool) -> Mapping[str, str]:
-        """A digest for each registered type; `code`: with the code of its upcasters."""
+        """Return a digest of each type. With `code`, it also covers the code of the upcasters."""
         ...
 
 
@@ -49,30 +49,34 @@ class Keeping(Generic[S]):
         version: int | None,
         types: Shapes | None,
     ) -> None:
-        first = initial()
+        initial_state = initial()
         self._evolve = evolve
-        self._kinds = _kinds(first, evolve)
-        self.data(first)
+        self._kinds = _kinds(initial_state, evolve)
+        self.data(initial_state)
         code = version is None
-        self._text = digest(
+        self._base_digest = digest(
             of_value(evolve, code=code),
             *(f"{name} {of_shape(kind, code=code)}" for name, kind in sorted(self._kinds.items())),
-            self._start(first, initial()),
+            self._initial_text(initial_state, initial()),
         )
         self._shapes: Mapping[str, str] = {} if types is None else types.shapes(code=code)
         function = function_of(evolve)
         name = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '')}"
         self._name = name[-_NAME_MAX:] + ("" if version is None else f"@{version}")
-        self.source = f"{self._name}/{self._made_by(self._shapes)}"
+        self.source = f"{self._name}/{self._digest_for(self._shapes)}"
 
-    def _start(self, first: S, again: S) -> str:
-        """The initial state as text; "" if it differs each time."""
-        one, other = (encoding.encode([state], "the initial state") for state in (first, again))
-        return one.decode() if one == other else ""
+    def _initial_text(self, first: S, second: S) -> str:
+        """Return the initial state as text, or "" if it differs from call to call."""
+        text, second_text = (
+            encoding.encode([state], "the initial state") for state in (first, second)
+        )
+        return text.decode() if text == second_text else ""
 
-    def _made_by(self, types: Iterable[str]) -> str:
-        """A digest of what determines a state of events of these types."""
-        return digest(self._text, *(f"{name} {self._shapes.get(name)}" for name in sorted(types)))
+    def _digest_for(self, types: Iterable[str]) -> str:
+        """Return a digest of everything that determines a state folded from these event types."""
+        return digest(
+            self._base_digest, *(f"{name} {self._shapes.get(name)}" for name in sorted(types))
+        )
 
     # -- matching snapshots
 
@@ -82,23 +86,23 @@ class Keeping(Generic[S]):
         return former_sources(self._evolve, self._kinds)
 
     def metadata(self, types: Iterable[str] | None) -> dict[str, Any]:
-        """Metadata for a state of events of these types (None: unknown)."""
+        """Return the metadata for a state folded from these event types, which may be unknown."""
         if types is None:
             return {}
         names = sorted(types)
-        return {"types": names, "made_by": self._made_by(names)}
+        return {"types": names, "made_by": self._digest_for(names)}
 
     def fits(self, snapshot: Snapshot) -> bool:
-        """Whether the same events would give the same state today."""
+        """Return True if the snapshot's events would produce the same state today."""
         if snapshot.source == self.source or snapshot.source in self.former:
             return True
         types: Any = snapshot.metadata.get("types")
         if not isinstance(types, list) or not snapshot.source.startswith(f"{self._name}/"):
             return False
-        return snapshot.metadata.get("made_by") == self._made_by(map(str, types))  # pyright: ignore[reportUnknownArgumentType]
+        return snapshot.metadata.get("made_by") == self._digest_for(map(str, types))  # pyright: ignore[reportUnknownArgumentType]
 
     def is_namesake(self, snapshot: Snapshot) -> bool:
-        """Whether a decider of this name created it, in any version of its code."""
+        """Return True if any version of a decider with this name created the snapshot."""
         name = snapshot.source.rpartition("/")[0]
         return name.partition("@")[0] == self._name.partition("@")[0]
 
@@ -108,30 +112,32 @@ class Keeping(Generic[S]):
         """Encode a state. Raises RequestError if reading it back gives another state."""
         kind = type(state).__name__
         if kind not in self._kinds:
-            known = ", ".join(sorted(self._kinds))
+            names = ", ".join(sorted(self._kinds))
             raise RequestError(
-                f"the state is a {name_of(type(state))}, but the type for snapshots is {known}: "
+                f"the state is a {name_of(type(state))}, but the type for snapshots is {names}: "
                 "annotate evolve with its return type"
             )
         data = {"kind": kind, "state": state}
         encoded = encoding.encode(data, "the state")
-        back = self._state(encoded)
-        if back != state and not _same(back, state, encoded):
+        copy = self._decode_state(encoded)
+        if copy != state and not _encodes_alike(copy, state, encoded):
             raise RequestError(
                 f"a state of {name_of(type(state))} changes when it is read from a snapshot "
-                f"({back!r:.200} instead of {state!r:.200}): annotate each field with the type of "
+                f"({copy!r:.200} instead of {state!r:.200}): annotate each field with the type of "
                 "its values (tuple, not Sequence), and evolve with its return type"
             )
         return data
 
     def state(self, snapshot: Snapshot) -> S:
-        """Decode the state of a snapshot. Raises RequestError if it has none of this decider."""
-        return self._state(snapshot.data)
+        """Decode a snapshot's state. Raises RequestError if it is not a state of this decider."""
+        return self._decode_state(snapshot.data)
 
-    def _state(self, data: bytes) -> S:
+    def _decode_state(self, data: bytes) -> S:
         try:
-            kept = msgspec.json.decode(data, type=Kept)
-            return encoding.decode_as(bytes(kept.state), self._kinds[kept.kind], "the state")
+            envelope = msgspec.json.decode(data, type=Kept)
+            return encoding.decode_as(
+                bytes(envelope.state), self._kinds[envelope.kind], "the state"
+            )
         except (msgspec.MsgspecError, KeyError) as error:
             raise RequestError(
                 f"the snapshot does not contain a state of this decider: {error}"
@@ -140,25 +146,25 @@ class Keeping(Generic[S]):
             raise RequestError(str(error)) from error
 
 
-def _same(back: object, state: object, encoded: bytes) -> bool:
-    """Whether a state of a class without `__eq__` is encoded as before."""
-    if type(state).__eq__ is not object.__eq__ or type(back) is not type(state):
+def _encodes_alike(decoded: object, state: object, encoded: bytes) -> bool:
+    """Return True if a state whose class has no `__eq__` is encoded alike after a round trip."""
+    if type(state).__eq__ is not object.__eq__ or type(decoded) is not type(state):
         return False
-    data = {"kind": type(back).__name__, "state": back}
+    data = {"kind": type(decoded).__name__, "state": decoded}
     return encoding.encode(data, "the state") == encoded
 
 
-def _kinds(first: object, evolve: Callable[..., Any]) -> dict[str, Any]:
-    """The kinds of states by name: those in evolve's annotation, and that of the initial state."""
+def _kinds(initial_state: object, evolve: Callable[..., Any]) -> dict[str, Any]:
+    """Return the classes in evolve's return annotation and the initial state's class, by name."""
     try:
         hint: Any = get_type_hints(function_of(evolve)).get("return")
     except (NameError, TypeError, AttributeError):
         hint = None
     members = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
-    found: dict[str, Any] = {}
+    kinds: dict[str, Any] = {}
     for member in members:
         cls = get_origin(member) or member
         if isinstance(cls, type) and cls is not object:
-            found[cls.__name__] = member
-    found.setdefault(type(first).__name__, type(first))
-    return found
+            kinds[cls.__name__] = member
+    kinds.setdefault(type(initial_state).__name__, type(initial_state))
+    return kinds
