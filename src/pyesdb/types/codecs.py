@@ -22,7 +22,7 @@ Upcaster = Callable[[dict[str, Any]], dict[str, Any]]
 
 
 class NoCodec(Exception):
-    """Why a class cannot be registered."""
+    """A class cannot be registered. The message gives the reason."""
 
 
 class _Known(msgspec.Struct):
@@ -32,26 +32,26 @@ class _Known(msgspec.Struct):
 
 
 _UNSTORED = Origin("", 0)
-_known = msgspec.json.Decoder(_Known)
+_metadata_decoder = msgspec.json.Decoder(_Known)
 
 
 def version_in(metadata: bytes) -> int | None:
-    """The `schema_version` of encoded metadata, None if it has none. Raises InvalidEvent."""
+    """Return the `schema_version` in encoded metadata, or None. Raises InvalidEvent."""
     if b'"schema_version"' not in metadata:
         return None
     try:
-        found = _known.decode(metadata).schema_version
+        version = _metadata_decoder.decode(metadata).schema_version
     except msgspec.MsgspecError as error:
         raise InvalidEvent(f"schema_version in the metadata is not a version: {error}") from error
-    if isinstance(found, msgspec.UnsetType):  # the name occurs somewhere inside
+    if isinstance(version, msgspec.UnsetType):  # the name occurs, but not as a top-level key
         return None
-    if found < 1:
-        raise InvalidEvent(f"schema_version in the metadata must be at least 1, not {found}")
-    return found
+    if version < 1:
+        raise InvalidEvent(f"schema_version in the metadata must be at least 1, not {version}")
+    return version
 
 
 def called(function: Any) -> str:
-    """The name of a function, for messages."""
+    """Return the name of a function, for messages."""
     return str(getattr(function, "__qualname__", repr(function)))
 
 
@@ -67,52 +67,56 @@ class Codec:
         self.version = version
         self.stamp = encoding.encode({"schema_version": version}, "metadata")
         self._chain = chain
-        self._decode = _pydantic(cls) if kind_of(cls) == "pydantic" else _msgspec(cls)
+        self._decode = (
+            _pydantic_decoder(cls) if kind_of(cls) == "pydantic" else _msgspec_decoder(cls)
+        )
 
     def shape(self, *, code: bool) -> str:
-        """A digest of what determines its objects: the class, and the upcasters."""
+        """Return a digest of the version, the class and the upcasters."""
         chain = (of_value(upcaster, code=code) for upcaster in self._chain)
         return digest(str(self.version), of_shape(self.cls, code=code), *chain)
 
     def body(self, event: RecordedEvent) -> Any:
-        """The event as an object of the class. InvalidEvent names event and reason."""
+        """Decode the event as an object of the class. Raises InvalidEvent with the reason."""
         metadata = raw_metadata(event)
         if metadata == self.stamp or (not metadata and self.version == 1):
-            stored = self.version
+            stored_version = self.version
         else:
-            stored = self._stored(event, metadata)
+            stored_version = self._read_version(event, metadata)
         try:
             data = event.data
-            if stored < self.version:
-                data = self._upcasted(data, stored)
+            if stored_version < self.version:
+                data = self._upcast(data, stored_version)
             return self._decode(data)
         except Exception as error:  # upcasters and validators of the user may raise anything
-            raise self._unreadable(event, stored, error) from error
+            raise self._read_error(event, stored_version, error) from error
 
     def check(self, event: NewEvent, given: Any) -> None:
-        """Raise InvalidEvent if the event would not become an object of the class, or one with
-        other content than `given`, the object that it was created from.
+        """Raise InvalidEvent unless the event decodes to the content of `given`, its source.
+
+        Checking the class is not enough: only pydantic validates values, and not on assignment.
+        Plain data must only decode to an object of the class.
         """
         if given.__class__ is not self.cls:  # plain data, maybe of an older version
             try:
                 self.body(recorded(event, _UNSTORED, "", 0, 0, 0))
             except InvalidEvent as error:
-                raise self._unfit(event, error.__cause__ or error) from error.__cause__
+                raise self._mismatch_error(event, error.__cause__ or error) from error.__cause__
             return
         try:
-            back = self._decode(event.data)
+            decoded = self._decode(event.data)
         except Exception as error:  # validators of the user may raise anything
-            raise self._unfit(event, error) from error
-        found = difference(back, given)
+            raise self._mismatch_error(event, error) from error
+        mismatch = difference(decoded, given)
         # the object of a NewEvent may have changed since; the event has its earlier content
-        if found and encoding.encode_data(given, None)[0] == event.data:
-            raise self._refused(event, found.reason, found.advice)
+        if mismatch and encoding.encode_data(given, None)[0] == event.data:
+            raise self._append_error(event, mismatch.reason, mismatch.advice)
 
-    def _unfit(self, event: NewEvent, error: BaseException) -> InvalidEvent:
+    def _mismatch_error(self, event: NewEvent, error: BaseException) -> InvalidEvent:
         reason = f"{type(error).__name__}: {error}"
-        return self._refused(event, reason, "set every field to a value of its annotated type")
+        return self._append_error(event, reason, "set every field to a value of its annotated type")
 
-    def _refused(self, event: NewEvent, reason: str, advice: str) -> InvalidEvent:
+    def _append_error(self, event: NewEvent, reason: str, advice: str) -> InvalidEvent:
         return InvalidEvent(
             f"the event {event.type!r} would not be read back as the same {name_of(self.cls)} of "
             f"version {self.version} ({reason}); nothing was stored: {advice}",
@@ -120,56 +124,56 @@ class Codec:
             schema_version=self.version,
         )
 
-    def _stored(self, event: RecordedEvent, metadata: bytes) -> int:
+    def _read_version(self, event: RecordedEvent, metadata: bytes) -> int:
         try:
-            stored = version_in(metadata) or 1
+            version = version_in(metadata) or 1
         except InvalidEvent as error:
-            raise self._unreadable(event, None, error) from error
-        if stored > self.version:
-            raise _invalid(
+            raise self._read_error(event, None, error) from error
+        if version > self.version:
+            raise _invalid_event(
                 event,
-                stored,
-                f"{_where(event)} has schema_version {stored}, and {name_of(self.cls)} is "
+                version,
+                f"{_describe(event)} has schema_version {version}, and {name_of(self.cls)} is "
                 f"registered at version {self.version}: newer code wrote it; read it with that "
                 "code, or register the newer class. The event's data is in event.data",
             )
-        return stored
+        return version
 
-    def _upcasted(self, data: bytes, stored: int) -> bytes:
-        """Upcast the data and encode it again, so that decoding treats both alike."""
+    def _upcast(self, data: bytes, stored_version: int) -> bytes:
+        """Upcast the data and encode it again, so that old and current data are decoded alike."""
         numbers = Numbers()
         document: Any = numbers.decode(data)
         if not isinstance(document, dict):
             raise TypeError(f"upcasters take a JSON object, not a {type(document).__name__}")
-        for upcaster in self._chain[stored - 1 :]:
+        for upcaster in self._chain[stored_version - 1 :]:
             document = upcaster(document)  # pyright: ignore[reportUnknownArgumentType]
             if not isinstance(document, dict):
-                what = type(document).__name__
-                raise TypeError(f"upcaster {called(upcaster)} returned a {what}, not a dict")
+                type_name = type(document).__name__
+                raise TypeError(f"upcaster {called(upcaster)} returned a {type_name}, not a dict")
         return numbers.encode(document, "the result of the upcasters")
 
-    def _unreadable(
-        self, event: RecordedEvent, stored: int | None, error: Exception
+    def _read_error(
+        self, event: RecordedEvent, stored_version: int | None, error: Exception
     ) -> InvalidEvent:
         reason = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
-        version = "" if stored is None else f" with schema_version {stored}"
-        return _invalid(
+        version = "" if stored_version is None else f" with schema_version {stored_version}"
+        return _invalid_event(
             event,
-            stored,
-            f"{_where(event)}{version} cannot be decoded as a {name_of(self.cls)} of version "
+            stored_version,
+            f"{_describe(event)}{version} cannot be decoded as a {name_of(self.cls)} of version "
             f"{self.version}: {reason}. Correct the class or its upcasters; the stored data is in "
             "event.data, and event.json() decodes it without the class",
         )
 
 
-def _where(event: RecordedEvent) -> str:
+def _describe(event: RecordedEvent) -> str:
     return (
         f"event {event.type!r} at position {event.position} of store {event.store!r} (stream "
         f"{event.stream!r}, version {event.version})"
     )
 
 
-def _invalid(event: RecordedEvent, stored: int | None, message: str) -> InvalidEvent:
+def _invalid_event(event: RecordedEvent, stored_version: int | None, message: str) -> InvalidEvent:
     return InvalidEvent(
         message,
         store=event.store,
@@ -177,12 +181,12 @@ def _invalid(event: RecordedEvent, stored: int | None, message: str) -> InvalidE
         version=event.version,
         position=event.position,
         type=event.type,
-        schema_version=stored,
+        schema_version=stored_version,
     )
 
 
-def _pydantic(cls: Any) -> Callable[[bytes], Any]:
-    """A decoder that uses pydantic."""
+def _pydantic_decoder(cls: Any) -> Callable[[bytes], Any]:
+    """Return a decoder that uses pydantic."""
     if cls.model_config.get("extra") == "forbid" and cls.model_computed_fields:
         computed = ", ".join(cls.model_computed_fields)
         raise NoCodec(
@@ -204,7 +208,7 @@ def _pydantic(cls: Any) -> Callable[[bytes], Any]:
     return reader(cls)
 
 
-def _msgspec(cls: type) -> Callable[[bytes], Any]:
+def _msgspec_decoder(cls: type) -> Callable[[bytes], Any]:
     try:
         msgspec.json.schema(cls, schema_hook=_schema_of_foreign)
         return msgspec.json.Decoder(cls, dec_hook=encoding.decode_hook).decode

@@ -1,8 +1,8 @@
-"""Whether the object that would be read has the content of the appended one.
+"""Checks that an appended object would be read back with the same content.
 
-A field is read back with its annotated type, whatever was given: a list for a tuple, a UUID for its
-text. In a field for `Any`, values have the types of JSON: text for a datetime. This counts as the
-same content. Invariant: a part that would be lost or changed is always reported.
+A field is read back with its annotated type: a tuple may return as a list, and text as a UUID. A
+field of type `Any` returns JSON types, such as text for a datetime. Both count as the same content.
+Invariant: a part that would be lost or changed is always reported.
 """
 
 from collections import Counter
@@ -32,94 +32,94 @@ class Difference(NamedTuple):
 
 
 def difference(back: Any, given: Any) -> Difference | None:
-    """The first part that would be lost or changed; None: the content is the same."""
-    if _equal(back, given) or _encoded_alike(back, given):
+    """Return the first part that would be lost or changed, or None if the content is the same."""
+    if _equal(back, given) or _has_same_encoding(back, given):
         return None
     return _difference(back, given, ())
 
 
-def _equal(back: Any, given: Any) -> bool:
+def _equal(decoded: Any, original: Any) -> bool:
     try:
-        return bool(back == given)
+        return bool(decoded == original)
     except Exception:  # noqa: BLE001  (the user's __eq__, or arrays)
         return False
 
 
-def _encoded_alike(back: Any, given: Any) -> bool:
-    """Whether both are encoded alike. This is the fast path and decides most cases."""
-    cls = cast("Any", type(back))
+def _has_same_encoding(decoded: Any, original: Any) -> bool:
+    """Return True if both are encoded alike. This is the fast path and decides most cases."""
+    cls = cast("Any", type(decoded))
     try:
         if _kind(cls) == "pydantic":  # a field that its serializers omit is omitted on purpose
-            if not shows_classes(cls) or dumped_whole(back) != dumped_whole(given):
+            if not shows_classes(cls) or dumped_whole(decoded) != dumped_whole(original):
                 return False
-            return not has_dataclasses(cls) or _dataclasses(back) == _dataclasses(given)
+            return not has_dataclasses(cls) or _class_counts(decoded) == _class_counts(original)
         # unlike JSON, msgpack distinguishes bytes from text
-        one, other = (
-            _packer.encode(with_omitted_fields(back)),
-            _packer.encode(with_omitted_fields(given)),
+        left, right = (
+            _packer.encode(with_omitted_fields(decoded)),
+            _packer.encode(with_omitted_fields(original)),
         )
     except (TypeError, ValueError, OverflowError, RecursionError):
         return False
-    return one == other or _unpacker.decode(one) == _unpacker.decode(other)
+    return left == right or _unpacker.decode(left) == _unpacker.decode(right)
 
 
-def _dataclasses(value: Any) -> Counter[type]:
-    """The classes of nested dataclasses. pydantic encodes them by their annotated classes."""
+def _class_counts(value: Any) -> Counter[type]:
+    """Count nested dataclasses by class, because pydantic encodes them as their annotated class."""
     cls = cast("Any", type(value))
-    found = Counter[type]([cls] if _kind(cls) == "dataclass" else [])
+    counts = Counter[type]([cls] if _kind(cls) == "dataclass" else [])
     if _kind(cls) or isinstance(value, (Mapping, list, tuple, AbstractSet)):
         for part in (_parts(value, unordered=False) or {}).values():
-            found.update(_dataclasses(part))
-    return found
+            counts.update(_class_counts(part))
+    return counts
 
 
 _packer = msgspec.msgpack.Encoder()
 _unpacker = msgspec.msgpack.Decoder()
 
 
-def _difference(back: Any, given: Any, where: Path) -> Difference | None:
-    if _equal(back, given):
+def _difference(decoded: Any, original: Any, path: Path) -> Difference | None:
+    if _equal(decoded, original):
         return None
-    new, old = cast("Any", type(back)), cast("Any", type(given))
+    new, old = cast("Any", type(decoded)), cast("Any", type(original))
     kinds = {_kind(new), _kind(old)}
     if len(kinds) == 2 and kinds & {None, "pydantic"}:  # one is a dictionary, or encoded as one
-        return _difference(_document(back), _document(given), where)
+        return _difference(_to_document(decoded), _to_document(original), path)
     unordered = issubclass(new, AbstractSet) or issubclass(old, AbstractSet)
-    inside, parts = _parts(back, unordered), _parts(given, unordered)
-    if inside is None or parts is None:
-        if _alike(back, given):
+    new_parts, old_parts = _parts(decoded, unordered), _parts(original, unordered)
+    if new_parts is None or old_parts is None:
+        if _is_same_scalar(decoded, original):
             return None
     elif new is old or _kind(new) is None or issubclass(old, new) or issubclass(new, old):
-        return _inside(inside, parts, where, given)
-    return _changed(back, given, where)
+        return _compare_parts(new_parts, old_parts, path, original)
+    return _describe_change(decoded, original, path)
 
 
-def _inside(
-    back: Mapping[Any, Any], given: Mapping[Any, Any], where: Path, owner: object
+def _compare_parts(
+    decoded: Mapping[Any, Any], original: Mapping[Any, Any], path: Path, owner: object
 ) -> Difference | None:
-    for name, value in given.items():
-        if name not in back:
+    for name, value in original.items():
+        if name not in decoded:
             kind = f"{type(owner).__name__} or another type that has it"
             return Difference(
-                f"{_spelled((*where, name))} would be lost",
-                f"annotate {_spelled(where)} with {kind}, or leave it out",
+                f"{_format_path((*path, name))} would be lost",
+                f"annotate {_format_path(path)} with {kind}, or leave it out",
             )
-        if found := _difference(back[name], value, (*where, name)):
-            return found
-    if isinstance(owner, (list, tuple)) and len(back) > len(given):
-        return _changed(list(back.values()), cast("object", owner), where)
+        if mismatch := _difference(decoded[name], value, (*path, name)):
+            return mismatch
+    if isinstance(owner, (list, tuple)) and len(decoded) > len(original):
+        return _describe_change(list(decoded.values()), cast("object", owner), path)
     return None
 
 
-def _changed(back: object, given: object, where: Path) -> Difference:
-    field = _spelled(where)
-    reason = f"{field} would be {_shown(back)} instead of {_shown(given)}"
-    new, old = type(back).__name__, type(given).__name__
-    if isinstance(given, datetime) and (given.utcoffset() or _MINUTE) % _MINUTE:
+def _describe_change(decoded: object, original: object, path: Path) -> Difference:
+    field = _format_path(path)
+    reason = f"{field} would be {_format_value(decoded)} instead of {_format_value(original)}"
+    new, old = type(decoded).__name__, type(original).__name__
+    if isinstance(original, datetime) and (original.utcoffset() or _MINUTE) % _MINUTE:
         advice = f"give {field} in UTC, because JSON has time zones of whole minutes only"
     elif new == old:
         advice = f"make the class keep {field} unchanged when an object is created again"
-    elif _kind(type(back)) and _kind(type(given)):
+    elif _kind(type(decoded)) and _kind(type(original)):
         advice = f"annotate {field} with {old}; among several classes, give each a discriminator"
     else:
         advice = f"annotate {field} with {old}, or give it a value of type {new}"
@@ -129,88 +129,101 @@ def _changed(back: object, given: object, where: Path) -> Difference:
 _MINUTE = timedelta(minutes=1)
 
 
-def _spelled(where: Path) -> str:
-    parts = (f"[{part}]" if isinstance(part, int) else f".{part}" for part in where)
+def _format_path(path: Path) -> str:
+    parts = (f"[{part}]" if isinstance(part, int) else f".{part}" for part in path)
     return "".join(parts).lstrip(".") or "it"
 
 
-def _alike(back: Any, given: Any) -> bool:
-    """Whether two scalars that are unequal in Python are the same as text, number or time.
+def _is_same_scalar(decoded: Any, original: Any) -> bool:
+    """Return True if two scalars that are unequal in Python are the same as text, number or time.
 
     Bytes match only their own text (pydantic). Otherwise they would be stored as base64, which no
     user expects.
     """
-    if back != back and given != given:  # NaN
+    if decoded != decoded and original != original:  # NaN
         return True
-    if isinstance(back, datetime) and isinstance(given, datetime) and back.tzinfo and given.tzinfo:
+    if (
+        isinstance(decoded, datetime)
+        and isinstance(original, datetime)
+        and decoded.tzinfo
+        and original.tzinfo
+    ):
         # in the repeated hour of a clock change, Python calls equal times unequal across zones
-        return back.astimezone(UTC) == given.astimezone(UTC)
-    if type(back) is type(given):
+        return decoded.astimezone(UTC) == original.astimezone(UTC)
+    if type(decoded) is type(original):
         return False
-    if isinstance(back, bytes) or isinstance(given, (bytes, bytearray)):
-        one, other = (v.encode() if isinstance(v, str) else v for v in (back, given))
-        return _equal(one, other)
-    for one, other in ((back, given), (given, back)):
-        if type(one) is date and isinstance(other, datetime):
-            return datetime.combine(one, time.min) == other.replace(tzinfo=None)
-    return str(back) == str(given) or _converts(given, back) or _converts(back, given)
+    if isinstance(decoded, bytes) or isinstance(original, (bytes, bytearray)):
+        left, right = (v.encode() if isinstance(v, str) else v for v in (decoded, original))
+        return _equal(left, right)
+    for left, right in ((decoded, original), (original, decoded)):
+        if type(left) is date and isinstance(right, datetime):
+            return datetime.combine(left, time.min) == right.replace(tzinfo=None)
+    return (
+        str(decoded) == str(original)
+        or _converts_to(original, decoded)
+        or _converts_to(decoded, original)
+    )
 
 
-def _converts(value: Any, other: Any) -> bool:
+def _converts_to(value: Any, other: Any) -> bool:
     if other is None:
         return False
     try:
-        found = msgspec.convert(value, cast("Any", type(other)), strict=False)
+        converted = msgspec.convert(value, cast("Any", type(other)), strict=False)
     except (TypeError, ValueError):
         return False
-    return _equal(found, other) or (type(found) is datetime and _alike(found, other))
+    return _equal(converted, other) or (
+        type(converted) is datetime and _is_same_scalar(converted, other)
+    )
 
 
-def _document(value: Any) -> Any:
+def _to_document(value: Any) -> Any:
     return encoding.decode_json(encoding.encode(value, "data"), "data")
 
 
 def _parts(value: Any, unordered: bool) -> Mapping[Any, Any] | None:  # noqa: FBT001
-    """The parts of a value: members of a container, fields of an object; None for a scalar."""
+    """Return the members of a container or the fields of an object, or None for a scalar."""
     if isinstance(value, Mapping):
         items = cast("Mapping[Any, Any]", value)
-        named = {_name(key): part for key, part in items.items()}
-        return named if len(named) == len(items) else items  # several keys have one form in JSON
+        by_name = {_json_key(key): part for key, part in items.items()}
+        return by_name if len(by_name) == len(items) else items  # keys can collide in JSON
     if isinstance(value, (list, tuple, AbstractSet)):
         members = cast("list[Any]", value)
-        return {_name(part): part for part in members} if unordered else dict(enumerate(members))
+        return (
+            {_json_key(part): part for part in members} if unordered else dict(enumerate(members))
+        )
     cls = cast("Any", type(value))
     if _kind(cls) is None:
         return None if isinstance(value, Enum) else getattr(value, "__dict__", None)
-    found = {name: getattr(value, name) for name in _compared(cls) if hasattr(value, name)}
-    more = getattr(value, "__pydantic_extra__", None) if _kind(cls) == "pydantic" else None
-    for name in fields_of(cls)[1] & found.keys():
-        if name.startswith("_") and not is_encodable(found[name]):
-            del found[name]
-    return found | more if more else found
+    fields = {name: getattr(value, name) for name in _compared_fields(cls) if hasattr(value, name)}
+    extra = getattr(value, "__pydantic_extra__", None) if _kind(cls) == "pydantic" else None
+    for name in fields_of(cls)[1] & fields.keys():
+        if name.startswith("_") and not is_encodable(fields[name]):
+            del fields[name]
+    return fields | extra if extra else fields
 
 
 _kind = lru_cache(maxsize=4096)(kind_of)
 
 
 @lru_cache(maxsize=4096)
-def _compared(cls: Any) -> tuple[str, ...]:
-    """The fields that count in a comparison: all except those that the class excludes."""
+def _compared_fields(cls: Any) -> tuple[str, ...]:
+    """Return the fields that count in a comparison: all except those that the class excludes."""
     if kind_of(cls) == "pydantic":  # private attributes are not fields
         return tuple(name for name, field in cls.model_fields.items() if not field.exclude)
-    known: Mapping[str, Any] = getattr(cls, "__dataclass_fields__", {})
-    without = {name for name, field in known.items() if not field.compare}
-    without |= {field.name for field in getattr(cls, "__attrs_attrs__", ()) if not field.eq}
-    return tuple(name for name in fields_of(cls)[0] if name not in without)
+    fields: Mapping[str, Any] = getattr(cls, "__dataclass_fields__", {})
+    excluded = {name for name, field in fields.items() if not field.compare}
+    excluded |= {field.name for field in getattr(cls, "__attrs_attrs__", ()) if not field.eq}
+    return tuple(name for name in fields_of(cls)[0] if name not in excluded)
 
 
-def _name(key: Any) -> str:
-    """The form of a key in JSON."""
+def _json_key(key: Any) -> str:
+    """Return the form of a key in JSON."""
     try:
         return str(msgspec.to_builtins(key))
     except (TypeError, ValueError):
         return str(key)
 
 
-def _shown(value: object) -> str:
+def _format_value(value: object) -> str:
     return f"{value!r:.80}"

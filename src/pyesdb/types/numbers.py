@@ -14,35 +14,37 @@ _SCALARS = (str, int, type(None), msgspec.Raw)
 
 
 class Numbers:
-    """Decodes one document, and encodes what was made of it."""
+    """Decodes one document, and encodes the upcasters' result."""
 
     def __init__(self) -> None:
-        self._stored: dict[int, tuple[float, str]] = {}
-        """By id, the floats that would be written differently; each is kept so its id stays."""
+        self._originals: dict[int, tuple[float, str]] = {}
+        """The floats whose text would change, by id. The reference keeps the id from reuse."""
 
     def decode(self, data: bytes) -> Any:
-        """The document, with floats. Raises msgspec.DecodeError."""
-        return msgspec.json.Decoder(float_hook=self._float).decode(data)
+        """Decode the document, with plain floats. Raises msgspec.DecodeError."""
+        return msgspec.json.Decoder(float_hook=self._parse_float).decode(data)
 
     def encode(self, document: Any, what: str) -> bytes:
         """Encode a document, with the stored digits of its floats. Raises InvalidEvent."""
-        return encoding.encode(self._restored(document, what) if self._stored else document, what)
+        return encoding.encode(
+            self._restore_digits(document, what) if self._originals else document, what
+        )
 
-    def _float(self, text: str) -> float:
+    def _parse_float(self, text: str) -> float:
         number = float(text)
         if repr(number) != text:
-            self._stored[id(number)] = number, text
+            self._originals[id(number)] = number, text
         return number
 
-    def _restored(self, value: Any, what: str) -> Any:
+    def _restore_digits(self, value: Any, what: str) -> Any:
         if isinstance(value, float):
-            stored = self._stored.get(id(value))
+            stored = self._originals.get(id(value))
             return value if stored is None else msgspec.Raw(stored[1])
         if isinstance(value, _SCALARS):
             return value
         if isinstance(value, dict):
             pairs = cast("dict[Any, Any]", value).items()
-            return {key: self._restored(part, what) for key, part in pairs}
+            return {key: self._restore_digits(part, what) for key, part in pairs}
         if isinstance(value, (list, tuple)):
-            return [self._restored(part, what) for part in cast("list[Any]", value)]
-        return self._restored(encoding.to_builtins(value, what), what)
+            return [self._restore_digits(part, what) for part in cast("list[Any]", value)]
+        return self._restore_digits(encoding.to_builtins(value, what), what)

@@ -1,7 +1,7 @@
 """`EventTypes`: the class and version of each event type, and the upcasters of old versions.
 
-Invariant: a mistake in the registration is reported before any event is read, not only when an old
-event is. `resolve` reports all mistakes at once.
+Invariant: a mistake in the registration is reported before any event is read, even if it affects
+only old events. `resolve` reports all mistakes at once.
 """
 
 import pickle
@@ -62,7 +62,7 @@ class EventTypes:
         check_type(name)
         check_int(from_version, "from_version", least=1)
 
-        def registered(function: F) -> F:
+        def register(function: F) -> F:
             if not callable(function):
                 raise RequestError(f"an upcaster must be a function, not {function!r:.60}")
             with self._lock:
@@ -71,7 +71,7 @@ class EventTypes:
                 self._resolved = None
             return function
 
-        return registered
+        return register
 
     def __repr__(self) -> str:
         return f"<EventTypes {', '.join(sorted({name for name, _, _ in self._classes}))}>"
@@ -97,11 +97,11 @@ def resolve(types: object) -> Resolved:
     if not isinstance(types, EventTypes):
         raise RequestError(f"types must be an EventTypes, not {type(types).__name__}")
     with types._lock:  # pyright: ignore[reportPrivateUsage]
-        found = types._resolved  # pyright: ignore[reportPrivateUsage]
-        if found is None:
-            found = _Resolving(types).resolved()
-            types._resolved = found  # pyright: ignore[reportPrivateUsage]
-        return found
+        resolved = types._resolved  # pyright: ignore[reportPrivateUsage]
+        if resolved is None:
+            resolved = _Resolving(types).resolved()
+            types._resolved = resolved  # pyright: ignore[reportPrivateUsage]
+        return resolved
 
 
 class Carried:
@@ -110,9 +110,7 @@ class Carried:
     So an event can always be unpickled. Where its classes do not exist, only its body fails.
     """
 
-    __module__ = (
-        "pyesdb.types.carried"  # the name in pickles, also in those that older releases read
-    )
+    __module__ = "pyesdb.types.carried"  # pickles use this name, and older releases must find it
 
     def __init__(self, pickled: bytes, problem: str) -> None:
         self._pickled = pickled
@@ -126,7 +124,7 @@ class Carried:
                 f"({self._problem})"
             )
         try:
-            return _types_of(self._pickled)
+            return _unpickle_types(self._pickled)
         except RequestError:
             raise
         except Exception as error:  # importing the classes may raise anything
@@ -136,11 +134,11 @@ class Carried:
             ) from error
 
     def body(self, event: RecordedEvent) -> Any:
-        """The event as an object of its registered class. Raises RequestError without its types."""
+        """Decode the event as its registered class. Raises RequestError without the types."""
         return self._types().body(event)
 
     def view(self, event: RecordedEvent) -> Any:
-        """The body, or the event itself if its type is not registered."""
+        """Return the body, or the event itself if its type is not registered."""
         return self._types().view(event)
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -148,12 +146,12 @@ class Carried:
 
 
 @lru_cache(maxsize=64)
-def _types_of(pickled: bytes) -> Any:
+def _unpickle_types(pickled: bytes) -> Any:
     return resolve(restored(*pickle.loads(pickled)))
 
 
-def _carried(source: object) -> Carried:
-    """What stands for types in a pickled event; `source`: the arguments of `restored`."""
+def _pickle_types(source: object) -> Carried:
+    """Build the `Carried` for a pickled event. `source` holds the arguments of `restored`."""
     try:
         return Carried(pickle.dumps(source), "")
     except Exception as error:  # noqa: BLE001  (pickle may raise anything)
@@ -171,18 +169,20 @@ class _Resolving:
         self._problems: list[str] = []
 
     def resolved(self) -> Resolved:
-        for name, found in self._classes.items():
-            if len(found) > 1:
-                which = ", ".join(f"{name_of(cls)} at version {n}" for cls, n in found)
-                again = len({name_of(cls) for cls, _ in found}) < len(found)
+        for name, entries in self._classes.items():
+            if len(entries) > 1:
+                listing = ", ".join(f"{name_of(cls)} at version {n}" for cls, n in entries)
+                is_redefined = len({name_of(cls) for cls, _ in entries}) < len(entries)
                 advice = (
-                    "create a new EventTypes wherever the event class is redefined" if again else ""
+                    "create a new EventTypes wherever the event class is redefined"
+                    if is_redefined
+                    else ""
                 )
                 self._problem(
-                    f"event type {name!r} is registered more than once ({which}): "
+                    f"event type {name!r} is registered more than once ({listing}): "
                     f"{advice or 'keep one'}"
                 )
-        chains = self._chains({name: found[-1][1] for name, found in self._classes.items()})
+        chains = self._chains({name: entries[-1][1] for name, entries in self._classes.items()})
         codecs: list[Codec] = []
         for name, ((cls, version), *_) in self._classes.items():
             try:
@@ -191,32 +191,32 @@ class _Resolving:
                 self._problem(f"event type {name!r}: {error}")
         if self._problems:
             count = len(self._problems)
-            what = "a problem" if count == 1 else f"{count} problems"
-            raise RequestError(f"these EventTypes have {what}: {'; '.join(self._problems)}")
-        return Resolved(codecs, partial(_carried, self._types.__reduce__()[1]))
+            summary = "a problem" if count == 1 else f"{count} problems"
+            raise RequestError(f"these EventTypes have {summary}: {'; '.join(self._problems)}")
+        return Resolved(codecs, partial(_pickle_types, self._types.__reduce__()[1]))
 
     def _problem(self, text: str) -> None:
         self._problems.append(text)
 
     def _chains(self, versions: dict[str, int]) -> dict[str, tuple[Upcaster, ...]]:
-        """The upcasters of each event type, from version 1 on."""
+        """Return the upcasters of each event type, from version 1 on."""
         from difflib import get_close_matches
 
         chains: dict[str, dict[int, Upcaster]] = {name: {} for name in versions}
         for name, start, function in self._types._upcasters:  # pyright: ignore[reportPrivateUsage]
-            where = f"upcaster {called(function)} of {name!r} from version {start}"
+            label = f"upcaster {called(function)} of {name!r} from version {start}"
             if name not in versions:
-                near = get_close_matches(name, versions, 1)
-                hint = f" (did you mean {near[0]!r}?)" if near else ""
-                self._problem(f"{where}: no class is registered for {name!r}{hint}")
+                matches = get_close_matches(name, versions, 1)
+                hint = f" (did you mean {matches[0]!r}?)" if matches else ""
+                self._problem(f"{label}: no class is registered for {name!r}{hint}")
             elif start >= versions[name]:
                 self._problem(
-                    f"{where} leads beyond version {versions[name]}, which is registered: "
+                    f"{label} leads beyond version {versions[name]}, which is registered: "
                     f"register the class at version {start + 1}"
                 )
             elif start in chains[name]:
                 self._problem(
-                    f"{where}: {called(chains[name][start])} converts the same version: keep only "
+                    f"{label}: {called(chains[name][start])} converts the same version: keep only "
                     "one of the two upcasters"
                 )
             else:

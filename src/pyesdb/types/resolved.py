@@ -27,17 +27,17 @@ class Resolved:
     # -- reading
 
     def body(self, event: RecordedEvent) -> Any:
-        """The event as an object of its registered class, None if there is none."""
+        """Decode the event as its registered class. Return None if its type is not registered."""
         codec = self._by_name.get(event.type)
         return None if codec is None else codec.body(event)
 
     def view(self, event: RecordedEvent) -> Any:
-        """The body, or the event itself if its type is not registered."""
+        """Return the body, or the event itself if its type is not registered."""
         codec = self._by_name.get(event.type)
         return event if codec is None else codec.body(event)
 
     def shapes(self, *, code: bool) -> dict[str, str]:
-        """A digest for each registered type; see `Codec.shape`. `code`: with code of upcasters."""
+        """Return a digest of each type. With `code`, it also covers the code of the upcasters."""
         if code not in self._shapes:
             self._shapes[code] = {n: codec.shape(code=code) for n, codec in self._by_name.items()}
         return self._shapes[code]
@@ -47,40 +47,45 @@ class Resolved:
     def new_events(
         self, events: object, stream: object, command_id: object, earlier: int = 0
     ) -> list[NewEvent]:
-        """New events from one object or an iterable of them: NewEvents and registered objects.
+        """Convert one item or an iterable of NewEvents and registered objects to NewEvents.
 
         Raises InvalidEvent if anything would be lost or changed when the event is read. With a
         command id, ids of objects are derived from it, so that a repeated call has equal content.
         `earlier` is the number of events before these that the call has for the same stream.
         """
-        found = [events] if isinstance(events, NewEvent) else listed(events)
-        return [self._new(item, stream, command_id, n) for n, item in enumerate(found, earlier)]
+        items = [events] if isinstance(events, NewEvent) else listed(events)
+        return [
+            self._new_event(item, stream, command_id, n) for n, item in enumerate(items, earlier)
+        ]
 
-    def _new(self, item: object, stream: object, command_id: object, number: int) -> NewEvent:
+    def _new_event(self, item: object, stream: object, command_id: object, number: int) -> NewEvent:
         if isinstance(item, NewEvent):
             codec = self._by_name.get(item.type)
             if codec is None:
                 return item
-            event = self._versioned(item, codec)
+            event = self._with_version(item, codec)
             codec.check(event, made_of(event))
             return event
         codec = self._by_class.get(type(item))
         if codec is None:
-            raise self._unregistered(item)
+            raise self._unregistered_error(item)
         id_ = derived_id(command_id, stream, number) if isinstance(command_id, UUID) else None
         event = with_metadata(NewEvent(codec.name, item, id=id_), codec.stamp)
         codec.check(event, item)
         return event
 
-    def _versioned(self, event: NewEvent, codec: Codec) -> NewEvent:
-        """Add the version to an event of a registered type. Raises InvalidEvent if unclear."""
+    def _with_version(self, event: NewEvent, codec: Codec) -> NewEvent:
+        """Add the version to an event of a registered type. Raises InvalidEvent if unclear.
+
+        Past version 1, plain data must state its version. A guessed version could fail years later.
+        """
         metadata = raw_metadata(event)
         stated = version_in(metadata)
-        given = made_of(event)
-        cls: Any = None if given is None else given.__class__
+        source = made_of(event)
+        cls: Any = None if source is None else source.__class__
         if cls is codec.cls:
             if stated is None:
-                return with_metadata(event, _stamped(metadata, codec))
+                return with_metadata(event, _add_version(metadata, codec))
             if stated == codec.version:
                 return event
             raise InvalidEvent(
@@ -95,7 +100,7 @@ class Resolved:
                 "event type that is registered for its class"
             )
         if cls is not None and (base := self._base_of(cls)):
-            raise _only_its_base(cls, base)
+            raise _subclass_error(cls, base)
         if (stated or 1) > codec.version or (stated is None and codec.version > 1):
             raise InvalidEvent(
                 f"event type {event.type!r} is registered at version {codec.version}, but this "
@@ -106,19 +111,19 @@ class Resolved:
             )
         return event
 
-    def _unregistered(self, item: object) -> InvalidEvent:
+    def _unregistered_error(self, item: object) -> InvalidEvent:
         cls = type(item)
         if kind_of(cls) is None:
             return not_an_event(item)
         if base := self._base_of(cls):
-            return _only_its_base(cls, base)
+            return _subclass_error(cls, base)
         return InvalidEvent(
             f"{name_of(cls)} is not registered: add it to the EventTypes before you open the store "
             f"with them, or append NewEvent({cls.__name__!r}, data)"
         )
 
     def _base_of(self, cls: type) -> type | None:
-        """A registered base class of this class."""
+        """Return a registered base class of this class."""
         return next((base for base in cls.__mro__[1:] if base in self._by_class), None)
 
     # -- pickling and copying
@@ -136,21 +141,21 @@ class Resolved:
         return self
 
 
-def _only_its_base(cls: type, base: type) -> InvalidEvent:
+def _subclass_error(cls: type, base: type) -> InvalidEvent:
     return InvalidEvent(
         f"{name_of(cls)} is not registered, only its base {name_of(base)} is: the fields of the "
         "subclass would be lost when the event is read. Register the subclass too"
     )
 
 
-def _stamped(metadata: bytes, codec: Codec) -> bytes:
+def _add_version(metadata: bytes, codec: Codec) -> bytes:
     if not metadata:
         return codec.stamp
-    known = encoding.decode_exactly(metadata, "metadata")
-    return encoding.encode({**known, "schema_version": codec.version}, "metadata")
+    fields = encoding.decode_exactly(metadata, "metadata")
+    return encoding.encode({**fields, "schema_version": codec.version}, "metadata")
 
 
 def derived_id(command_id: UUID, stream: object, number: int) -> UUID:
-    """The id of an event from an object in a command. It has the time of the command id."""
+    """Derive an event's id from its command's id. Both ids have the same timestamp."""
     raw, version = command_id.bytes, 7 if command_id.version == 7 else 8
     return derived_uuid(raw[:6], raw, f"{number}/{stream}", version=version)
