@@ -1,4 +1,4 @@
-"""A clock that stops until a test moves it."""
+"""A clock that stands still until a test moves it."""
 
 from collections.abc import Generator
 from contextlib import contextmanager
@@ -11,10 +11,11 @@ START = datetime(2030, 1, 1, tzinfo=UTC)
 
 
 class FrozenClock:
-    """The time of every database of this process inside `frozen_clock`.
+    """The clock that every database of this process uses inside `frozen_clock`.
 
-    A store's `created` never decreases: if the clock is set back, new events have the last time
-    again. When it advances, the store's time follows at half speed until the clock has caught up.
+    A store's `created` never decreases: if the clock is set back, new events repeat the last time.
+    When the clock then advances, the store's time advances at half speed until the clock has caught
+    up.
     """
 
     def __init__(self, start: datetime) -> None:
@@ -26,15 +27,15 @@ class FrozenClock:
         return to_datetime(self._us)
 
     def set(self, moment: datetime) -> None:
-        """Set the clock to another time (aware)."""
+        """Set the clock to a timezone-aware datetime."""
         self._us = to_us(moment, "moment")
 
     def move(self, by: timedelta | None = None, **units: float) -> None:
-        """Move it by a timedelta, or by arguments of one: `move(hours=2)`."""
+        """Move the clock by a timedelta, or by a timedelta's arguments: `move(hours=2)`."""
         self._us += (timedelta(**units) if by is None else by) // timedelta(microseconds=1)
 
     def ns(self) -> int:
-        """Nanoseconds since 1970 UTC."""
+        """Return nanoseconds since 1970 UTC."""
         return self._us * 1000
 
     def __repr__(self) -> str:
@@ -45,13 +46,13 @@ class FrozenClock:
 def frozen_clock(start: datetime = START) -> Generator[FrozenClock]:
     """Stop the clock of every database of this process, at 2030-01-01 UTC or another time.
 
-    It determines `created`, `max_age`, the trash, `dedup_window`, the delays of `nack`, and
-    `ack_timeout`: an event that is due later is delivered again after the clock was moved there.
-    Default ids of events, and deadlines, use the machine's clocks.
+    The clock determines `created`, `max_age`, the trash, `dedup_window`, the delays of `nack`, and
+    `ack_timeout`. An event that is due later is redelivered once the clock is moved to that time.
+    Default event ids and deadlines use the machine's clocks.
     """
     clock = FrozenClock(start)
-    before = set_source(clock.ns)
+    previous_source = set_source(clock.ns)
     try:
         yield clock
     finally:
-        set_source(before)
+        set_source(previous_source)

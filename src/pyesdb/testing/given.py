@@ -26,11 +26,11 @@ E = TypeVar("E", bound=BaseException)
 
 
 def given(decider: Decider[S], *events: Any, types: EventTypes | None = None) -> "Given[S]":
-    """The state that a decider computes from events: objects, NewEvents, RecordedEvents.
+    """Fold events (objects, NewEvents or RecordedEvents) into a decider's state.
 
-    Its `evolve` gets objects unchanged, NewEvents as recorded, and RecordedEvents as in `handle` of
-    their store. With `types`, all events are treated as by a store that was opened with these
-    types, so events of old versions go through the upcasters.
+    `evolve` receives objects unchanged, NewEvents as if they were recorded, and RecordedEvents as
+    in their store's `handle`. With `types`, all events are treated as in a store that was opened
+    with these types, so events of old versions go through the upcasters.
     """
     resolved = None if types is None else resolve(types)
     origin = Origin("test", 1, resolved)
@@ -53,11 +53,11 @@ class Given(Generic[S]):
         self.state = state
 
     def when(self, decide: Callable[[S], Any]) -> "When":
-        """Call `decide(state)`, also a coroutine function. Its error is kept for later."""
+        """Call `decide(state)`, which may be async. Any error is kept for `then` or `raises`."""
         try:
             answer = decide(self.state)
             if isawaitable(answer) or isasyncgen(answer):
-                answer = _run(_awaited(answer))
+                answer = _run(_await_decision(answer))
             return When(listed_or_one(answer, NewEvent, Append), None)
         except Exception as error:  # noqa: BLE001  (`raises` and `then` handle it)
             return When([], error)
@@ -79,10 +79,13 @@ class When:
         __tracebackhide__ = True
         if self.raised is not None:
             raise self.raised
-        expected, decided = list(map(_form, events)), list(map(_form, self.decided))
+        expected, decided = (
+            list(map(_to_comparable, events)),
+            list(map(_to_comparable, self.decided)),
+        )
         if expected == decided:
             return
-        lines = ndiff(_shown(events), _shown(self.decided))
+        lines = ndiff(_to_lines(events), _to_lines(self.decided))
         raise AssertionError(
             "other events were decided (- expected, + decided):\n"
             + "\n".join(line.rstrip() for line in lines)
@@ -98,10 +101,10 @@ class When:
         __tracebackhide__ = True
         raised = self.raised
         if raised is None:
-            shown = "\n".join(_shown(self.decided)) or "nothing"
+            listing = "\n".join(_to_lines(self.decided)) or "nothing"
             _fail(
                 f"{error.__name__} was expected, but no error was raised; the decided events "
-                f"are:\n{shown}"
+                f"are:\n{listing}"
             )
         if not isinstance(raised, error):
             text = (
@@ -120,39 +123,39 @@ def _fail(text: str) -> NoReturn:
 
 
 def _run(answer: Coroutine[Any, Any, Any]) -> Any:
-    """Run a coroutine, also inside a running event loop."""
+    """Run a coroutine, even if the caller is inside a running event loop."""
     with ThreadPoolExecutor(1) as pool:
         return pool.submit(asyncio.run, answer).result()
 
 
-async def _awaited(answer: Any) -> Any:
+async def _await_decision(answer: Any) -> Any:
     return [item async for item in answer] if isasyncgen(answer) else await answer
 
 
-def _form(event: Any) -> Any:
-    """The compared values of an event."""
+def _to_comparable(event: Any) -> Any:
+    """Return the values by which an event is compared."""
     if isinstance(event, NewEvent):
         data = recorded(event, Origin("test", 1), "test", 0, 1, 0)
         content = data.json() if is_json(event.content_type) else event.data
         return NewEvent, event.type, content, event.metadata, event.tags, event.content_type
     if isinstance(event, Append):
-        return Append, event.stream, event.expected, list(map(_form, event.events))
+        return Append, event.stream, event.expected, list(map(_to_comparable, event.events))
     return event
 
 
-def _shown(events: Any) -> list[str]:
-    return [line for event in events for line in _text(event).splitlines()]
+def _to_lines(events: Any) -> list[str]:
+    return [line for event in events for line in _to_text(event).splitlines()]
 
 
-def _text(event: Any) -> str:
+def _to_text(event: Any) -> str:
     if isinstance(event, NewEvent):
-        data = _form(event)[2]
+        data = _to_comparable(event)[2]
         parts = [repr(event.type), pformat(data, width=90, sort_dicts=False)]
         parts += [f"metadata={event.metadata}"] if event.metadata else []
         parts += [f"tags={list(event.tags)}"] if event.tags else []
         return f"NewEvent({', '.join(parts)})"
     if isinstance(event, Append):
         expected = "" if event.expected is StreamState.ANY else f", expected={event.expected!r}"
-        inside = "\n".join(f"  {line}" for line in _shown(event.events))
-        return f"Append({event.stream!r}{expected}):\n{inside}"
+        body = "\n".join(f"  {line}" for line in _to_lines(event.events))
+        return f"Append({event.stream!r}{expected}):\n{body}"
     return pformat(event, width=90, sort_dicts=False)
