@@ -17,10 +17,10 @@ class PyesdbAggregateRecorder(PyesdbRecorder, AggregateRecorder):
     def insert_events(
         self, stored_events: Sequence[StoredEvent], **kwargs: Any
     ) -> Sequence[int] | None:
-        """Record events of any number of aggregates, all or nothing, durably.
+        """Record events of any number of aggregates, atomically and durably.
 
-        `tracking`: recorded in the same transaction. Raises IntegrityError if a version is taken
-        or the tracking position is not above the recorded one. Nothing is stored then.
+        `tracking` is recorded in the same transaction. Raises IntegrityError, and stores nothing,
+        if a version is taken or the tracking position is not above the recorded position.
         """
         self.streams.insert(stored_events, kwargs.get("tracking"))
         return None
@@ -35,5 +35,5 @@ class PyesdbAggregateRecorder(PyesdbRecorder, AggregateRecorder):
         desc: bool = False,
         limit: int | None = None,
     ) -> Sequence[StoredEvent]:
-        """Events of an aggregate with `gt` < version <= `lte`, in order of version."""
+        """Return events of an aggregate with `gt` < version <= `lte`, in order of version."""
         return self.streams.select(originator_id, gt=gt, lte=lte, desc=desc, limit=limit)

@@ -15,7 +15,7 @@ from pyesdb.eventsourcing.aggregates import PyesdbAggregateRecorder
 from pyesdb.eventsourcing.errors import translated
 
 
-def _topics(topics: Sequence[str]) -> Selector | None:
+def _topic_selector(topics: Sequence[str]) -> Selector | None:
     return select.event_type(*topics) if topics else None
 
 
@@ -37,25 +37,25 @@ class PyesdbApplicationRecorder(PyesdbAggregateRecorder, ApplicationRecorder):
         *,
         inclusive_of_start: bool = True,
     ) -> Sequence[Notification]:
-        """Notifications from `start` to `stop`, both included, or after `start`."""
+        """Return the notifications from `start` (see `inclusive_of_start`) to `stop` inclusive."""
         after = 0 if start is None else max(0, start - 1 if inclusive_of_start else start)
-        found = self.store.read_all(
+        events = self.store.read_all(
             after=after,
             before=None if stop is None else max(0, stop + 1),
-            select=_topics(topics),
+            select=_topic_selector(topics),
             limit=limit,
         )
-        return [self.streams.notification(event) for event in found]
+        return [self.streams.notification(event) for event in events]
 
     @translated
     def max_notification_id(self) -> int | None:
-        """The last position, or None if there is no event."""
+        """Return the last position, or None if there is no event."""
         last = self.store.read_all(backwards=True, limit=1).first()
         return None if last is None else last.position
 
     @translated
     def subscribe(self, gt: int | None = None, topics: Sequence[str] = ()) -> "PyesdbSubscription":
-        """Notifications after `gt`, stored and new ones."""
+        """Subscribe to the stored and the new notifications after `gt`."""
         return PyesdbSubscription(self, gt, topics)
 
 
@@ -72,9 +72,9 @@ class PyesdbSubscription(Subscription[PyesdbApplicationRecorder]):
         topics: Sequence[str] = (),
     ) -> None:
         super().__init__(recorder=recorder, gt=gt, topics=topics)
-        self._follower = recorder.store.follow(_topics(topics), after=max(0, gt or 0))
+        self._follower = recorder.store.follow(_topic_selector(topics), after=max(0, gt or 0))
         self._stopped = False
-        self._held: RecordedEvent | None = None
+        self._pending_event: RecordedEvent | None = None
         """An event that the follower returned, but that could not become a notification."""
 
     def stop(self) -> None:
@@ -89,8 +89,8 @@ class PyesdbSubscription(Subscription[PyesdbApplicationRecorder]):
 
         A DataError repeats at each call until the subscription is stopped: no event is skipped.
         """
-        if self._held is None or self._stopped:
-            self._held = next(self._follower)
-        notification = self._recorder.streams.notification(self._held)
-        self._held = None
+        if self._pending_event is None or self._stopped:
+            self._pending_event = next(self._follower)
+        notification = self._recorder.streams.notification(self._pending_event)
+        self._pending_event = None
         return notification

@@ -16,16 +16,16 @@ from pyesdb.eventsourcing.errors import translated
 from pyesdb.eventsourcing.streams import OriginatorIdType, Streams
 
 MAIN = ("events", "snapshots")
-"""Purposes of recorders that use the application's own store. Any other has a separate one."""
+"""The purposes whose recorders use the application's own store."""
 
-_OWNER = "eventsourcing:"
-_WORDS = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
+_OWNER_PREFIX = "eventsourcing:"
+_WORD_BOUNDARY = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
 _ID_MAX = 63
 
 
 def store_id_of(name: str) -> str:
-    """The store id for an application name: `BankAccounts` becomes `bank-accounts`."""
-    text = _WORDS.sub("-", name)
+    """Return the store id for an application name: `BankAccounts` becomes `bank-accounts`."""
+    text = _WORD_BOUNDARY.sub("-", name)
     text = re.sub(r"[^a-z0-9_-]+", "-", text.lower()).strip("-_")
     if not text[:1].isalpha():
         text = f"app-{text}".rstrip("-")
@@ -35,13 +35,15 @@ def store_id_of(name: str) -> str:
 
 
 class PyesdbDatastore:
-    """An open database and the store of one application in it, as recorders need it.
+    """An open database, and the store in which one application's recorders work.
 
-    `store_id` None: the store for the application's name, or without a name the database's default
-    store; that store must not belong to another application. An explicit store id is used without
-    this check. `create` False: the store must exist. `originator_id_type` "text": ids of aggregates
-    are any names; "uuid": UUIDs. Other options are those of `pyesdb.open`.
-    Without `close()` it is closed when it is garbage collected, or when the interpreter ends.
+    If `store_id` is None, the id is derived from the application's name, and that store must not
+    belong to another application. Without a name, the default store is used. An explicit store id
+    is not checked. If `create` is False, the store must exist. With `originator_id_type` "uuid",
+    aggregate ids are UUIDs; with "text", they are any names. Other options go to `pyesdb.open`.
+
+    The library does not always call `close()`: a projection runner drops the factory of its view.
+    So the datastore also closes when it is garbage collected, or when the interpreter exits.
     """
 
     @translated
@@ -73,11 +75,11 @@ class PyesdbDatastore:
 
     @translated
     def streams(self, purpose: str = "events") -> Streams:
-        """The streams of the application's store, or of a separate store for other purposes."""
+        """Return the streams for a purpose. A purpose outside `MAIN` has a separate store."""
         if purpose in MAIN:
             return self._streams
-        beside = store_id_of(f"{self.store.id}-{purpose}")
-        store = self._existing(beside) or self.database.create_store(beside, exist_ok=True)
+        store_id = store_id_of(f"{self.store.id}-{purpose}")
+        store = self._find_store(store_id) or self.database.create_store(store_id, exist_ok=True)
         return Streams(store, self._id_type)
 
     def close(self) -> None:
@@ -86,20 +88,20 @@ class PyesdbDatastore:
 
     def _store(self, store_id: str | None, application: str) -> pyesdb.Store:
         if store_id is not None:
-            return self._existing(store_id) or self.database.create_store(store_id, exist_ok=True)
+            return self._find_store(store_id) or self.database.create_store(store_id, exist_ok=True)
         if not application:
             return self.database.store()
         store_id = store_id_of(application)
-        store = self._existing(store_id)
+        store = self._find_store(store_id)
         if store is None:
             try:
-                return self.database.create_store(store_id, tags=[_OWNER + application])
+                return self.database.create_store(store_id, tags=[_OWNER_PREFIX + application])
             except pyesdb.StoreAlreadyExists:  # created by another process meanwhile
                 store = self.database.store(store_id)
         self._check_owner(store_id, application)
         return store
 
-    def _existing(self, store_id: str) -> pyesdb.Store | None:
+    def _find_store(self, store_id: str) -> pyesdb.Store | None:
         try:
             self.database.get_store_status(store_id)
         except pyesdb.StoreNotFound:
@@ -110,7 +112,7 @@ class PyesdbDatastore:
 
     def _check_owner(self, store_id: str, application: str) -> None:
         tags = self.database.get_store_config(store_id).tags
-        owners = [tag.removeprefix(_OWNER) for tag in tags if tag.startswith(_OWNER)]
+        owners = [tag.removeprefix(_OWNER_PREFIX) for tag in tags if tag.startswith(_OWNER_PREFIX)]
         if owners and application not in owners:
             raise ProgrammingError(
                 f"store {store_id!r} belongs to the application {owners[0]!r}, not to "

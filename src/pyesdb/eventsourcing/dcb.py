@@ -26,7 +26,7 @@ def selector(query: DCBQuery | None) -> Selector:
 
 
 def sequenced(event: RecordedEvent) -> DCBSequencedEvent:
-    """Convert an event of the store into the library's."""
+    """Convert a recorded event into a DCBSequencedEvent."""
     return DCBSequencedEvent(
         DCBEvent(type=event.type, data=event.data, tags=list(event.tags)), event.position
     )
@@ -41,7 +41,7 @@ class PyesdbDCBReadResponse(DCBReadResponse):
 
     @property
     def head(self) -> int | None:
-        """The position for `after` of a condition. With a limit it is that of the last event."""
+        """The position for `after` of a condition. With a limit, the last event's position."""
         return self._head
 
     @translated
@@ -60,12 +60,12 @@ class PyesdbDCBRecorder(PyesdbRecorder, DCBRecorder):
         after: int | None = None,
         limit: int | None = None,
     ) -> PyesdbDCBReadResponse:
-        """Events after `after` that match any item of the query. The end is fixed at the call."""
+        """Read the events past `after` that match the query. The end is fixed at the call."""
         events = self.store.read_all(after=max(0, after or 0), select=selector(query), limit=limit)
         if limit is None:
             return PyesdbDCBReadResponse(iter(events), events.head or None)
-        found = events.to_list()
-        return PyesdbDCBReadResponse(iter(found), found[-1].position if found else None)
+        page = events.to_list()
+        return PyesdbDCBReadResponse(iter(page), page[-1].position if page else None)
 
     @translated
     def append(
@@ -93,7 +93,7 @@ class PyesdbDCBRecorder(PyesdbRecorder, DCBRecorder):
     def subscribe(
         self, query: DCBQuery | None = None, *, after: int | None = None
     ) -> "PyesdbDCBSubscription":
-        """Events after `after` that match, stored and new ones."""
+        """Subscribe to the stored and the new events past `after` that match the query."""
         return PyesdbDCBSubscription(self, query, after)
 
 

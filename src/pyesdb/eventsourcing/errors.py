@@ -1,8 +1,8 @@
-"""Converts errors of pyesdb into the library's, so that its retries and its users' handlers work.
+"""Converts pyesdb errors to library errors, so that retries and users' error handlers work.
 
-The original error is the cause (`__cause__`) of the raised one, with its typed fields. Invariant:
-every conflict is an IntegrityError, and every IntegrityError is a conflict, because users of the
-library read again and repeat when they get one.
+The original error, with its typed fields, is the `__cause__` of the raised error. Invariant: every
+conflict is an IntegrityError, and every IntegrityError is a conflict, because the library's users
+reload and retry after that error.
 """
 
 from collections.abc import Callable
@@ -38,12 +38,12 @@ TABLE: tuple[
     ((pyesdb.Corrupt, pyesdb.Internal), persistence.InternalError),
     ((pyesdb.PyesdbError,), persistence.OperationalError),
 )
-"""The first matching line counts. The last one matches everything else: unavailable, unknown, ended
+"""The first matching row applies. The last row matches everything else: unavailable, unknown, ended
 or failed."""
 
 
 def of(error: pyesdb.PyesdbError) -> persistence.PersistenceError:
-    """The library's error for an error of pyesdb."""
+    """Return the library's error for an error of pyesdb."""
     kind = next(kind for kinds, kind in TABLE if isinstance(error, kinds))
     return kind(str(error))
 

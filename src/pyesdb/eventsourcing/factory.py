@@ -54,9 +54,9 @@ class PyesdbFactory(
     InfrastructureFactory[PyesdbTrackingRecorder],
     DCBInfrastructureFactory[PyesdbTrackingRecorder],
 ):
-    """Creates recorders that share one store, that of the environment's application.
+    """Creates recorders that share the store of the environment's application.
 
-    Raises OSError for missing or wrong settings, with their names.
+    Raises an OSError that names any missing or invalid setting.
     """
 
     PYESDB_URL = "PYESDB_URL"
@@ -92,33 +92,33 @@ class PyesdbFactory(
     # -- recorders
 
     def aggregate_recorder(self, purpose: str = "events") -> AggregateRecorder:
-        """A recorder of aggregates, or (purpose "snapshots") of their snapshots."""
+        """Create a recorder of aggregates, or of their snapshots if `purpose` is "snapshots"."""
         if purpose == "snapshots":
             return PyesdbSnapshotRecorder(self.datastore, purpose)
         return self.aggregate_recorder_class(self.datastore, purpose)
 
     def application_recorder(self) -> PyesdbApplicationRecorder:
-        """A recorder with a notification log: the class named by APPLICATION_RECORDER_TOPIC."""
-        kind = self._class(self.APPLICATION_RECORDER_TOPIC, self.application_recorder_class)
-        return kind(self.datastore)
+        """Create a recorder with a notification log. APPLICATION_RECORDER_TOPIC sets its class."""
+        cls = self._recorder_class(self.APPLICATION_RECORDER_TOPIC, self.application_recorder_class)
+        return cls(self.datastore)
 
     def tracking_recorder(
         self, tracking_recorder_class: type[PyesdbTrackingRecorder] | None = None
     ) -> PyesdbTrackingRecorder:
-        """A recorder of positions, or a view: the class given, or TRACKING_RECORDER_TOPIC."""
+        """Create a tracking recorder or a view. TRACKING_RECORDER_TOPIC sets the default class."""
         if tracking_recorder_class is None:
-            kind = self._class(self.TRACKING_RECORDER_TOPIC, self.tracking_recorder_class)
+            cls = self._recorder_class(self.TRACKING_RECORDER_TOPIC, self.tracking_recorder_class)
         else:
-            kind = self._checked(tracking_recorder_class, self.tracking_recorder_class)
-        return kind(self.datastore)
+            cls = self._check_subclass(tracking_recorder_class, self.tracking_recorder_class)
+        return cls(self.datastore)
 
     def process_recorder(self) -> PyesdbProcessRecorder:
-        """A recorder of events with tracking: the class named by PROCESS_RECORDER_TOPIC."""
-        kind = self._class(self.PROCESS_RECORDER_TOPIC, self.process_recorder_class)
-        return kind(self.datastore)
+        """Create a recorder of events with tracking. PROCESS_RECORDER_TOPIC sets its class."""
+        cls = self._recorder_class(self.PROCESS_RECORDER_TOPIC, self.process_recorder_class)
+        return cls(self.datastore)
 
     def dcb_recorder(self) -> DCBRecorder:
-        """A recorder of events with tags."""
+        """Create a recorder of events with tags."""
         return PyesdbDCBRecorder(self.datastore)
 
     def event_store(
@@ -126,7 +126,7 @@ class PyesdbFactory(
         mapper: Mapper[TAggregateID] | None = None,
         recorder: AggregateRecorder | None = None,
     ) -> EventStore[TAggregateID]:
-        """An event store whose recordings are in the order of the log."""
+        """Create an event store whose recordings are in the order of the log."""
         return InOrder(
             mapper=mapper or self.mapper(), recorder=recorder or self.application_recorder()
         )
@@ -145,7 +145,7 @@ class PyesdbFactory(
         )
         for pair in keys:
             for key in pair:
-                if target := self._given(key):
+                if target := self._exact_setting(key):
                     return target
         raise OSError(
             f"no directory or server for pyesdb in the environment: set one of {self._keys()}"
@@ -155,30 +155,30 @@ class PyesdbFactory(
         names = (self.PYESDB_URL, self.PYESDB_DATA_DIR)
         return ", ".join(key for name in names for key in self.env.create_keys(name))
 
-    def _given(self, key: str) -> str | None:
-        """The value of exactly this key, without the application's name."""
+    def _exact_setting(self, key: str) -> str | None:
+        """Return the value of exactly this key, without the application's name."""
         return self.env[key] if key in self.env else None  # noqa: SIM401  (its get adds the name)
 
-    def _own(self, key: str) -> str | None:
-        """The application's own value. `pyesdb.open` reads values of the whole process itself."""
-        found = self.env.get(key)
-        return None if not found or found == os.environ.get(key) else found
+    def _application_setting(self, key: str) -> str | None:
+        """Return the application's own value. `pyesdb.open` itself reads process-wide values."""
+        value = self.env.get(key)
+        return None if not value or value == os.environ.get(key) else value
 
     def _store_id(self, target: str) -> str | None:
-        """The id that was set for this application, if any. Raises OSError."""
+        """Return the id that was set for this application, if any. Raises OSError."""
         if not self.env.name:
-            return self._given(self.PYESDB_STORE_ID) or None
+            return self._exact_setting(self.PYESDB_STORE_ID) or None
         key = f"{self.env.name.upper()}_{self.PYESDB_STORE_ID}"
-        shared = self._given(self.PYESDB_STORE_ID)
+        shared = self._exact_setting(self.PYESDB_STORE_ID)
         if shared and shared != os.environ.get(self.PYESDB_STORE_ID):
             raise OSError(
                 f"{self.PYESDB_STORE_ID}={shared!r:.60} would put every application of this "
                 f"environment into one store: set {key}"
             )
-        if own := self._given(key):
-            return own
-        named, derived = _STORE_OF_ADDRESS.match(target), store_id_of(self.env.name)
-        if named and named[1] != derived:
+        if store_id := self._exact_setting(key):
+            return store_id
+        match, derived = _STORE_OF_ADDRESS.match(target), store_id_of(self.env.name)
+        if match and match[1] != derived:
             raise OSError(
                 f"the address ends with a store, but the application {self.env.name!r} would use "
                 f"the store {derived!r}: set {key}, or remove the store from the address"
@@ -188,9 +188,9 @@ class PyesdbFactory(
     def _options(self) -> dict[str, Any]:
         self._check_names()
         options: dict[str, Any] = {}
-        if durability := self._own(self.PYESDB_DURABILITY):
+        if durability := self._application_setting(self.PYESDB_DURABILITY):
             options["durability"] = durability
-        if timeout := self._own(self.PYESDB_TIMEOUT):
+        if timeout := self._application_setting(self.PYESDB_TIMEOUT):
             try:
                 options["timeout"] = float(timeout)
             except ValueError:
@@ -201,44 +201,44 @@ class PyesdbFactory(
 
     def _check_names(self) -> None:
         """Refuse unknown settings of an application. Variables of the whole process are ignored."""
-        known = {
+        names = {
             self.PYESDB_URL,
             self.PYESDB_DATA_DIR,
             self.PYESDB_STORE_ID,
             self.PYESDB_DURABILITY,
             self.PYESDB_TIMEOUT,
         }
-        own = f"{self.env.name.upper()}_" if self.env.name else ""
+        prefix = f"{self.env.name.upper()}_" if self.env.name else ""
         for key, value in self.env.items():
-            name = key.removeprefix(own)
-            if not name.startswith("PYESDB_") or name in known:
+            name = key.removeprefix(prefix)
+            if not name.startswith("PYESDB_") or name in names:
                 continue
             if name != key or os.environ.get(key) != value:
                 raise OSError(
                     f"{key} is not a setting of an application; its settings are "
-                    f"{', '.join(sorted(known))}. Configure other settings for the whole process, "
+                    f"{', '.join(sorted(names))}. Configure other settings for the whole process, "
                     "or change the store with update_store"
                 )
 
     def _originator_id_type(self) -> OriginatorIdType:
-        word = (self.env.get(self.ORIGINATOR_ID_TYPE) or "uuid").lower()
-        if word not in ("uuid", "text"):
-            raise OSError(f"{self.ORIGINATOR_ID_TYPE} must be 'uuid' or 'text', not {word!r:.60}")
-        return word
+        value = (self.env.get(self.ORIGINATOR_ID_TYPE) or "uuid").lower()
+        if value not in ("uuid", "text"):
+            raise OSError(f"{self.ORIGINATOR_ID_TYPE} must be 'uuid' or 'text', not {value!r:.60}")
+        return value
 
     def _flag(self, key: str, *, default: str) -> bool:
-        word = self.env.get(key) or default
+        value = self.env.get(key) or default
         try:
-            return strtobool(word)
+            return strtobool(value)
         except ValueError:
-            raise OSError(f"{key} must be 'y' or 'n', not {word!r:.60}") from None
+            raise OSError(f"{key} must be 'y' or 'n', not {value!r:.60}") from None
 
-    def _class(self, key: str, default: type[R]) -> type[R]:
+    def _recorder_class(self, key: str, default: type[R]) -> type[R]:
         topic = self.env.get(key)
-        return self._checked(resolve_topic(topic), default) if topic else default
+        return self._check_subclass(resolve_topic(topic), default) if topic else default
 
     @staticmethod
-    def _checked(kind: Any, least: type[R]) -> type[R]:
-        if not (isinstance(kind, type) and issubclass(kind, least)):
-            raise ProgrammingError(f"{kind!r} must be a subclass of {least.__name__}")
-        return kind
+    def _check_subclass(candidate: Any, base: type[R]) -> type[R]:
+        if not (isinstance(candidate, type) and issubclass(candidate, base)):
+            raise ProgrammingError(f"{candidate!r} must be a subclass of {base.__name__}")
+        return candidate

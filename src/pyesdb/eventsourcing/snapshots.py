@@ -40,7 +40,7 @@ class PyesdbSnapshotRecorder(PyesdbRecorder, AggregateRecorder):
     ) -> Sequence[int] | None:
         """Record one snapshot of a saved aggregate.
 
-        Raises IntegrityError if there is one of this version, or no such aggregate.
+        Raises IntegrityError if this version has a snapshot, or the aggregate does not exist.
         """
         del kwargs  # a snapshot has no tracking record
         if len(stored_events) > 1:
@@ -93,23 +93,23 @@ class PyesdbSnapshotRecorder(PyesdbRecorder, AggregateRecorder):
         desc: bool = False,
         limit: int | None = None,
     ) -> Sequence[StoredEvent]:
-        """Snapshots of an aggregate with `gt` < version <= `lte`, in order of version."""
+        """Return snapshots of an aggregate with `gt` < version <= `lte`, in order of version."""
         stream = self.streams.stream(originator_id)
         if desc and limit == 1 and gt is None and lte is None:
-            found = self._newest(stream)  # the library's query for the state of an aggregate
+            snapshots = self._newest(stream)  # the library's query for the state of an aggregate
         else:
-            found = [
+            snapshots = [
                 snapshot
                 for snapshot in self.store.list_snapshots(SOURCE, stream)
                 if (gt is None or _version(snapshot) > gt)
                 and (lte is None or _version(snapshot) <= lte)
             ]
-            found.sort(key=_version, reverse=desc)
-            found = found if limit is None else found[:limit]
+            snapshots.sort(key=_version, reverse=desc)
+            snapshots = snapshots if limit is None else snapshots[:limit]
         id_ = self.streams.originator_id(stream)
         return [
             StoredEvent(id_, _version(snapshot), snapshot.metadata[TOPIC], snapshot.data)
-            for snapshot in found
+            for snapshot in snapshots
         ]
 
     def _newest(self, stream: str) -> list[Snapshot]:

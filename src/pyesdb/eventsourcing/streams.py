@@ -5,7 +5,7 @@ aggregate class says so), a stream from 0. The difference is the *base* of the s
 event has its own `originator_version` in its metadata. An unknown base is looked up. It can change
 only if a stream was deleted and its name is reused, which is detected.
 
-Invariant: an event is only stored directly after the version before its own.
+Invariant: an event is stored only if it directly follows the aggregate's last version.
 """
 
 from collections.abc import Iterable, Sequence
@@ -34,11 +34,11 @@ FIRST = 1
 """The library's version of the first event of an aggregate, unless its class sets another."""
 
 _BASES_MAX = 50_000
-"""Streams whose bases are cached (8 MB). Beyond that, the cache is cleared."""
+"""The maximum number of cached bases (8 MB). At this limit, the cache is cleared."""
 
 
 def content_type(state: bytes) -> str | None:
-    """JSON is declared as such for other tools. Compressed or encrypted data is bytes."""
+    """Return the JSON content type, for other tools, or None for compressed or encrypted data."""
     if state[:1] in (b"{", b"["):
         try:
             msgspec.json.decode(state.decode(), type=msgspec.Raw)
@@ -49,9 +49,9 @@ def content_type(state: bytes) -> str | None:
 
 
 def originator_version(event: RecordedEvent) -> int:
-    """The library's version of an event. Events of other programs count as if from an aggregate."""
-    found = event.metadata.get(VERSION)
-    return found if type(found) is int else event.version + FIRST
+    """Return the library's version of an event. Without that metadata, count from `FIRST`."""
+    version = event.metadata.get(VERSION)
+    return version if type(version) is int else event.version + FIRST
 
 
 def tracked(tracking: Tracking | None) -> tuple[str, int] | None:
@@ -66,14 +66,14 @@ class Streams:
 
     def __init__(self, store: Store, id_type: OriginatorIdType) -> None:
         self.store = store
-        self._text = id_type == "text"
+        self._has_text_ids = id_type == "text"
         self._bases: dict[str, int] = {}
 
     # -- names
 
     def stream(self, originator_id: UUID | str) -> str:
-        """The stream of an aggregate. Raises DataError."""
-        if isinstance(originator_id, UUID) or self._text:
+        """Return the stream of an aggregate. Raises DataError."""
+        if isinstance(originator_id, UUID) or self._has_text_ids:
             return str(originator_id)
         raise DataError(
             f"originator_id must be a UUID, not {originator_id!r:.80}: set ORIGINATOR_ID_TYPE=text "
@@ -81,8 +81,8 @@ class Streams:
         )
 
     def originator_id(self, stream: str) -> UUID | str:
-        """The aggregate of a stream. Raises DataError."""
-        if self._text:
+        """Return the aggregate of a stream. Raises DataError."""
+        if self._has_text_ids:
             return stream
         try:
             return UUID(stream)
@@ -105,25 +105,27 @@ class Streams:
             if tracking is not None:
                 self.store.append(None, [], tracking=tracked(tracking))
             return []
-        parts = self._parts(stored_events)
-        expected = {stream: self._expected(stream, part[0]) for stream, part in parts.items()}
-        tried: set[str] = set()
+        parts = self._group_by_stream(stored_events)
+        expected = {
+            stream: self._expected_version(stream, part[0]) for stream, part in parts.items()
+        }
+        refreshed: set[str] = set()
         while True:
             try:
                 return self._append(stored_events, parts, expected, tracking)
             except WrongExpectedVersion as error:
                 stream = error.stream
-                if stream in tried:
+                if stream in refreshed:
                     raise
-                tried.add(stream)
-                before = expected[stream]
+                refreshed.add(stream)
+                previous = expected[stream]
                 self._refresh_base(stream)
-                expected[stream] = self._expected(stream, parts[stream][0])
-                if expected[stream] == before:
+                expected[stream] = self._expected_version(stream, parts[stream][0])
+                if expected[stream] == previous:
                     raise
 
-    def _parts(self, stored_events: Sequence[StoredEvent]) -> "dict[str, Part]":
-        """The events of each stream. Their versions must be consecutive."""
+    def _group_by_stream(self, stored_events: Sequence[StoredEvent]) -> "dict[str, Part]":
+        """Group the events by stream. Their versions must be consecutive."""
         parts: dict[str, Part] = {}
         for index, event in enumerate(stored_events):
             stream, version = self.stream(event.originator_id), event.originator_version
@@ -175,8 +177,8 @@ class Streams:
                 positions[index] = (position or 0) + offset
         return positions
 
-    def _expected(self, stream: str, first: int) -> ExpectedVersion:
-        """The expected state of the stream if version `first` comes next. Raises IntegrityError."""
+    def _expected_version(self, stream: str, first: int) -> ExpectedVersion:
+        """Return `expected=` for an append that starts at `first`. Raises IntegrityError."""
         base = self._bases.get(stream)
         if base is None and first > FIRST:
             base = self._read_base(stream)
@@ -189,17 +191,17 @@ class Streams:
                 f"{stream!r} has no events in store {self.store.id!r}, so version {first} cannot "
                 f"be appended: an aggregate starts with version {FIRST} or 0"
             )
-        before = first - base - 1
-        if before < -1:
+        last_version = first - base - 1
+        if last_version < -1:
             raise IntegrityError(
                 f"version {first} of {stream!r} is lower than the aggregate's first version"
             )
-        return StreamState.NO_STREAM if before < 0 else before
+        return StreamState.NO_STREAM if last_version < 0 else last_version
 
     # -- versions
 
     def base(self, stream: str) -> int | None:
-        """The library's version minus the stream's version; None if there is no such stream."""
+        """Return the library's version minus the stream's version, or None without a stream."""
         base = self._bases.get(stream)
         if base is None:
             base = self._read_base(stream)
@@ -238,34 +240,34 @@ class Streams:
         desc: bool,
         limit: int | None,
     ) -> list[StoredEvent]:
-        """Events of an aggregate with `gt` < version <= `lte`. A missing aggregate has none."""
+        """Return the events of an aggregate with `gt` < version <= `lte`, if it exists."""
         stream = self.stream(originator_id)
         if gt is None and lte is None:
-            found = self.store.read(stream, limit=limit, backwards=desc, missing_ok=True).to_list()
-            if found:
-                self._cache_base(stream, originator_version(found[0]) - found[0].version)
+            events = self.store.read(stream, limit=limit, backwards=desc, missing_ok=True).to_list()
+            if events:
+                self._cache_base(stream, originator_version(events[0]) - events[0].version)
         else:
-            found = self._between(stream, gt, lte, desc=desc, limit=limit)
-        id_ = stream if self._text else originator_id
-        return [StoredEvent(id_, originator_version(e), e.type, e.data) for e in found]
+            events = self._select_range(stream, gt, lte, desc=desc, limit=limit)
+        id_ = stream if self._has_text_ids else originator_id
+        return [StoredEvent(id_, originator_version(e), e.type, e.data) for e in events]
 
-    def _between(
+    def _select_range(
         self, stream: str, gt: int | None, lte: int | None, *, desc: bool, limit: int | None
     ) -> list[RecordedEvent]:
         base = self.base(stream)
         if base is None:
             return []
-        found = self._range(stream, base, gt, lte, desc=desc, limit=limit)
-        if found:
-            now: int | None = originator_version(found[0]) - found[0].version
+        events = self._read_range(stream, base, gt, lte, desc=desc, limit=limit)
+        if events:
+            current_base: int | None = originator_version(events[0]) - events[0].version
         else:  # a base never increases, so without `lte` no event can have been missed
-            now = base if lte is None else self._read_base(stream)
-        if now is not None and now != base:
-            self._cache_base(stream, now)
-            found = self._range(stream, now, gt, lte, desc=desc, limit=limit)
-        return found
+            current_base = base if lte is None else self._read_base(stream)
+        if current_base is not None and current_base != base:
+            self._cache_base(stream, current_base)
+            events = self._read_range(stream, current_base, gt, lte, desc=desc, limit=limit)
+        return events
 
-    def _range(
+    def _read_range(
         self,
         stream: str,
         base: int,

@@ -1,4 +1,4 @@
-"""Tracking and process recorders: the processed position of another application, exactly once.
+"""Tracking and process recorders, which let an application process each notification once.
 
 A tracking record is `tracking=(application, notification id)` of an append. It is stored in the
 transaction of its events, and must increase.
@@ -39,9 +39,9 @@ class PyesdbTrackingRecorder(PyesdbRecorder, TrackingRecorder):
 
     @translated
     def max_tracking_id(self, application_name: str) -> int | None:
-        """The recorded position of an application, or None."""
+        """Return the recorded position of an application, or None."""
         return self.store.tracked(application_name)
 
 
 class PyesdbProcessRecorder(PyesdbTrackingRecorder, PyesdbApplicationRecorder, ProcessRecorder):
-    """Records events together with the tracking record of their cause."""
+    """Records events together with the position of the notification that caused them."""
