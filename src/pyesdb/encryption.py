@@ -16,12 +16,12 @@ __all__ = ["available", "is_encrypted", "new_key", "rekey_store", "remedy"]
 
 
 def is_encrypted(db: Database, store_id: str) -> bool:
-    """Whether a store's file is encrypted now; raises StoreNotFound."""
+    """Return True if a store's file is encrypted now. Raises StoreNotFound."""
     return read_check(node_of(db).runtime(check_store_id(store_id)).path) is not None
 
 
 def rekey_store(db: Database, store_id: str, *, timeout: Duration = 60.0) -> bool:
-    """Encrypt a store with the first key that the key source offers for it, also a plain store.
+    """Encrypt a plain or encrypted store with the first key that the key source offers for it.
 
     The source must offer the old key after the new one until this call has returned. The file is
     rewritten while the store is in use: writers wait, readers continue. `timeout` (seconds, at most

@@ -13,7 +13,7 @@ from pyesdb.api.sync.database import Database
 from pyesdb.model.durations import Duration, timeout_s
 from pyesdb.model.errors import RequestError
 
-if TYPE_CHECKING:  # asyncio is a third of the time of an import
+if TYPE_CHECKING:  # asyncio would take a third of the package's import time
     from concurrent.futures import Future
 
     from pyesdb.api.aio.database import AsyncDatabase
@@ -21,25 +21,28 @@ if TYPE_CHECKING:  # asyncio is a third of the time of an import
     from pyesdb.embedded.database import EmbeddedDatabase
 
 _DEFAULT_TIMEOUT = float("15")
-"""Compared by identity: for a server, `timeout=15` differs from giving none."""
+"""Compared by identity, because for a server `timeout=15` differs from omitting the argument."""
 
 
 def target_of(target: Any) -> Any:
-    """The target, or the one that the environment names."""
+    """Return the target, or the environment's target if it is None."""
     if target is None:
         return os.environ.get("PYESDB_URL") or os.environ.get("PYESDB_DATA_DIR") or None
     return target
 
 
 def is_address(target: object) -> TypeGuard[str]:
-    """Whether a target names a server."""
+    """Return True if a target names a server."""
     return isinstance(target, str) and target.lower().startswith("pyesdb://")
 
 
 def remote(
     target: str, exclusive: object, durability: object, config: object, timeout: Any
 ) -> tuple[Address, float | None]:
-    """A server's address, and the timeout if given. Raises RequestError for directory options."""
+    """Return a server's address, and the timeout if the caller passed one.
+
+    Raises RequestError for options that apply only to directories.
+    """
     from importlib.util import find_spec
 
     from pyesdb.client.address import parse
@@ -133,19 +136,19 @@ class Opening:
         from pyesdb.embedded.database import open_directory
 
         loop = Loop()
-        running = loop.check()
-        made: Future[EmbeddedDatabase] = Future()
+        running_loop = loop.check()
+        future: Future[EmbeddedDatabase] = Future()
         try:
             await on_thread(
-                running, None, lambda: made.set_result(open_directory(**self._arguments))
+                running_loop, None, lambda: future.set_result(open_directory(**self._arguments))
             )
         except BaseException:  # if the call was cancelled, no one else holds this handle
-            if made.done():
-                threading.Thread(target=_close, args=(made,), name="pyesdb-unwanted").start()
+            if future.done():
+                threading.Thread(target=_close, args=(future,), name="pyesdb-unwanted").start()
             else:
-                made.add_done_callback(_close)  # on the thread that opens it
+                future.add_done_callback(_close)  # on the thread that opens it
             raise
-        return AsyncDatabase(AsyncEmbeddedDatabase(made.result(), loop))
+        return AsyncDatabase(AsyncEmbeddedDatabase(future.result(), loop))
 
     async def __aenter__(self) -> AsyncDatabase:
         if self._entered:  # one `async with` could close only the last of two databases
@@ -172,8 +175,8 @@ class Opening:
             await database.close()
 
 
-def _close(made: Future[EmbeddedDatabase]) -> None:
-    made.result().close()
+def _close(future: Future[EmbeddedDatabase]) -> None:
+    future.result().close()
 
 
 def open_async(
