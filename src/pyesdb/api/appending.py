@@ -54,9 +54,7 @@ def append(
     """Build the command that appends a NewEvent, or a list of events, to one stream."""
     is_single = events.__class__ is NewEvent
     is_default = expected is _ANY and types is None and stream.__class__ is str
-    if (
-        is_single and is_default and stream[:1] != "$"
-    ):  # a single event cannot exceed a call's limits
+    if is_single and is_default and stream[:1] != "$":  # one event cannot exceed a call's limits
         part = c.stream_append(valid_stream(stream), ANY, [events._record])
     else:
         new_events = events if types is None else types.new_events(events, stream, command_id)

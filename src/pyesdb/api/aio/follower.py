@@ -139,9 +139,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
             if failed and self._pending_fetch is fetch:
                 self._pending_fetch = None
             raise
-        if (
-            self._pending_fetch is fetch
-        ):  # if two tasks awaited this fetch, only one uses the result
+        if self._pending_fetch is fetch:  # if two tasks awaited it, only one uses the result
             follow.put(*part)
             self._pending_fetch = None
 
