@@ -194,8 +194,15 @@ def _extract_data(event: dict[str, Any], raw_data: bytes) -> tuple[bytes, str, F
         return b"{}" if encoding.is_json(content_type) else b"", content_type, "none"
     data = event["data"]
     if isinstance(data, str) and not encoding.is_json(content_type):
-        return data.encode(), content_type, "text"
+        return _to_utf8(data, "data"), content_type, "text"
     return raw_data or encoding.encode(data, "data"), content_type, "json"
+
+
+def _to_utf8(text: str, name: str) -> bytes:
+    try:
+        return text.encode()
+    except UnicodeEncodeError:
+        raise InvalidEvent(f"{name} contains a lone surrogate, which is not valid text") from None
 
 
 def _default_form(data: bytes, content_type: str) -> Form:
@@ -234,7 +241,7 @@ def _json_extension(event: dict[str, Any], name: str, default: Any) -> Any:
         return default
     if not isinstance(text, str):
         raise InvalidEvent(f"the extension {name} must be a JSON text")
-    value = encoding.decode_exactly(text.encode(), name)
+    value = encoding.decode_exactly(_to_utf8(text, name), name)
     if type(value) is not type(default):
         raise InvalidEvent(f"the extension {name} must hold a JSON {type(default).__name__}")
     return value

@@ -387,7 +387,7 @@ class Overview:
         offset = answer.clock_offset
         problem = ""
         if abs(offset) > CLOCK_S:
-            direction = "ahead" if offset > 0 else "behind"
+            direction = "ahead of" if offset > 0 else "behind"
             problem = (
                 f"its clock is {abs(offset):.0f} s {direction} that of node {self._cluster.node}: "
                 f"{Remedy.SYNCHRONIZE_CLOCKS}"
