@@ -133,7 +133,7 @@ def clean_copy(node: Node, runtime: StoreRuntime) -> bool:
     if entry == _clean_at.get(runtime):
         return True
     # The applier's value is never behind the file, and reading it leaves a closed store closed.
-    if runtime.applier.cleaned == 0 or runtime.applier.cleaned == cleaned_here(runtime.path):
+    if runtime.applier.cleaned == cleaned_here(runtime.path):
         _clean_at[runtime] = entry
         return True
     cleaned = runtime.peek(leftovers.cleaned)  # that value may be unknown, or not committed yet

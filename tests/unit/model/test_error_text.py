@@ -10,7 +10,6 @@ import pyesdb
 from pyesdb.cli import failures
 from pyesdb.model.error_text import advice, literal, message_of, private
 from pyesdb.server.http.problems import problem_of
-from pyesdb.server.kurrent.status import failure_of
 from pyesdb.wire import codec
 from pyesdb.wire.errors import decode_error, encode_error
 from pyesdb.wire.messages import Failed
@@ -33,7 +32,6 @@ def test_marks_survive_pickling_and_the_wire(kind: type[pyesdb.PyesdbError]) -> 
 def test_each_interface_gives_its_own_advice(capsys: pytest.CaptureFixture[str]) -> None:
     error = pyesdb.StoreFrozen(literal(None) + advice(": any words", "thaw_store"))
     assert problem_of(error).detail == "null: it is read-only until you POST /stores/{store}/thaw"
-    assert failure_of(error).text == "None: it is read-only until you run `pyesdb store thaw`"
     failures.report(error, as_json=False)
     assert capsys.readouterr().err.startswith("StoreFrozen: None. Next: `pyesdb store thaw`")
 

@@ -17,6 +17,7 @@ from pyesdb.model import administration as a
 from pyesdb.operations import back_up, backup_schedule, catalog_record, restoring
 from pyesdb.operations.backup_schedule import BackupSchedule
 from pyesdb.wire import codec
+from pyesdb.wire.messages import Failed
 from tests.support.cli.fixtures import Answer, run_here
 from tests.support.server.guarded import is_open
 from tests.support.server.tools import serving
@@ -283,6 +284,7 @@ def test_a_server_of_an_earlier_release_backs_up_and_restores_the_stores(
     back_up(database, folder)
     decode = codec.decode_request
     monkeypatch.setattr(codec, "decode_request", decode_as_before)
+    monkeypatch.setattr("pyesdb.wire.errors.Failed", lambda *args: Failed(*args[:4]))  # no marks
     with serving(new, local="own") as server:
         assert "too old" in restore(folder, "--url", server.url("own")).err
         with pyesdb.open(server.url("own")) as db:

@@ -1,0 +1,10 @@
+"""An error's advice for Python is replaced in KurrentDB's protocol."""
+
+import pyesdb
+from pyesdb.model.error_text import advice, literal
+from pyesdb.server.kurrent.status import failure_of
+
+
+def test_the_advice_names_a_command() -> None:
+    error = pyesdb.StoreFrozen(literal(None) + advice(": any words", "thaw_store"))
+    assert failure_of(error).text == "None: it is read-only until you run `pyesdb store thaw`"
