@@ -210,7 +210,7 @@ def test_of_two_projectors_the_second_is_refused(kit: Kit) -> None:
     with kit.running(counting.projector(kit.store, kit.target)) as future:
         kit.until(lambda: kit.status(counting).position == 1, future)
         other = kit.projection()
-        for call in (other.run, other.catch_up):
+        for call in (other.catch_up, other.run):
             with pytest.raises(pyesdb.ProjectionBusy, match="pid") as caught:
                 kit.call(call, kit.store, kit.other)
             assert caught.value.projection == "totals"
