@@ -96,9 +96,10 @@ FOLLOWED = {
 """The test that does what each remedy says, and then reads the events."""
 
 WRITERS = {
-    "cli/commands/cluster_state.py": "_print _status _releases _problems _notes _verdict",
+    "cli/commands/cluster_state.py": "_print _status _upgrade_notes _problems _notes _verdict",
     "cluster/admin/status.py": "describe _short_of_nodes _stores _node",
-    "cluster/logs/comparison.py": "compared _problem_of _compared _remedy_for _remedy_for_history",
+    "cluster/logs/comparison.py": "compared _problem_of _replica_status _remedy_for "
+    "_remedy_for_history",
     "cluster/admin/sharing_warnings.py": "stream_problems held_streams differing_defaults",
     "cluster/placement.py": "warnings _weakness",
     "cluster/logs/stream_log.py": "short_error diverged_error",
