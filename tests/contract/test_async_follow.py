@@ -182,12 +182,13 @@ def test_every_task_of_the_loop_is_cancelled_while_it_reads(
             with pytest.raises(asyncio.CancelledError):
                 await waiting
             monkeypatch.undo()
-            found = []
+            found, cancellations = [], 0
             while len(found) < 136:
                 try:
                     found.append(await follower.get(SOON_S))
                 except asyncio.CancelledError:
-                    continue
+                    cancellations += 1
+                    assert cancellations < 100, "the follower keeps its cancelled read"
             go_on.set()
             assert positions(found) == list(range(65, 201))
 

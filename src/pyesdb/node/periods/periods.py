@@ -80,6 +80,8 @@ class Periods:
 
     def shares(self, incarnation: int) -> bool:
         """Whether a store's next period belongs in a shared stream. Raises PyesdbError."""
+        if self._system.applier.machine < sharing.SHARED_SINCE:
+            return False
         stores = self._catalog.count()[0]  # first, because it also reads new settings
         setting = self._raft_group(incarnation)
         is_large = stores > max(sharing.OWN_STORES_MAX, self.awake_max)
@@ -99,8 +101,6 @@ class Periods:
         )
 
     def _raft_group(self, incarnation: int) -> str:
-        if self._system.applier.machine < sharing.SHARED_SINCE:
-            return "own"
         return self._replication.raft_group(incarnation) or self.raft_group
 
     def catch_up_once(self, timeout_s: float) -> None:
