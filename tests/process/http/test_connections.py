@@ -182,7 +182,7 @@ def test_long_requests_of_a_token_are_parsed_in_turns(
     monkeypatch.setattr(connection, "STEP_S", 0)
     may_step, waiting = threading.Event(), list[None]()
 
-    async def step() -> None:
+    async def step(*, is_long: bool = False) -> None:
         waiting.append(None)
         await asyncio.to_thread(may_step.wait)
 
