@@ -64,6 +64,8 @@ class PeriodicTasks:
         self._changed = threading.Condition(self._mutex)
         self._finished = threading.Condition(self._mutex)
         self._threads = 0
+        self._started: set[threading.Thread] = set()
+        """The threads that `stop` joins."""
         self._is_stopped = False
 
     def add(
@@ -104,7 +106,7 @@ class PeriodicTasks:
             if stop is not None:
                 stop.set()
             with self._mutex:
-                self._wait_for([self._tasks.pop(name)], STOP_S)
+                self._wait_for(self._tasks.pop(name))
 
     def run_soon(self, name: str) -> None:
         """End the current pause of a task."""
@@ -120,18 +122,25 @@ class PeriodicTasks:
         """End the threads. Running tasks have five seconds to finish."""
         with self._mutex:
             self._is_stopped = True
-            self._wait_for(list(self._tasks.values()), 5.0)
+            self._changed.notify_all()
+        if not sys.is_finalizing():  # a daemon thread never runs again then
+            deadline = time.monotonic() + 5.0
+            for thread in self._started.copy() - {threading.current_thread()}:
+                thread.join(max(0.0, deadline - time.monotonic()))
 
-    def _wait_for(self, tasks: list[_Task], timeout_s: float) -> None:
-        """Wait until no other thread runs these cancelled tasks. The caller holds the mutex."""
+    def _wait_for(self, task: _Task) -> None:
+        """Wait until no other thread runs a removed task. The caller holds the mutex."""
         self._changed.notify_all()
         idle = 0, threading.get_ident()
         if not sys.is_finalizing():  # a daemon thread never runs again then
-            self._finished.wait_for(lambda: all(task.thread in idle for task in tasks), timeout_s)
+            self._finished.wait_for(lambda: task.thread in idle, STOP_S)
 
     def _start(self) -> None:
+        self._started -= {thread for thread in self._started.copy() if not thread.is_alive()}
         try:
-            threading.Thread(target=self._work, name=self._thread_name, daemon=True).start()
+            thread = threading.Thread(target=self._work, name=self._thread_name, daemon=True)
+            thread.start()
+            self._started.add(thread)
         except RuntimeError as error:  # the next `add` or run tries again
             logger.warning(
                 "periodic tasks are delayed, because no thread could be started: %s", error
