@@ -82,7 +82,7 @@ class Flood:
 def _noisy(data: Path) -> Iterator[tuple[HttpServer, str, int]]:
     """A server, the noisy tenant's token, and the server's memory before any flood."""
     with http_server(data) as server, pyesdb.open(server.url) as db:
-        store = db.create_store("noisy", timeout=3 * PATIENCE_S)  # its calls wait for their turns
+        store = db.create_store("noisy", timeout=120)  # its calls wait for their turns
         for _ in range(4):
             store.append("s", [NewEvent("E", "x" * 64_000) for _ in range(50)])
         db.create_store("noisy-large").append("s", NewEvent("E", "<" * 1_000_000))
