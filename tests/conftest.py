@@ -104,7 +104,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if item.get_closest_marker("encryption"):
-        from pyesdb.sqlite import cipher
+        from pyesdb.engine.sqlite import cipher
 
         if not cipher.available():
             absent("encryption", "this apsw cannot encrypt: see `make encryption`")
@@ -273,7 +273,7 @@ def kept_own(
 @pytest.fixture
 def clock() -> Iterator[Clock]:
     """A frozen clock for every database of this process; ask for it before `db`."""
-    from pyesdb.telemetry.clock import set_source
+    from pyesdb.runtime.telemetry.clock import set_source
 
     frozen = Clock(datetime(2100, 1, 1, tzinfo=UTC))
     set_source(frozen)

@@ -6,11 +6,11 @@ never stores or shows a key.
 
 from pyesdb.api.sync.database import Database
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.backups import rekey
+from pyesdb.engine.sqlite.cipher import available, read_check, remedy
 from pyesdb.model.durations import Duration, timeout_s
 from pyesdb.model.keys import new_key
 from pyesdb.model.names import check_store_id
-from pyesdb.node.copies import rekey
-from pyesdb.sqlite.cipher import available, read_check, remedy
 
 __all__ = ["available", "is_encrypted", "new_key", "rekey_store", "remedy"]
 

@@ -131,9 +131,9 @@ class Opening:
         from concurrent.futures import Future
 
         from pyesdb.api.aio.database import AsyncDatabase
-        from pyesdb.concurrency.loops import Loop, on_thread
         from pyesdb.embedded.aio import AsyncEmbeddedDatabase
         from pyesdb.embedded.database import open_directory
+        from pyesdb.runtime.concurrency.loops import Loop, on_thread
 
         loop = Loop()
         running_loop = loop.check()

@@ -20,7 +20,7 @@ from pyesdb.cluster.upkeep import catalog_periods, catalog_watch, sleeping
 from pyesdb.cluster.upkeep.catalog_periods import CatalogPeriods
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.embedded.database import node_of
-from pyesdb.log.contract import State
+from pyesdb.engine.log.contract import State
 from pyesdb.operations.access import add_token, remove_token
 from pyesdb.server import health
 from tests.support.cluster.nodes import Nodes
@@ -143,7 +143,7 @@ def test_a_node_without_its_log_serves_until_a_token_is_removed(
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(log, "_call", lambda: None)  # no entry is delivered
         patch.setattr(catalog_watch, "ASK_S", 0.5)
-        patch.setattr("pyesdb.store.writing.proposer.GRACE_S", 0.0)
+        patch.setattr("pyesdb.engine.store.writing.proposer.GRACE_S", 0.0)
         add_token(nodes.databases[0], "new", stores=["*"], may=["read"])
         assert all(follows_after_a_check() for _ in range(3))
         remove_token(nodes.databases[0], "app")
@@ -209,7 +209,7 @@ def test_a_node_that_cannot_follow_the_catalog_creates_no_stream(
     periods = periods_of(nodes, "c")
     monkeypatch.setattr(watched.queue.log._stream, "_call", lambda: None)  # no entry is delivered
     monkeypatch.setattr(catalog_periods, "_ASK_S", 0.1)
-    monkeypatch.setattr("pyesdb.store.writing.proposer.GRACE_S", 0.0)
+    monkeypatch.setattr("pyesdb.engine.store.writing.proposer.GRACE_S", 0.0)
     for _ in range(2):
         with pytest.raises(Unavailable):
             periods.drop_erased_texts()
@@ -229,7 +229,7 @@ def test_a_node_that_has_not_heard_of_a_purge_does_not_confirm_it_early(
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(log, "_call", lambda: None)  # no entry is delivered
         patch.setattr("pyesdb.cluster.admin.erasure.WAIT_S", 0.1)
-        patch.setattr("pyesdb.store.writing.proposer.GRACE_S", 0.0)
+        patch.setattr("pyesdb.engine.store.writing.proposer.GRACE_S", 0.0)
         purge_a_tenant(nodes)
         assert not erasure.finish_purge("tenant")
     log._connection.soon(log._call)

@@ -17,7 +17,7 @@ from pyesdb import NewEvent, RequestError
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.upkeep.moving_logs import leaving_server
-from pyesdb.node.replicas import copies
+from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.operations.cluster import describe, drain
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import run_here
@@ -107,7 +107,7 @@ def test_a_drained_node_that_does_not_run_has_what_the_others_lack(
         db.create_store("shop").append("s", NewEvent("E", 0))
         until(lambda: having(nodes, "shop") == hosts(nodes, "shop"))
         gone = max(hosts(nodes, "shop") - {"a"})
-        real, fetch, copied = nodes.ask, copies.make_copy, threading.Event()
+        real, fetch, copied = nodes.ask, replica_files.make_copy, threading.Event()
 
         def ask(member: Member, request: Any, timeout_s: float) -> Any:
             if member.name == gone:
@@ -119,7 +119,7 @@ def test_a_drained_node_that_does_not_run_has_what_the_others_lack(
             fetch(*args)
 
         monkeypatch.setattr(nodes, "ask", ask)
-        monkeypatch.setattr(copies, "make_copy", late)
+        monkeypatch.setattr(replica_files, "make_copy", late)
         drain(db, gone)
 
         def left() -> int | None:

@@ -15,10 +15,9 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep import truncation
 from pyesdb.cluster.upkeep.copy_scrubbing import Scrubbing
 from pyesdb.embedded.database import node_of
-from pyesdb.node import scavenging
-from pyesdb.node.recovery import reconcile
-from pyesdb.node.replicas.copies import renew
-from pyesdb.node.scavenging import clean_copies
+from pyesdb.engine.node import reconcile, scavenging
+from pyesdb.engine.node.replicas.files import renew
+from pyesdb.engine.node.scavenging import clean_copies
 from tests.support.cluster.copies import (
     are_equal,
     damage,

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb.demo import independent_count, source
+from pyesdb.cli.demo import independent_count, source
 from tests.support.cli.fixtures import run_here
 
 

@@ -19,11 +19,11 @@ from pyesdb import AccessDenied, NewEvent, StoreFailed, operations, select
 from pyesdb.client.address import Address
 from pyesdb.client.database import open_server
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.model import administration as a
 from pyesdb.model import limits
 from pyesdb.model import queries as q
 from pyesdb.model.access import Secret
-from pyesdb.node.replicas import copies
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import forwarding
 from pyesdb.server.calls.forwarding import Forwarded, Forwarder, Forwarding
@@ -178,7 +178,7 @@ def test_a_store_that_this_node_has_not_copied_yet_is_used_on_another(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     copying = threading.Event()
-    real = copies._fetch
+    real = replica_files._fetch
 
     def fetch(node: Any, *args: Any, **options: Any) -> None:
         if node is node_of(served.nodes.databases[2]):
@@ -187,7 +187,7 @@ def test_a_store_that_this_node_has_not_copied_yet_is_used_on_another(
 
     with pyesdb.open(served.url(0)) as db, pyesdb.open(served.url(2)) as there:
         db.create_store("shop").append("s", NewEvent("E"))
-        monkeypatch.setattr(copies, "_fetch", fetch)
+        monkeypatch.setattr(replica_files, "_fetch", fetch)
         db.copy_store("shop", "again")
         served.nodes.catch_up()  # a node that learns of the store by a call makes its copy for it
         again = there.store("again")

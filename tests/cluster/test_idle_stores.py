@@ -2,7 +2,7 @@
 
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
-from pyesdb.node.scavenging import clean_copies
+from pyesdb.engine.node.scavenging import clean_copies
 from tests.support.cluster.copies import are_equal, fill
 from tests.support.cluster.nodes import Nodes
 from tests.support.waiting import until

@@ -13,10 +13,10 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, StoreNotFound, StoreRemoved, StoreStarting
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.store.reading import answers
 from pyesdb.model.administration import RecoverStore
-from pyesdb.node.recovery import reconcile
-from pyesdb.node.replicas import copies
-from pyesdb.store.reading import answers
 from tests.support.cluster.copies import are_equal, last_entry
 from tests.support.cluster.nodes import Nodes
 from tests.support.server.tools import serving
@@ -116,7 +116,7 @@ def test_copies_that_were_set_aside_are_erased_on_every_node(nodes: Nodes) -> No
     for name in ("shop", "other"):
         first.create_store(name).append("s", NewEvent("E"))
         last_entry(nodes, name)
-        copies.set_aside(node_of(second), name, node_of(first).runtime(name).incarnation)
+        replica_files.set_aside(node_of(second), name, node_of(first).runtime(name).incarnation)
         until((nodes.base / "b" / "stores" / name).exists)
     trash = nodes.base / "b" / "trash"
     assert len(list(trash.iterdir())) == 2

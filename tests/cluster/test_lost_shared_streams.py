@@ -19,12 +19,12 @@ from pyesdb.cluster.admin.lost_logs import Recovery
 from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.upkeep import log_scrubbing
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
+from pyesdb.engine.node.periods.periods import log_of
+from pyesdb.engine.node.replicas import reconciler
+from pyesdb.engine.node.replicas.abandoning import abandon_shared_stream
+from pyesdb.engine.node.replicas.files import list_copies
 from pyesdb.model.administration import AbandonSharedStream, ListCopies
 from pyesdb.model.errors import RequestError
-from pyesdb.node.periods.periods import log_of
-from pyesdb.node.replicas import reconciler
-from pyesdb.node.replicas.abandoning import abandon_shared_stream
-from pyesdb.node.replicas.copies import list_copies
 from tests.support.cluster.copies import are_equal, truncate
 from tests.support.cluster.nodes import Nodes, log_servers
 from tests.support.cluster.tenants import Tenants

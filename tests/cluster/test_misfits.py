@@ -20,7 +20,7 @@ from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep.checks import Checks, _is_reached, is_outvoted
 from pyesdb.embedded.database import node_of
 from pyesdb.model.errors import InvalidConfig, Unavailable
-from pyesdb.telemetry import clock
+from pyesdb.runtime.telemetry import clock
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import SECRET, Make, three
 from tests.support.cluster.log_servers import fake

@@ -14,10 +14,10 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.placement import Placement
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.model.browsing import Previews
 from pyesdb.model.monitoring import ListStoreRows, SumUpStores
-from pyesdb.node.recovery import reconcile
-from pyesdb.node.replicas import copies
 from pyesdb.operations.activity import sample
 from tests.support.cluster.copies import are_equal, truncate
 from tests.support.cluster.nodes import Nodes
@@ -141,7 +141,7 @@ def test_the_only_copy_is_not_deleted(
     served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node that is not to have a store has made it, and the others cannot copy it yet."""
-    nodes, fetch, blocked = served.nodes, copies._fetch, threading.Event()
+    nodes, fetch, blocked = served.nodes, replica_files._fetch, threading.Event()
 
     def late(*args: Any, **options: Any) -> None:
         assert blocked.wait(LONGEST_S)
@@ -151,7 +151,7 @@ def test_the_only_copy_is_not_deleted(
         local.create_store("shop").append("s", NewEvent("E", 0))
         local.backup_store("shop", tmp_path / "backup")
     nodes.raise_machine()
-    monkeypatch.setattr(copies, "_fetch", late)
+    monkeypatch.setattr(replica_files, "_fetch", late)
     catalog = node_of(nodes.databases[0]).catalog
     threads: list[threading.Thread] = []
     for number in range(20):
@@ -165,7 +165,7 @@ def test_the_only_copy_is_not_deleted(
     record = catalog.get(name)
     assert record is not None
     assert having(nodes, name) == {"a"}
-    assert not copies.release(node, record, time.monotonic() + LONGEST_S)
+    assert not replica_files.release(node, record, time.monotonic() + LONGEST_S)
     assert having(nodes, name) == {"a"}
     blocked.set()
     for thread in threads:

@@ -24,17 +24,16 @@ from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.log_generation import LogGeneration
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node import directory, reconcile
+from pyesdb.engine.node.log_records import ONLY_FIRST
+from pyesdb.engine.node.replicas.catalog import renew_catalog
+from pyesdb.engine.node.replicas.files import list_copies, set_aside
+from pyesdb.engine.store.offline.commit import commit_into, last_entry
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.commands import append_events, stream_append
 from pyesdb.model.events import new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.results import CopyState
-from pyesdb.node import directory
-from pyesdb.node.log_records import ONLY_FIRST
-from pyesdb.node.recovery import reconcile
-from pyesdb.node.replicas.catalog import renew_catalog
-from pyesdb.node.replicas.copies import list_copies, set_aside
-from pyesdb.store.offline.commit import commit_into, last_entry
 from tests.support.cluster.copies import are_equal, fill
 from tests.support.cluster.fixtures import SECRET, Make, three
 from tests.support.cluster.lost_logs import Shop, recover

@@ -26,7 +26,7 @@ from pyesdb.cluster.nats.connection import (
     NatsConnection,
     StreamError,
 )
-from pyesdb.log.contract import State
+from pyesdb.engine.log.contract import State
 from pyesdb.operations.cluster import describe
 from tests.support import waiting
 from tests.support.cluster.answers import Answers

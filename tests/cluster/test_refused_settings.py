@@ -12,8 +12,8 @@ import pyesdb
 from pyesdb import InvalidConfig, NewEvent, RequestError
 from pyesdb.cluster import join
 from pyesdb.cluster.members import cluster_of
+from pyesdb.engine.sqlite import archive, cipher
 from pyesdb.model.keys import Key
-from pyesdb.sqlite import archive, cipher
 from tests.support.cluster.fixtures import SECRET, three
 from tests.support.cluster.nodes import Nodes
 

@@ -27,15 +27,16 @@ from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.process import process_of
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.lifecycle.nodes import set_drained, set_zone
+from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.node.replicas import reconciler
+from pyesdb.engine.store.offline import commit
+from pyesdb.engine.store.offline.commit import commit_into
 from pyesdb.model.commands import RaiseMachine, append_events, required, stream_append
 from pyesdb.model.events import new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.results import CopyState
-from pyesdb.node.lifecycle.nodes import set_drained, set_zone
-from pyesdb.node.replicas import copies, reconciler
 from pyesdb.operations import backups_in
-from pyesdb.store.offline import commit
-from pyesdb.store.offline.commit import commit_into
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.copies import are_equal, damage, fill, last_entry
 from tests.support.cluster.cut_logs import cut
@@ -345,7 +346,7 @@ def test_a_damaged_copy_needs_no_backup_if_another_is_whole(nodes: Nodes) -> Non
     fill(nodes, 3, size=20_000)
     last_entry(nodes, "shop")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(copies, "renew", lambda *_: None)
+        patch.setattr(replica_files, "renew", lambda *_: None)
         damage_copies(nodes, "c")
         assert "backup" not in advised(nodes, Remedy.AWAIT_COPY)
     check_well(nodes, 3)

@@ -13,9 +13,10 @@ import pytest
 
 from pyesdb import Unavailable
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.node.replicas import waiting
+from pyesdb.engine.store.reading import answers
 from pyesdb.model import administration as a
-from pyesdb.node.replicas import copies, waiting
-from pyesdb.store.reading import answers
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.placement import having, hosts
 from tests.support.cluster.restored_store import shop
@@ -34,7 +35,7 @@ class SlowCopies:
         self.go = threading.Event()
         self.pool = ThreadPoolExecutor(2)
         self._polls: Counter[int] = Counter()
-        fetch, is_here = nodes.fetch, copies.is_here
+        fetch, is_here = nodes.fetch, replica_files.is_here
 
         def slow(*args: Any) -> None:
             assert self.go.wait(60)
@@ -45,7 +46,7 @@ class SlowCopies:
             return is_here(*args)
 
         patch.setattr(nodes, "fetch", slow)
-        patch.setattr(copies, "is_here", counted)
+        patch.setattr(replica_files, "is_here", counted)
 
     def send_twice(self, request: a.Request[Any]) -> Future[set[str]]:
         """Send a request to the two nodes that would not keep the only copy of its store.

@@ -18,10 +18,11 @@ from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import leaving_server, next_change
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.lifecycle.nodes import set_drained
+from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.node.replicas import reconciler
+from pyesdb.engine.sqlite import archive
 from pyesdb.model.administration import CreateStore
-from pyesdb.node.lifecycle.nodes import set_drained
-from pyesdb.node.replicas import copies, reconciler
-from pyesdb.sqlite import archive
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.moving import moving
 from tests.support.cluster.nodes import Nodes
@@ -119,18 +120,18 @@ def test_two_nodes_do_not_delete_their_copies_because_of_each_other(
     agree()
     record, end = by_name["a"].catalog.get("shop"), time.monotonic() + 120
     home, second, third = nodes.replications[0].placement._ranked(record.incarnation)
-    until(lambda: copies.release(by_name[third], record, end))
+    until(lambda: replica_files.release(by_name[third], record, end))
     real = by_name[second].replication.is_kept
 
     def is_kept(copy: Any) -> bool:
         until(lambda: real(copy))
         set_drained(by_name[third], home, drained=True)
         agree()
-        copies.release(by_name[home], record, end)
+        replica_files.release(by_name[home], record, end)
         return True
 
     monkeypatch.setattr(by_name[second].replication, "is_kept", is_kept)
-    assert copies.release(by_name[second], record, end)
+    assert replica_files.release(by_name[second], record, end)
     assert having(nodes, "shop") == {home}
 
 

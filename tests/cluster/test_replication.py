@@ -18,8 +18,8 @@ from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import NO_STREAM, StreamError
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep import truncation
-from pyesdb.concurrency.periodic import PeriodicTasks
 from pyesdb.model.errors import Unavailable
+from pyesdb.runtime.concurrency.periodic import PeriodicTasks
 from tests.support.cluster.answers import Answers
 from tests.support.cluster.nodes import Nodes
 

@@ -9,10 +9,11 @@ import pytest
 
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.figures import Figures
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.node.replicas import reconciler
 from pyesdb.model.administration import ListCopies
-from pyesdb.node.figures import Figures
-from pyesdb.node.node import Node
-from pyesdb.node.replicas import copies, reconciler
 from tests.support.cluster.copies import are_equal
 from tests.support.cluster.nodes import Nodes
 from tests.support.waiting import until
@@ -104,7 +105,7 @@ def test_a_listing_opens_no_closed_replica(nodes: Nodes, node: Any) -> None:
     shop = node.running("shop")
     until(lambda: node.opened.close(shop))
     node.opened.budget.stores = len(node.opened)
-    listed = copies.list_copies(node, ListCopies(marks=True, store_ids=("shop", "busy")))
+    listed = replica_files.list_copies(node, ListCopies(marks=True, store_ids=("shop", "busy")))
     assert [bool(replica.chain) for replica in listed] == [True, True]
     assert (shop.open, node.running("busy").open) == (False, True)
 

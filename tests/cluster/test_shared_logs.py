@@ -9,8 +9,8 @@ import pytest
 from pyesdb import NewEvent, WrongExpectedVersion
 from pyesdb.cluster.logs.stream_info import has_first_leader
 from pyesdb.embedded.database import node_of
-from pyesdb.log import parts
-from pyesdb.log.periods import FIRST
+from pyesdb.engine.log import parts
+from pyesdb.engine.log.periods import FIRST
 from tests.support.cluster.copies import are_equal, copies
 from tests.support.cluster.nodes import Nodes
 from tests.support.waiting import until

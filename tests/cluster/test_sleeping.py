@@ -18,17 +18,17 @@ from pyesdb.cluster.logs.new_streams import name_stream
 from pyesdb.cluster.upkeep import sleeping, unused_streams
 from pyesdb.cluster.upkeep.copy_scrubbing import Scrubbing
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.lifecycle.listing import status_of
+from pyesdb.engine.node.periods.source import call_later
+from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.node.upkeep.file_states import FileStates
+from pyesdb.engine.node.upkeep.stamps import content_stamp
+from pyesdb.engine.sqlite.connection import Connection
+from pyesdb.engine.store.offline.commit import commit_into, last_entry
 from pyesdb.model.commands import Barrier, with_digest
 from pyesdb.model.ids import uuid7_bytes
-from pyesdb.node.lifecycle.listing import status_of
-from pyesdb.node.periods.source import call_later
-from pyesdb.node.replicas import copies
-from pyesdb.node.upkeep.file_states import FileStates
-from pyesdb.node.upkeep.stamps import content_stamp
 from pyesdb.operations.cluster import describe
 from pyesdb.operations.scavenge_schedule import ScavengeSchedule
-from pyesdb.sqlite.connection import Connection
-from pyesdb.store.offline.commit import commit_into, last_entry
 from tests.support.cluster.copies import are_equal, fill, truncate
 from tests.support.cluster.lost_logs import Shop, recover
 from tests.support.cluster.nodes import Nodes
@@ -164,7 +164,7 @@ def test_an_idle_replica_empties_its_log_before_it_closes_unless_its_file_was_re
         shutil.copy(runtime.path, runtime.path.with_name("copy")).replace(runtime.path)
     until(lambda: node.opened.close(runtime))
     own: Any = SimpleNamespace(file_states=FileStates(tmp_path))
-    copies.remember_state(own, runtime)
+    replica_files.remember_state(own, runtime)
     assert (writer in prepared) != is_replaced
     assert bool(own.file_states.incarnations()) != is_replaced
 
@@ -338,19 +338,19 @@ def test_a_start_and_a_status_open_only_the_sleeping_files_that_have_changed(
     node: Any = node_of(upgraded.databases[0])
     until(lambda: all(map(node.opened.close, node.opened.all())))
     for store_id in "outdated", "unchanged":
-        copies.resting_state(node, node.catalog.get(store_id))
+        replica_files.resting_state(node, node.catalog.get(store_id))
     upgraded.close()
     shutil.rmtree(stores / "outdated")
     shutil.copytree(tmp_path / "outdated", stores / "outdated")
 
     opened: list[Any] = []
-    read = copies._file_state
+    read = replica_files._file_state
 
     def noting(found: Any, path: Any, **options: Any) -> Any:
         opened.append(path.parent)
         return read(found, path, **options)
 
-    monkeypatch.setattr(copies, "_file_state", noting)
+    monkeypatch.setattr(replica_files, "_file_state", noting)
     upgraded.open()
     node = node_of(upgraded.databases[0])
     last = record(upgraded, "outdated").last
@@ -375,7 +375,7 @@ def test_the_state_of_a_new_replica_is_cached_as_its_file_has_it(upgraded: Nodes
     until(lambda: "shop" in node.reconciler._known)
     store, stamp = node.catalog.get("shop"), content_stamp(node.layout.file("shop"))
     cached = node.file_states.get(store.incarnation, stamp).of("shop", store.incarnation)
-    assert cached == copies.resting_state(node, store, durable=True)
+    assert cached == replica_files.resting_state(node, store, durable=True)
 
 
 def test_the_state_of_a_store_that_falls_asleep_is_cached_as_its_file_has_it(
@@ -387,14 +387,14 @@ def test_the_state_of_a_store_that_falls_asleep_is_cached_as_its_file_has_it(
     put_to_sleep(upgraded)
     until(lambda: node.opened.close(runtime))
     own: Any = SimpleNamespace(file_states=FileStates(tmp_path))
-    copies.remember_state(own, runtime)
+    replica_files.remember_state(own, runtime)
     cached = own.file_states.get(runtime.incarnation, content_stamp(runtime.path))
-    read: Any = copies.resting_state(node, node.catalog.get("shop"), durable=True)
+    read: Any = replica_files.resting_state(node, node.catalog.get("shop"), durable=True)
     assert (cached.entry, cached.chain.hex(), cached.is_clean) == (read.entry, read.chain, True)
 
     own.file_states.forget(runtime.incarnation)
     node.close_removed(node.catalog.get("shop"), pyesdb.StoreStarting("its file is replaced"))
-    copies.remember_state(own, runtime)
+    replica_files.remember_state(own, runtime)
     assert own.file_states.incarnations() == []
 
 

@@ -27,11 +27,11 @@ from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import cluster_of
 from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.placement import Placement
+from pyesdb.engine.node import directory, node
+from pyesdb.engine.sqlite.cipher import new_check, write_check
+from pyesdb.engine.store.offline.commit import last_entry
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.keys import Key
-from pyesdb.node import directory, node
-from pyesdb.sqlite.cipher import new_check, write_check
-from pyesdb.store.offline.commit import last_entry
 from tests.support.cluster.commands import run
 from tests.support.cluster.fixtures import SECRET, three
 from tests.support.cluster.nodes import Nodes, log_servers

@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.store.offline.commit import last_entry
+from pyesdb.engine.store.offline.commit import last_entry
 from tests.support.cluster.lost_logs import Shop
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 from tests.support.waiting import until

@@ -19,6 +19,8 @@ from pyesdb import ConflictError, NewerFormat, NewEvent, OutcomeUnknown, Unavail
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.sqlite import formats
+from pyesdb.engine.store.reading import answers
 from pyesdb.model.commands import (
     EventKeys,
     Nack,
@@ -31,8 +33,6 @@ from pyesdb.model.commands import (
 )
 from pyesdb.model.results import ClusterUpgrade, ServerState
 from pyesdb.server.calls.shared import ServiceOptions
-from pyesdb.sqlite import formats
-from pyesdb.store.reading import answers
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster import later_node

@@ -25,14 +25,14 @@ from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.embedded.database import node_of
-from pyesdb.log.periods import LogRecord, Period
+from pyesdb.engine.log.periods import LogRecord, Period
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.periods.periods import log_of
+from pyesdb.engine.node.replicas import abandoning
+from pyesdb.engine.node.replicas.files import check_copy, make_copy
 from pyesdb.model.administration import AbandonStream
 from pyesdb.model.errors import RequestError
 from pyesdb.model.results import CopyState
-from pyesdb.node.periods.periods import log_of
-from pyesdb.node.recovery import reconcile
-from pyesdb.node.replicas import abandoning
-from pyesdb.node.replicas.copies import check_copy, make_copy
 from tests.support.cluster.copies import are_equal
 from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.nodes import Nodes
@@ -282,7 +282,7 @@ def test_a_late_node_moves_its_file_from_the_oldest_former_id_instead_of_copying
         return reconciled(node, *args, **options)
 
     monkeypatch.setattr(reconcile, "reconcile", held_back)
-    monkeypatch.setattr("pyesdb.node.replicas.copies._fetch", fetch := Mock())
+    monkeypatch.setattr("pyesdb.engine.node.replicas.files._fetch", fetch := Mock())
     try:
         for former, new in pairwise(["shop", "market", "mall"]):
             nodes.databases[0].remove_store(former)

@@ -12,7 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.store.runtime import StoreRuntime
+from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.worker import Worker
 from tests.support.cluster.placement import hosts
 from tests.support.cluster.served import Served

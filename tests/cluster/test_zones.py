@@ -25,10 +25,10 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import MovingLogs, next_change
 from pyesdb.cluster.upkeep.zones import Zones
 from pyesdb.embedded.database import node_of
-from pyesdb.log.sharing import is_shared, replicas_of, shared_key
+from pyesdb.engine.log.sharing import is_shared, replicas_of, shared_key
+from pyesdb.engine.node.lifecycle.nodes import set_drained, set_zone
+from pyesdb.engine.node.replicas import reconciler
 from pyesdb.model.administration import CreateStore, DrainNode
-from pyesdb.node.lifecycle.nodes import set_drained, set_zone
-from pyesdb.node.replicas import reconciler
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.answers import Answers
 from tests.support.cluster.copies import are_equal

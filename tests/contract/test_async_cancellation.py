@@ -14,8 +14,8 @@ import pytest
 import pyesdb
 from pyesdb import select
 from pyesdb.embedded.database import EmbeddedDatabase
-from pyesdb.store import runtime
-from pyesdb.store.reading.read import Read
+from pyesdb.engine.store import runtime
+from pyesdb.engine.store.reading.read import Read
 from tests.support.contract.tools import new_events, one
 from tests.support.crash.faults import Gate, queue_of
 

@@ -12,9 +12,9 @@ import pytest
 
 import pyesdb
 from pyesdb import select
-from pyesdb.concurrency.signals import AsyncWaiter
+from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.commands import Claim
-from pyesdb.store.runtime import StoreRuntime
+from pyesdb.runtime.concurrency.signals import AsyncWaiter
 from tests.support.contract.tools import one
 
 SOON_S = 60.0

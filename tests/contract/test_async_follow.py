@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.concurrency.signals import AsyncWaiter, Head
 from pyesdb.embedded.store import EmbeddedStore
+from pyesdb.runtime.concurrency.signals import AsyncWaiter, Head
 from tests.support.contract.tools import new_events, one, positions
 
 SOON_S = 60.0

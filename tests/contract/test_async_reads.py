@@ -15,9 +15,9 @@ import pytest
 
 import pyesdb
 from pyesdb import StreamState, select
-from pyesdb.concurrency.loops import Loop
-from pyesdb.node.lifecycle import settings
-from pyesdb.store.reading.read import Read
+from pyesdb.engine.node.lifecycle import settings
+from pyesdb.engine.store.reading.read import Read
+from pyesdb.runtime.concurrency.loops import Loop
 from tests.support.contract.tools import new_events, one
 
 Body = Callable[[Any, Any], Coroutine[Any, Any, None]]

@@ -17,7 +17,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, RequestError
-from pyesdb.sqlite import archive, backup, files, flushing
+from pyesdb.engine.sqlite import archive, backup, files, flushing
 from pyesdb.transfer import export_events
 from tests.support.contract.tools import new_events, output_of
 
@@ -206,7 +206,7 @@ def test_a_damaged_store_is_named(db: Any, data_dir: Path, target: Path) -> None
 def test_a_killed_backup_is_no_backup(db: Any, data_dir: Path, target: Path) -> None:
     code = (
         "import os, signal, sys, pyesdb\n"
-        "from pyesdb.node.recovery import reconcile\n"
+        "from pyesdb.engine.node import reconcile\n"
         "reconcile.hook = lambda step: os.kill(os.getpid(), signal.SIGKILL)\n"
         "if os.fork() == 0:\n"
         "    pyesdb.open(sys.argv[1]).backup_store('default', sys.argv[2])\n"

@@ -13,7 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, AppendCondition, Query, select
-from pyesdb.node.directory import FORMAT
+from pyesdb.engine.node.directory import FORMAT
 from tests.support.contract.tools import everything, named, new_events, one, output_of
 
 NAN, INF = float("nan"), float("inf")

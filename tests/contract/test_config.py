@@ -12,7 +12,7 @@ import pytest
 import pyesdb
 from pyesdb.config.load import variable
 from pyesdb.config.settings import as_tuple
-from pyesdb.node.catalog.catalog import Catalog
+from pyesdb.engine.node.catalog.catalog import Catalog
 from tests.support.config.samples import ANYWHERE, stored, toml, word
 from tests.support.contract.tools import one
 from tests.support.stress.tools import children

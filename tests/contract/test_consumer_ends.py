@@ -14,8 +14,8 @@ import pytest
 import pyesdb
 from pyesdb import select
 from pyesdb.api.consuming import background
-from pyesdb.concurrency import groups
-from pyesdb.concurrency.signals import SyncWaiter
+from pyesdb.runtime.concurrency import groups
+from pyesdb.runtime.concurrency.signals import SyncWaiter
 from tests.support.contract.consuming import SOON_S, seen, taken
 from tests.support.contract.leases import until
 from tests.support.contract.tools import new_events
@@ -152,7 +152,7 @@ def test_a_database_that_waits_for_last_words_keeps_no_other_from_opening(
     store.save_subscription("sub", select.everything, ack_timeout=3600)
     consumer = store.consume("sub")
     consumer.ack(taken(consumer, 2)[:1])
-    monkeypatch.setattr("pyesdb.node.registry.close_members", close_members)
+    monkeypatch.setattr("pyesdb.engine.node.registry.close_members", close_members)
     closing = threading.Thread(target=db.close)
     closing.start()
     assert waiting.wait(SOON_S)

@@ -11,7 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb import select
-from pyesdb.concurrency.signals import AsyncWaiter, SyncWaiter
+from pyesdb.runtime.concurrency.signals import AsyncWaiter, SyncWaiter
 from tests.support.contract.consuming import SOON_S, seen, taken
 from tests.support.contract.tools import new_events, one
 

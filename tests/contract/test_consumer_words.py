@@ -15,9 +15,9 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb import select
 from pyesdb.api.consuming import consumer as steps
-from pyesdb.concurrency.timer import timer
+from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model import commands
-from pyesdb.store.runtime import StoreRuntime
+from pyesdb.runtime.concurrency.timer import timer
 from tests.support.contract.consuming import SOON_S, seen, taken
 from tests.support.contract.leases import later, until  # noqa: F401  (a fixture)
 from tests.support.contract.threads import MOMENT_S, in_thread
@@ -417,7 +417,7 @@ def test_a_hint_that_fails_takes_nothing_back(
 ) -> None:
     with sub.consume("sub", window=1) as consumer:
         consumer.ack(consumer.get(0))
-        monkeypatch.setattr("pyesdb.store.runtime.notify_consumers", lambda *_: 1 / 0)
+        monkeypatch.setattr("pyesdb.engine.store.runtime.notify_consumers", lambda *_: 1 / 0)
         consumer.flush()
         assert sub.append("a", one()).position == 7
         monkeypatch.undo()

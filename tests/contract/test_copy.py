@@ -172,7 +172,7 @@ def test_what_streams_hide_stays_hidden_in_a_split(db: Any, source: Any) -> None
 
 def test_a_split_in_many_pieces(db: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Appends, entries and transactions end where they must, not where the source's ended."""
-    from pyesdb.store.offline import extract
+    from pyesdb.engine.store.offline import extract
 
     monkeypatch.setattr(extract, "_APPEND_EVENTS", 7)
     monkeypatch.setattr(extract, "_BATCH_ENTRIES", 3)
@@ -233,7 +233,7 @@ def test_calls_that_are_refused(db: Any, source: Any, data_dir: Path) -> None:
 
 def test_a_copy_while_others_write(db: Any, source: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """The copy is of one moment, whatever is committed between its pages."""
-    from pyesdb.store.offline import extract
+    from pyesdb.engine.store.offline import extract
 
     real = extract._Builder.add
 

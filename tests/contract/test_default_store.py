@@ -11,8 +11,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.node.lifecycle import default_store, stores
-from pyesdb.node.recovery import reconcile
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.lifecycle import default_store, stores
 from tests.support.contract.other import other
 from tests.support.contract.tools import everything, new_events, one
 

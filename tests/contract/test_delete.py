@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import StreamState, select
-from pyesdb.store import runtime
+from pyesdb.engine.store import runtime
 from tests.support.contract.tools import everything, head, new_events, one, positions, versions
 
 NO_STREAM, EXISTS = StreamState.NO_STREAM, StreamState.EXISTS

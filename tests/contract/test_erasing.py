@@ -12,9 +12,9 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations, select
-from pyesdb.node import scavenging
-from pyesdb.node.recovery import redacting
-from pyesdb.store import leftovers
+from pyesdb.engine.node import scavenging
+from pyesdb.engine.node.recovery import redacting
+from pyesdb.engine.store import leftovers
 from tests.support.contract.erasing import MARKER, found
 from tests.support.targets import REPLICATED
 

@@ -197,7 +197,7 @@ def test_not_to_wait_still_finds_what_is_stored(
     own_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However much lies in between that is not selected: a loop until None is at the end."""
-    monkeypatch.setattr("pyesdb.store.reading.read.EXAMINED_MAX", 50)
+    monkeypatch.setattr("pyesdb.engine.store.reading.read.EXAMINED_MAX", 50)
     for _ in range(3):
         own_store.append("a", [*new_events(199), one("Rare")])
     follower = own_store.follow(select.event_type("Rare"))

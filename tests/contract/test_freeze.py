@@ -12,7 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, StoreStatus
-from pyesdb.node.recovery import reconcile
+from pyesdb.engine.node import reconcile
 from tests.support.contract.other import other
 from tests.support.contract.store_life import core, life
 from tests.support.contract.tools import everything, new_events, one

@@ -14,8 +14,8 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, Decider, NewEvent, StreamState, select
-from pyesdb.store.reading import answers
-from pyesdb.store.runtime import StoreRuntime
+from pyesdb.engine.store.reading import answers
+from pyesdb.engine.store.runtime import StoreRuntime
 from tests.support.contract.shop import SEATS, Seats, Sold, SoldOut, next_seat, seat_types
 from tests.support.contract.tools import everything, named, types, versions
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pyesdb
-from pyesdb.store.reader import Reader
+from pyesdb.engine.store.reader import Reader
 
 
 def test_a_moment_ends_in_silence_when_its_connection_was_closed(data_dir: Path) -> None:

@@ -8,9 +8,9 @@ import pytest
 
 import pyesdb
 from pyesdb import select
-from pyesdb.store.reading import read as pages
-from pyesdb.store.reading import read as reads
-from pyesdb.store.reading.read import Read
+from pyesdb.engine.store.reading import read as pages
+from pyesdb.engine.store.reading import read as reads
+from pyesdb.engine.store.reading.read import Read
 from tests.support.contract.tools import new_events, one, positions
 from tests.support.crash.faults import applier_of
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.store.reader import Reader
+from pyesdb.engine.store.reader import Reader
 from tests.support.contract.tools import new_events, one, versions
 
 Meanwhile = Callable[[str, Callable[[], object]], None]

@@ -10,7 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, NewEvent, select
-from pyesdb.store.reading import read as reads
+from pyesdb.engine.store.reading import read as reads
 from tests.support.contract.other import other
 from tests.support.contract.tools import new_events, one, positions, versions
 from tests.support.verify.tools import checkpoint

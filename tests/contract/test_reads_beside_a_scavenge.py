@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.store.reader import NameCache
+from pyesdb.engine.store.reader import NameCache
 
 
 @pytest.fixture

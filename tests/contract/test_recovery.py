@@ -13,7 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import StoreStatus
-from pyesdb.node.recovery import purging
+from pyesdb.engine.node.recovery import purging
 from tests.support.contract.other import other
 from tests.support.contract.store_life import core, life
 from tests.support.contract.tools import everything, new_events, one, types

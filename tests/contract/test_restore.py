@@ -16,10 +16,10 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, RequestError, Token
+from pyesdb.engine.node.recovery import drafts
+from pyesdb.engine.sqlite import archive
+from pyesdb.engine.store.offline import commit
 from pyesdb.model.commands import Seal, required
-from pyesdb.node.recovery import drafts
-from pyesdb.sqlite import archive
-from pyesdb.store.offline import commit
 from tests.support.contract.tools import everything, new_events, positions, versions
 
 TRAILER = Struct(">8sIQ32s")

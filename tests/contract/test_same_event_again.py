@@ -189,7 +189,7 @@ def test_threads_append_one_object(own_store: Any) -> None:
 
 def lost_answer(store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """The next append is stored, and its caller does not learn of it."""
-    from pyesdb.store.runtime import StoreRuntime
+    from pyesdb.engine.store.runtime import StoreRuntime
 
     submit = StoreRuntime.submit
 

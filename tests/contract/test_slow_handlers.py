@@ -10,7 +10,7 @@ import pytest
 import pyesdb
 from pyesdb import select
 from pyesdb.api.consuming import background
-from pyesdb.concurrency.timer import timer
+from pyesdb.runtime.concurrency.timer import timer
 from tests.support.contract.consuming import SOON_S, taken
 from tests.support.contract.leases import (
     later,  # noqa: F401  (a fixture)

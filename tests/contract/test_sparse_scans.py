@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from pyesdb import select
-from pyesdb.store.reading import plan, read
-from pyesdb.store.reading.read import AllRead
+from pyesdb.engine.store.reading import plan, read
+from pyesdb.engine.store.reading.read import AllRead
 from tests.support.contract.tools import one, positions
 
 S = select

@@ -11,7 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb import StoreStatus
-from pyesdb.node.recovery import reconcile
+from pyesdb.engine.node import reconcile
 from tests.support.contract.settings import BAD_SETTINGS
 from tests.support.contract.tools import new_events, one, output_of, python, seconds, versions
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import pyesdb
-from pyesdb.sqlite import descriptor_locks
+from pyesdb.engine.sqlite import descriptor_locks
 
 UNKNOWN = 9999
 """A command that fcntl(2) refuses with EINVAL everywhere."""

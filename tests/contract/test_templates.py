@@ -14,7 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb.config.settings import as_tuple
-from pyesdb.sqlite import files
+from pyesdb.engine.sqlite import files
 from tests.support.config.samples import ANYWHERE, stored
 from tests.support.contract.other import other
 from tests.support.contract.settings import BAD_SETTINGS

@@ -97,7 +97,7 @@ def test_the_head_of_a_read_that_may_find_nothing_is_safe_in_a_condition(
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.store()
         store.append("other", NewEvent("E"))
-        from pyesdb.store.reader import Reader
+        from pyesdb.engine.store.reader import Reader
 
         real, once = Reader.all, iter([True])
 

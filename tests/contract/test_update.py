@@ -14,7 +14,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.config.settings import as_tuple
-from pyesdb.store.reading import read
+from pyesdb.engine.store.reading import read
 from tests.support.config.samples import ANYWHERE, stored
 from tests.support.contract.other import other
 from tests.support.contract.settings import BAD_SETTINGS

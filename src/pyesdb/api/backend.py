@@ -11,8 +11,6 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from pyesdb.api.typed import Types
-from pyesdb.concurrency.changes import Changes
-from pyesdb.concurrency.signals import Signal
 from pyesdb.model.administration import Job, Request
 from pyesdb.model.commands import Command
 from pyesdb.model.errors import PyesdbError
@@ -21,9 +19,11 @@ from pyesdb.model.outcomes import Outcome
 from pyesdb.model.queries import Query, ReadAll, ReadStream
 from pyesdb.model.states import StreamVersion
 from pyesdb.model.versions import Token
+from pyesdb.runtime.concurrency.changes import Changes
+from pyesdb.runtime.concurrency.signals import Signal
 
 if TYPE_CHECKING:
-    from pyesdb.concurrency.loops import Loop
+    from pyesdb.runtime.concurrency.loops import Loop
 
 T = TypeVar("T")
 OnProgress = Callable[[int, int], None]

@@ -24,7 +24,7 @@ from pyesdb.model.names import EVENTS
 from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.selectors import Selector
 from pyesdb.model.states import StreamVersion
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 S = TypeVar("S")
 _LOADS = 20

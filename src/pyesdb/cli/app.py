@@ -20,7 +20,6 @@ from pyesdb.cli.commands.cluster import cluster
 from pyesdb.cli.commands.completion import completion
 from pyesdb.cli.commands.config import config
 from pyesdb.cli.commands.console import console
-from pyesdb.cli.commands.demo import demo
 from pyesdb.cli.commands.doctor import doctor
 from pyesdb.cli.commands.key import key, rekey
 from pyesdb.cli.commands.mcp import mcp
@@ -41,6 +40,7 @@ from pyesdb.cli.commands.tail import tail
 from pyesdb.cli.commands.top import top
 from pyesdb.cli.commands.transfer import export, import_, kurrent_position
 from pyesdb.cli.commands.work import work
+from pyesdb.cli.demo.command import demo
 from pyesdb.cli.options.settings import NO_DATABASE, common_options, json_option, refuse_url
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Version

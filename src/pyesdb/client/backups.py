@@ -18,13 +18,13 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
+from pyesdb.engine.sqlite import new_file
+from pyesdb.engine.sqlite.archive import read_manifest
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.flushing import flush
 from pyesdb.model.administration import BackUpStore
 from pyesdb.model.errors import Corrupt, PyesdbError, RequestError
 from pyesdb.model.names import check_store_id
-from pyesdb.sqlite import new_file
-from pyesdb.sqlite.archive import read_manifest
-from pyesdb.sqlite.errors import typed_errors
-from pyesdb.sqlite.flushing import flush
 from pyesdb.wire import files
 
 if TYPE_CHECKING:

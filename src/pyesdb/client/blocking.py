@@ -26,8 +26,8 @@ from pyesdb.client.link import GRACE_S, Link, OutgoingCall
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import HistoryChanged, PyesdbError, Unavailable
 from pyesdb.model.mutexes import new_lock
-from pyesdb.telemetry.log import logger
-from pyesdb.telemetry.tracing import traceparent
+from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.tracing import traceparent
 from pyesdb.wire import messages as m
 from pyesdb.wire.errors import decode_error
 from pyesdb.wire.frames import binary

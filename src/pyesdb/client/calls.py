@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from pyesdb.client.blocking import LostError, Value
 from pyesdb.client.link import late
-from pyesdb.concurrency.signals import SyncWaiter
+from pyesdb.runtime.concurrency.signals import SyncWaiter
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnProgress

@@ -14,12 +14,12 @@ import msgspec
 
 from pyesdb.client.homes import Homes
 from pyesdb.client.link import Link, OutgoingCall, PendingCall
-from pyesdb.concurrency.changes import Changes
-from pyesdb.concurrency.groups import close_members
-from pyesdb.concurrency.signals import Signal
-from pyesdb.concurrency.weak import alive
 from pyesdb.model.errors import AccessDenied, HistoryChanged, PyesdbError
 from pyesdb.model.mutexes import new_lock, new_rlock
+from pyesdb.runtime.concurrency.changes import Changes
+from pyesdb.runtime.concurrency.groups import close_members
+from pyesdb.runtime.concurrency.signals import Signal
+from pyesdb.runtime.concurrency.weak import alive
 from pyesdb.wire import messages as m
 from pyesdb.wire.errors import decode_error
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from pyesdb.client.address import Address
     from pyesdb.client.blocking import BlockingConnection
     from pyesdb.client.reconnecting import MakeReconnector
-    from pyesdb.concurrency.loops import Loop
+    from pyesdb.runtime.concurrency.loops import Loop
 
 OnDone = Callable[[bytes, int, PyesdbError | None], None]
 _encode = msgspec.msgpack.encode

@@ -21,7 +21,6 @@ from pyesdb.client.connection import Known, RemoteConnection
 from pyesdb.client.link import OutgoingCall
 from pyesdb.client.loop_thread import LoopThread
 from pyesdb.client.store import AsyncRemoteStore, SyncRemoteStore
-from pyesdb.concurrency.loops import Loop, on_thread
 from pyesdb.config.settings import BY_NAME
 from pyesdb.model.administration import (
     BackUpStore,
@@ -35,6 +34,7 @@ from pyesdb.model.errors import DatabaseClosed, HistoryChanged, StoreRemoved
 from pyesdb.model.events import Origin
 from pyesdb.model.mutexes import new_rlock
 from pyesdb.model.names import SYSTEM
+from pyesdb.runtime.concurrency.loops import Loop, on_thread
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 

@@ -37,8 +37,8 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.process import fork_mark
-from pyesdb.telemetry.log import logger
-from pyesdb.telemetry.tracing import traceparent
+from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.tracing import traceparent
 from pyesdb.wire import messages as m
 from pyesdb.wire.errors import decode_error
 

@@ -15,8 +15,8 @@ from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
-from pyesdb.concurrency.threads import run_on_thread
 from pyesdb.model.errors import WrongEventLoop
+from pyesdb.runtime.concurrency.threads import run_on_thread
 
 T = TypeVar("T")
 _Events = list[tuple[selectors.SelectorKey, int]]

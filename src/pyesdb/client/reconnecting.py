@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Protocol
 import msgspec
 
 from pyesdb.client.handshake import Dialer, Place
-from pyesdb.concurrency.threads import start_thread
 from pyesdb.model.errors import ConnectionLost, DatabaseClosed, PyesdbError
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.concurrency.threads import start_thread
+from pyesdb.runtime.telemetry.log import logger
 from pyesdb.wire import messages as m
 from pyesdb.wire.errors import decode_error
 

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from pyesdb.client.calls import Value, call, call_async
 from pyesdb.client.link import OutgoingCall
 from pyesdb.client.read_ahead import AFTER_PAGES, ReadAhead
-from pyesdb.concurrency.changes import notify_consumers
 from pyesdb.model import queries as q
 from pyesdb.model.checks import check_progress
 from pyesdb.model.commands import AppendEvents, Command
@@ -21,6 +20,7 @@ from pyesdb.model.outcomes import Appended, Done, Outcome, Refused, error_of
 from pyesdb.model.results import ScavengeResult
 from pyesdb.model.states import StreamState, StreamVersion
 from pyesdb.model.versions import Token
+from pyesdb.runtime.concurrency.changes import notify_consumers
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 

@@ -10,7 +10,7 @@ from pyesdb.cluster.private_files import write_private
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.results import CertificateState
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 from pyesdb.wire.certificates import Checked, check_for_nodes, expiry_warning, has_expired
 
 RETRY_S = 10.0

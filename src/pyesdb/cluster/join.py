@@ -58,15 +58,15 @@ from pyesdb.cluster.upkeep.zones import EVERY_S as ZONE_EVERY_S
 from pyesdb.cluster.upkeep.zones import Zones
 from pyesdb.config.load import load
 from pyesdb.embedded.database import node_of, open_directory
+from pyesdb.engine.node import directory
+from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.errors import Corrupt, InvalidConfig, InvalidTarget, Unavailable
-from pyesdb.node import directory
-from pyesdb.sqlite.errors import typed_errors
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster
     from pyesdb.config.load import Config
-    from pyesdb.node.node import Node
+    from pyesdb.engine.node.node import Node
 
 FORMING_S = 600.0
 """How long a new node waits for the others."""

@@ -18,14 +18,14 @@ from pyesdb.cluster.logs.comparison import has_all
 from pyesdb.cluster.members import Cluster, Member
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.remedies import Remedy
-from pyesdb.concurrency.threads import start_thread
 from pyesdb.model.access import Secret
 from pyesdb.model.administration import ListCopies, Request
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.queries import Progress
 from pyesdb.model.results import CopyState
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.concurrency.threads import start_thread
+from pyesdb.runtime.telemetry.log import logger
 
 T = TypeVar("T")
 _TIMEOUT_S = 15.0

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from hashlib import blake2b
 
 from pyesdb.cluster.remedies import Remedy
-from pyesdb.node.replication import PlacementRules
+from pyesdb.engine.node.replication import PlacementRules
 
 _RANKINGS_MAX = 100_000
 

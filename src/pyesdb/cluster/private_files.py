@@ -4,8 +4,8 @@ import os
 from pathlib import Path
 from uuid import uuid4
 
-from pyesdb.sqlite.files import sync
-from pyesdb.sqlite.flushing import write_synced
+from pyesdb.engine.sqlite.files import sync
+from pyesdb.engine.sqlite.flushing import write_synced
 
 
 def write_private(path: Path, text: str, *, replace: bool = True) -> None:

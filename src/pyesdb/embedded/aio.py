@@ -9,9 +9,11 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar, cast
 
-from pyesdb.concurrency.loops import Cancellable, Loop, on_thread
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.embedded.store import EmbeddedStore
+from pyesdb.engine.node.full_disk import FREEING
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.store.reading.read import Read
 from pyesdb.model.administration import Job, Request
 from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.errors import DiskFull, PyesdbError
@@ -19,9 +21,7 @@ from pyesdb.model.events import RecordedEvent
 from pyesdb.model.outcomes import Outcome
 from pyesdb.model.queries import Query, ReadAll, ReadStream, Sql
 from pyesdb.model.states import StreamVersion
-from pyesdb.node.full_disk import FREEING
-from pyesdb.node.node import Node
-from pyesdb.store.reading.read import Read
+from pyesdb.runtime.concurrency.loops import Cancellable, Loop, on_thread
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnProgress

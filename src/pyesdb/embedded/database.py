@@ -9,14 +9,14 @@ from pyesdb.config.validation import validate
 from pyesdb.embedded.handlers import HANDLERS, refuse_without_cluster
 from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.embedded.target import Opened, default_store, open_target
+from pyesdb.engine.node.figures import Figures
+from pyesdb.engine.node.lifecycle.handlers import RequestContext
+from pyesdb.engine.node.lifecycle.listing import Visible, everything
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.registry import release
 from pyesdb.model import administration as a
 from pyesdb.model.errors import DatabaseClosed, OutcomeUnknown, RequestError
 from pyesdb.model.results import StoreFigures
-from pyesdb.node.figures import Figures
-from pyesdb.node.lifecycle.handlers import RequestContext
-from pyesdb.node.lifecycle.listing import Visible, everything
-from pyesdb.node.node import Node
-from pyesdb.node.registry import release
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnProgress

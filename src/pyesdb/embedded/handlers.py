@@ -2,20 +2,20 @@
 
 from typing import Any, NoReturn
 
-from pyesdb.machine.state import MACHINE_VERSION
+from pyesdb.engine.machine.state import MACHINE_VERSION
+from pyesdb.engine.node.backups import backup, copy, restore
+from pyesdb.engine.node.lifecycle import listing, settings, stores, summary, tokens
+from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
+from pyesdb.engine.node.recovery.system_store import verify_system
+from pyesdb.engine.node.replicas.abandoning import abandon_shared_stream, abandon_stream
+from pyesdb.engine.node.replicas.files import list_copies
 from pyesdb.model import administration as a
 from pyesdb.model import monitoring as m
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.model.results import CopyState, ServerState
-from pyesdb.node.copies import backup, copy, restore
-from pyesdb.node.lifecycle import listing, settings, stores, summary, tokens
-from pyesdb.node.lifecycle.handlers import Handler, RequestContext
-from pyesdb.node.recovery.system_store import verify_system
-from pyesdb.node.replicas.abandoning import abandon_shared_stream, abandon_stream
-from pyesdb.node.replicas.copies import list_copies
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.clock import now_us
 
 
 def refuse_without_cluster() -> NoReturn:

@@ -6,7 +6,15 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from msgspec.structs import replace
 
-from pyesdb.concurrency.changes import Changes
+from pyesdb.engine.node import full_disk, scavenging
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.sqlite.forking import detect_fork
+from pyesdb.engine.store.checking import verify as checking
+from pyesdb.engine.store.reader import NameCache, Reader
+from pyesdb.engine.store.reading.answers import BRIEF, answer
+from pyesdb.engine.store.reading.read import AllRead, Source, StreamRead, read_of
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.engine.store.writing.pending import PostedCall
 from pyesdb.model.administration import Job, Scavenge, Verify
 from pyesdb.model.commands import AppendEvents, Command, SetStreamMetadata
 from pyesdb.model.errors import Corrupt, PyesdbError
@@ -16,15 +24,7 @@ from pyesdb.model.queries import Poll, Query, ReadAll, ReadStream, Sql
 from pyesdb.model.results import ScavengeResult, VerifyResult
 from pyesdb.model.sql import SqlResult
 from pyesdb.model.versions import Token
-from pyesdb.node import full_disk, scavenging
-from pyesdb.node.node import Node
-from pyesdb.sqlite.forking import detect_fork
-from pyesdb.store.checking import verify as checking
-from pyesdb.store.reader import NameCache, Reader
-from pyesdb.store.reading.answers import BRIEF, answer
-from pyesdb.store.reading.read import AllRead, Source, StreamRead, read_of
-from pyesdb.store.runtime import StoreRuntime
-from pyesdb.store.writing.pending import PostedCall
+from pyesdb.runtime.concurrency.changes import Changes
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnAnswer, OnProgress
@@ -128,7 +128,7 @@ class EmbeddedStore:
         self, query: Sql, timeout_s: float | None, going: Callable[[], None] = lambda: None
     ) -> SqlResult:
         """Run a user's statement. `going` is called regularly, and may raise an error to end it."""
-        from pyesdb.store.reading.sql import run_sql  # imports `subprocess`
+        from pyesdb.engine.store.reading.sql import run_sql  # imports `subprocess`
 
         limit = self.timeout_s if timeout_s is None else timeout_s
         return run_sql(self.runtime, query, limit, going)

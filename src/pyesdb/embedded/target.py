@@ -12,18 +12,18 @@ from pyesdb.config.keys import KeySource
 from pyesdb.config.load import Config, Loaded, load
 from pyesdb.config.mistyped_addresses import check_not_an_address
 from pyesdb.config.settings import BY_NAME, CLUSTER_SINCE, checked
+from pyesdb.engine.node import file_systems
+from pyesdb.engine.node.directory import is_database
+from pyesdb.engine.node.lifecycle.settings import check_cluster_setting
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.registry import open_memory, open_node
+from pyesdb.engine.node.replication import Replication
+from pyesdb.engine.node.upkeep.budget import STORES_MAX, default_memory
 from pyesdb.model.access import masked
 from pyesdb.model.checks import check_bool
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import InvalidTarget, NoTarget, RequestError
 from pyesdb.model.names import check_store_id
-from pyesdb.node import file_systems
-from pyesdb.node.directory import is_database
-from pyesdb.node.lifecycle.settings import check_cluster_setting
-from pyesdb.node.node import Node
-from pyesdb.node.registry import open_memory, open_node
-from pyesdb.node.replication import Replication
-from pyesdb.node.upkeep.budget import STORES_MAX, default_memory
 
 _VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)\}?(?:/|$)")
 

@@ -9,7 +9,7 @@ from pyesdb.api.sync.database import backend_of
 from pyesdb.model.administration import ListClients, ListFigures
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.results import ClientFigures, StoreFigures
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.clock import now_us
 
 
 @dataclass(frozen=True)

@@ -13,10 +13,10 @@ from os import PathLike
 from pathlib import Path
 
 import pyesdb
+from pyesdb.engine.sqlite.archive import Manifest, read_manifest
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.names import check_store_id
-from pyesdb.sqlite.archive import Manifest, read_manifest
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.clock import now_us
 
 SUFFIX = ".pyesdb"
 _TIME = "%Y%m%dT%H%M%S%fZ"

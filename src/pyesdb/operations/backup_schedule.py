@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pyesdb
 from pyesdb.api.sync.database import backend_of
-from pyesdb.concurrency.background import in_background
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.sqlite.archive import read_manifest
 from pyesdb.operations import stale_backups
 from pyesdb.operations.backup_files import backups_in, time_of
 from pyesdb.operations.backups import back_up_one, record_catalog, rotate_erased
-from pyesdb.sqlite.archive import read_manifest
-from pyesdb.telemetry.clock import now_us
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.concurrency.background import in_background
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
 
 CHECK_S = 60.0
 """How often to check for stores that are due."""

@@ -24,14 +24,14 @@ import pyesdb
 from pyesdb.api.sync.database import backend_of
 from pyesdb.config.mistyped_addresses import looks_like_an_address
 from pyesdb.embedded.database import EmbeddedDatabase
+from pyesdb.engine.sqlite import files, new_file
+from pyesdb.engine.sqlite.archive import read_manifest, verified_sha256
 from pyesdb.model.administration import CompareBackup
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.operations import catalog_record, erased_backups, stale_backups
 from pyesdb.operations.backup_files import backups_in, ids_in, manifest_of, new_name
 from pyesdb.operations.cluster import catch_up_catalog, is_cluster, is_stopped_node
-from pyesdb.sqlite import files, new_file
-from pyesdb.sqlite.archive import read_manifest, verified_sha256
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 PATIENCE_S = 15.0
 _CATCH_UP_S = 10.0

@@ -21,8 +21,8 @@ from typing import NamedTuple
 import msgspec
 
 import pyesdb
+from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.operations.environment import Others, cores, cpu, kind_of_file_system, system
-from pyesdb.sqlite.errors import typed_errors
 
 ROUNDS = 5
 SECONDS_MOST = 600

@@ -11,9 +11,9 @@ from typing import Any
 import pyesdb
 from pyesdb.api.sync.database import backend_of
 from pyesdb.embedded.target import closed_target
+from pyesdb.engine.node.rebuild import rebuild
+from pyesdb.engine.node.rebuild.rebuild import Rebuilt
 from pyesdb.model.administration import VerifyCatalog
-from pyesdb.node.rebuild import rebuild
-from pyesdb.node.rebuild.rebuild import Rebuilt
 
 
 def verify_catalog(

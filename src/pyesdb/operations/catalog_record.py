@@ -18,13 +18,13 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb.api.sync.database import backend_of
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.flushing import write_synced
 from pyesdb.model.administration import SummarizeCatalog
 from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.durations import to_datetime
-from pyesdb.sqlite import files
-from pyesdb.sqlite.errors import typed_errors
-from pyesdb.sqlite.flushing import write_synced
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.clock import now_us
 
 VERSION = 1
 

@@ -11,10 +11,10 @@ from datetime import datetime, timedelta
 from typing import Literal
 
 import pyesdb
+from pyesdb.engine.node.catalog.actor import because
 from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.queries import LastChange
-from pyesdb.node.catalog.actor import because
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.clock import now_us
 
 
 @dataclass(frozen=True, kw_only=True)

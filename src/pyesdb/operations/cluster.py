@@ -121,7 +121,7 @@ def open_stopped_node(
     AccessDenied while the node runs. The node cannot start until the database is closed.
     """
     from pyesdb.embedded.target import Opened, closed_target, default_store
-    from pyesdb.node.registry import open_node
+    from pyesdb.engine.node.registry import open_node
 
     base, keys = closed_target(directory, config)
     default = default_store()

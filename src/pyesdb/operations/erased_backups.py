@@ -12,11 +12,11 @@ from pathlib import Path
 
 import msgspec
 
+from pyesdb.engine.sqlite import files
 from pyesdb.operations.backup_files import SUFFIX, backups_in, files_of, ids_in, manifest_of
 from pyesdb.operations.stale_backups import delete_unused_marks
-from pyesdb.sqlite import files
-from pyesdb.telemetry.clock import now_us
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
 
 MARK = ".erased"
 

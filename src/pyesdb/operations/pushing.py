@@ -9,7 +9,7 @@ from queue import Empty, SimpleQueue
 
 import pyesdb
 from pyesdb.operations.webhooks import Endpoint, EndpointBusy, EndpointGone
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 _RECONNECT_S = 1.0
 

@@ -14,13 +14,13 @@ import pyesdb
 from pyesdb.api.sync.database import backend_of
 from pyesdb.config.settings import CLUSTER_SINCE
 from pyesdb.embedded.database import EmbeddedDatabase
+from pyesdb.engine.sqlite.archive import Manifest
 from pyesdb.model.administration import RestoreCatalog
 from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
 from pyesdb.operations import catalog_record
 from pyesdb.operations.backup_files import backups_in, ids_in, manifest_of
 from pyesdb.operations.catalog_record import CatalogRecord
 from pyesdb.operations.erased_backups import is_erased
-from pyesdb.sqlite.archive import Manifest
 
 _REQUEST_BYTES = 48 << 10
 """Tokens are sent in requests of about this size, because a server accepts at most 64 KiB."""

@@ -9,11 +9,11 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 
 import pyesdb
-from pyesdb.concurrency.background import repeating
 from pyesdb.embedded.database import node_of
-from pyesdb.node.scavenging import is_worthwhile, scavenge
-from pyesdb.telemetry.clock import now_us
-from pyesdb.telemetry.log import logger
+from pyesdb.engine.node.scavenging import is_worthwhile, scavenge
+from pyesdb.runtime.concurrency.background import repeating
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
 
 CHECK_S = 10.0
 """How often to check whether a round is due."""

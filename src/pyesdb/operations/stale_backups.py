@@ -8,8 +8,8 @@ Invariant: a marked backup displaces only other marked backups.
 
 from pathlib import Path
 
+from pyesdb.engine.sqlite.archive import read_manifest
 from pyesdb.operations.backup_files import SUFFIX, backups_in, files_of, manifest_of
-from pyesdb.sqlite.archive import read_manifest
 
 MARK = ".stale"
 

@@ -19,7 +19,7 @@ from pyesdb.api.handler_outage import KnownOutage
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.model.events import RecordedEvent, exact_cloudevent
 from pyesdb.operations.http_connection import ERRORS, HttpConnection, Response
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.clock import now_us
 
 SECRET_BYTES_MIN = 24
 """The scheme's lower bound."""

@@ -12,10 +12,10 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 import pyesdb
-from pyesdb.concurrency.blocking import settled
 from pyesdb.projections import locks, postgres, sqlite
 from pyesdb.projections.readmodel import IN_USE, POSTGRES, SQLITE, Dialect, chain
 from pyesdb.projections.store_files import refuse_store_file
+from pyesdb.runtime.concurrency.blocking import settled
 
 _TRANSACTION_ID = "SELECT txid_current()"
 _BEGIN, _COMMIT, _ROLLBACK = "BEGIN IMMEDIATE", "COMMIT", "ROLLBACK"

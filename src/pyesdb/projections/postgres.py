@@ -13,10 +13,10 @@ from types import ModuleType
 from typing import Any
 
 import pyesdb
-from pyesdb.concurrency.blocking import entered, left, settled
 from pyesdb.projections import locks
 from pyesdb.projections.readmodel import IN_USE, POSTGRES, chain
 from pyesdb.projections.sessions import LockSession, check, session_for
+from pyesdb.runtime.concurrency.blocking import entered, left, settled
 
 log = logging.getLogger(__name__)
 

@@ -6,12 +6,12 @@ from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
 import pyesdb
-from pyesdb.concurrency.blocking import at_once, finish
 from pyesdb.projections.checkpoint import History
 from pyesdb.projections.declared import Declared
 from pyesdb.projections.projector import Feed, OnProgress, Work
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.projections.target import Target, read_model
+from pyesdb.runtime.concurrency.blocking import at_once, finish
 
 T = TypeVar("T")
 

@@ -18,13 +18,13 @@ from datetime import timedelta
 from typing import Any, Protocol, TypeVar
 
 import pyesdb
-from pyesdb.concurrency.blocking import at_once
 from pyesdb.projections import inherited
 from pyesdb.projections.checkpoint import Checkpoint, History, Mark
 from pyesdb.projections.declared import GENERATOR, Declared, Hook
 from pyesdb.projections.errors import handler_failed
 from pyesdb.projections.readmodel import POSTGRES, ReadModel, undone_for_others
 from pyesdb.projections.status import ProjectionStatus
+from pyesdb.runtime.concurrency.blocking import at_once
 
 log = logging.getLogger(__name__)
 

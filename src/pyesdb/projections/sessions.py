@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
-from pyesdb.concurrency.blocking import settled
 from pyesdb.model.mutexes import new_lock
 from pyesdb.projections import inherited
+from pyesdb.runtime.concurrency.blocking import settled
 
 _TRY_LOCK, _UNLOCK = "SELECT pg_try_advisory_lock(%s)", "SELECT pg_advisory_unlock(%s)"
 

@@ -17,14 +17,14 @@ from pyesdb.server.access.tokens import Access
 from pyesdb.server.asgi import Receive, Scope, Send, status_of
 from pyesdb.server.calls.service import Service
 from pyesdb.server.calls.shared import Authenticate, ServiceOptions
+from pyesdb.server.gateway.exchange import Exchange
 from pyesdb.server.monitoring import metrics
 from pyesdb.server.native import session
-from pyesdb.server.web.exchange import Exchange
 
 if TYPE_CHECKING:
     from pyesdb.api.sync.database import Database
+    from pyesdb.server.gateway.handles import Handles
     from pyesdb.server.site import Site
-    from pyesdb.server.web.handles import Handles
 
 _NO_LIBRARIES = (
     b"The HTTP API and the console need Starlette and Jinja2. Install them on the server with: "
@@ -55,7 +55,7 @@ class App:
     @cached_property
     def handles(self) -> Handles:
         """The database handles of the HTTP API, the console and KurrentDB's clients."""
-        from pyesdb.server.web.handles import Handles
+        from pyesdb.server.gateway.handles import Handles
 
         return Handles(self.service)
 

@@ -13,9 +13,9 @@ import time
 from asyncio import BaseTransport
 from typing import Any
 
+from pyesdb.engine.node.upkeep.resources import raise_descriptor_limit
 from pyesdb.model.errors import RequestError
 from pyesdb.model.limits import CONNECTIONS_MAX
-from pyesdb.node.upkeep.resources import raise_descriptor_limit
 
 STRANGERS_MAX = 1000
 AT_ONCE = 4

@@ -18,9 +18,9 @@ import uvicorn
 
 from pyesdb.server.app import App
 from pyesdb.server.calls.shared import ServiceOptions
+from pyesdb.server.gateway.connection import KEEP_ALIVE_S, ServerLoop
 from pyesdb.server.listening import Listener
 from pyesdb.server.native.websocket import websockets_of
-from pyesdb.server.web.connection import KEEP_ALIVE_S, ServerLoop
 from pyesdb.wire.messages import FRAME_BYTES_MAX
 
 if TYPE_CHECKING:

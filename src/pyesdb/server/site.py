@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pyesdb.server.console.app import Console
+from pyesdb.server.gateway.cors import allowing
 from pyesdb.server.http.application import Api
-from pyesdb.server.web.cors import allowing
 
 if TYPE_CHECKING:
     from pyesdb.server.asgi import Receive, Scope, Send
-    from pyesdb.server.web.handles import Handles
+    from pyesdb.server.gateway.handles import Handles
 
 
 class Site:

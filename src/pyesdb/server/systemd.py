@@ -3,7 +3,7 @@
 import os
 import socket
 
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 
 def notify(state: str) -> None:

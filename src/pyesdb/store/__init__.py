@@ -1,1 +1,1 @@
-"""One store at run time: writes, reads, checks, consumers. See DESIGN.md."""
+"""Exists only for pickles of the first release. The stores are in `pyesdb.engine.store`."""

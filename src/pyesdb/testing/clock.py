@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 
 from pyesdb.model.durations import to_datetime, to_us
-from pyesdb.telemetry.clock import set_source
+from pyesdb.runtime.telemetry.clock import set_source
 
 START = datetime(2030, 1, 1, tzinfo=UTC)
 

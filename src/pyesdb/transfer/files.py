@@ -17,7 +17,7 @@ from typing import Any, BinaryIO, cast
 
 import pyesdb
 from pyesdb.config.mistyped_addresses import check_local_file
-from pyesdb.sqlite.flushing import flush
+from pyesdb.engine.sqlite.flushing import flush
 
 Place = str | PathLike[str] | BinaryIO
 _OWN = ("pyesdb.json", "stores", "trash", "locks", "drafts", "swap")

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import RequestError
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.wire import x509
 
 WARN_BEFORE = timedelta(days=30)

@@ -8,10 +8,10 @@ from os import PathLike
 from typing import Any
 
 import pyesdb
-from pyesdb.concurrency.signals import AsyncWaiter
 from pyesdb.model.durations import seconds
 from pyesdb.projections import AsyncProjection
 from pyesdb.projections.target import Target
+from pyesdb.runtime.concurrency.signals import AsyncWaiter
 from pyesdb.worker.base import BaseWorker, OnProgress
 
 Source = pyesdb.AsyncDatabase | str | PathLike[str] | None

@@ -7,9 +7,9 @@ from os import PathLike
 from signal import SIGTERM
 from typing import Any, TypeVar, cast
 
-from pyesdb.concurrency.blocking import settled
 from pyesdb.model.checks import check_progress
 from pyesdb.model.errors import RequestError, StoreNotFound, StoreRemoved
+from pyesdb.runtime.concurrency.blocking import settled
 from pyesdb.worker.declared import Declaration
 from pyesdb.worker.running import Run, Waiter, stopped_by
 from pyesdb.worker.status import WorkerStatus

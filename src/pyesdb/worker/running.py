@@ -12,8 +12,6 @@ from math import inf
 from typing import Any
 
 from pyesdb.api.backend import WatchedDatabase
-from pyesdb.concurrency.blocking import settled
-from pyesdb.concurrency.signals import AsyncWaiter, SyncWaiter
 from pyesdb.model.administration import ChangedStores
 from pyesdb.model.errors import (
     DatabaseClosed,
@@ -28,7 +26,9 @@ from pyesdb.model.errors import (
     Unavailable,
 )
 from pyesdb.model.results import StoreReport
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.concurrency.blocking import settled
+from pyesdb.runtime.concurrency.signals import AsyncWaiter, SyncWaiter
+from pyesdb.runtime.telemetry.log import logger
 from pyesdb.worker.declared import Declaration
 from pyesdb.worker.schedule import Job, Schedule, Tenant
 from pyesdb.worker.turns import Misuse, Turns, note_failure

@@ -7,11 +7,11 @@ from os import PathLike
 
 import pyesdb
 from pyesdb.api.sync.consumer import run_threads
-from pyesdb.concurrency.blocking import finish
-from pyesdb.concurrency.signals import SyncWaiter
 from pyesdb.model.durations import seconds
 from pyesdb.projections import Projection
 from pyesdb.projections.target import Target
+from pyesdb.runtime.concurrency.blocking import finish
+from pyesdb.runtime.concurrency.signals import SyncWaiter
 from pyesdb.worker.base import BaseWorker, OnProgress
 
 Source = pyesdb.Database | str | PathLike[str] | None

@@ -11,7 +11,6 @@ from functools import partial
 from math import inf
 from typing import Any
 
-from pyesdb.concurrency.blocking import entered, left, settled
 from pyesdb.model import queries as q
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import (
@@ -21,7 +20,8 @@ from pyesdb.model.errors import (
     SubscriptionNotFound,
 )
 from pyesdb.model.subscriptions import DeliveredEvent, SubscriptionInfo, checked_settings
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.concurrency.blocking import entered, left, settled
+from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.worker.declared import ConsumerPlan, Declaration, Defer, ProjectionPlan
 from pyesdb.worker.schedule import Job, Tenant
 from pyesdb.worker.status import Failure

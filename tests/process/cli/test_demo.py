@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.demo import independent_count, load_a_year, loaders, look_back, source, story
-from pyesdb.demo.shared import start_of_day
+from pyesdb.cli.demo import independent_count, load_a_year, loaders, look_back, source, story
+from pyesdb.cli.demo.shared import start_of_day
 from tests.support.cli.fixtures import Shell, run_here
 
 ROWS = 300

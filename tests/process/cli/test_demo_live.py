@@ -15,8 +15,8 @@ from urllib.request import HTTPCookieProcessor, ProxyHandler, build_opener
 import pytest
 
 import pyesdb
-from pyesdb.demo import flights, live, source
-from pyesdb.demo.replay import DAY, Replay
+from pyesdb.cli.demo import flights, live, source
+from pyesdb.cli.demo.replay import DAY, Replay
 from pyesdb.model.browsing import Related
 from tests.support.cli.fixtures import run_here
 from tests.support.server.serve_command import COMMAND

@@ -16,7 +16,7 @@ from pathlib import Path
 import click
 import pytest
 
-from pyesdb.demo import flights, independent_count, loader, source
+from pyesdb.cli.demo import flights, independent_count, loader, source
 
 ROOT = Path(__file__).parents[3]
 HEADER = (

@@ -173,7 +173,7 @@ def test_help_is_at_hand_without_what_it_does_not_need() -> None:
         "tests.support.cli.command_tree",
         "tomllib",
     }
-    assert not (heavy | {"pyesdb.demo.story"}) & set(found.split())
+    assert not (heavy | {"pyesdb.cli.demo.story"}) & set(found.split())
 
 
 def test_the_version_needs_no_database() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
-from pyesdb.machine.state import MACHINE_VERSION
+from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.operations.cluster import describe
 from pyesdb.server.http.table import ROUTES
 from tests.support.cluster.fixtures import program, served

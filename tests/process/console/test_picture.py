@@ -8,8 +8,8 @@ import pytest
 
 import pyesdb
 from pyesdb import operations, select
-from pyesdb.demo import flights, live, source
-from pyesdb.demo.replay import Replay
+from pyesdb.cli.demo import flights, live, source
+from pyesdb.cli.demo.replay import Replay
 from pyesdb.server.calls.shared import ServiceOptions
 from tests.support.clock import Clock
 from tests.support.options import chosen

@@ -21,7 +21,7 @@ from tests.support.contract.tools import output_of
 MORTAL = """
 import os, signal, sys, time
 import pyesdb
-from pyesdb.telemetry.clock import set_source
+from pyesdb.runtime.telemetry.clock import set_source
 
 directory, ahead = sys.argv[1], int(sys.argv[2])
 set_source(lambda: time.time_ns() + ahead * 1_000_000_000)

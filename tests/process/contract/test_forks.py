@@ -14,7 +14,7 @@ import os, signal, sys, threading, time, warnings
 from pathlib import Path
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.sqlite import forking
+from pyesdb.engine.sqlite import forking
 forking.WAIT_S = 1000                    # whoever waits for a thread that cannot go on never ends
 warnings.simplefilter("ignore")
 base = sys.argv[1]
@@ -221,7 +221,7 @@ def test_a_child_is_refused_whose_parent_was_inside_sqlite_for_too_long(data_dir
 def test_a_fork_in_the_middle_of_a_commit_of_the_same_thread(data_dir: Path) -> None:
     """A signal handler that forks: the child may not end, or take back, its parent's write."""
     code = """
-from pyesdb.store.writing.applier import Applier
+from pyesdb.engine.store.writing.applier import Applier
 db = pyesdb.open(base)
 store = db.store()
 store.append("s", NewEvent("T"))
@@ -261,8 +261,8 @@ db.close()
 
 def test_a_fork_comes_between_the_steps_of_a_verification(data_dir: Path) -> None:
     code = """
-from pyesdb.sqlite.forking import in_sqlite
-from pyesdb.store.checking.verify import Progress
+from pyesdb.engine.sqlite.forking import in_sqlite
+from pyesdb.engine.store.checking.verify import Progress
 db = pyesdb.open(base)
 db.store().append("s", NewEvent("T"))
 begun, forked = threading.Event(), threading.Event()
@@ -315,7 +315,7 @@ def test_a_thread_is_interrupted_while_it_uses_sqlite_for_the_first_time() -> No
     code = """
 import threading
 from contextlib import suppress
-from pyesdb.sqlite import forking
+from pyesdb.engine.sqlite import forking
 from tests.support.stress.interrupts import at_step, interrupt
 
 def first(step):
@@ -336,8 +336,8 @@ print(len(forking._locks) - before)
 def test_a_fork_while_a_store_is_written_anew(data_dir: Path) -> None:
     """No fork happens between two steps of the rewrite: the child could not open the store."""
     code = """
-from pyesdb.sqlite import compacting
-from pyesdb.sqlite.connection import Copying
+from pyesdb.engine.sqlite import compacting
+from pyesdb.engine.sqlite.connection import Copying
 db = pyesdb.open(base)
 store = db.store()
 store.append("s", [NewEvent("T", "x" * 1000)] * 100)
@@ -435,7 +435,7 @@ print(os.read(out[0], 8) != uuid7_bytes()[8:])
 
 def test_subprocesses_do_not_wait_for_a_store(data_dir: Path) -> None:
     """What starts another program copies nothing of this one: no hook runs."""
-    from pyesdb.sqlite import forking
+    from pyesdb.engine.sqlite import forking
 
     with pyesdb.open(data_dir) as db:
         db.store().append("s", pyesdb.NewEvent("T"))
@@ -553,11 +553,13 @@ def note(**hooks):
     register(**hooks)
 
 os.register_at_fork = note
-import pyesdb.sqlite.forking
+import pyesdb.engine.sqlite.forking
 import concurrent.futures.thread
 """
 
 
 def test_a_fork_waits_for_sqlite_before_it_blocks_the_thread_pools() -> None:
     registered = output_of(ORDER_OF_HOOKS).split()  # a fork calls the last hook first
-    assert registered.index("concurrent.futures.thread") < registered.index("pyesdb.sqlite.forking")
+    assert registered.index("concurrent.futures.thread") < registered.index(
+        "pyesdb.engine.sqlite.forking"
+    )

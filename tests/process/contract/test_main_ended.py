@@ -14,7 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.store.writing import group_commit
+from pyesdb.engine.store.writing import group_commit
 from tests.support.contract.tools import output_of
 
 BEGIN = """

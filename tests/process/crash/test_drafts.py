@@ -15,7 +15,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.node.recovery import drafts, reconcile
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.recovery import drafts
 from tests.support.contract.tools import everything, output_of
 from tests.support.crash.killed_steps import disk, dying
 from tests.support.stress.tools import environment
@@ -252,7 +253,7 @@ def test_an_empty_store_that_the_catalog_waits_for_is_not_swept(
 HOLD = """
 import sys, pyesdb
 from pathlib import Path
-from pyesdb.sqlite.locks import LockFile
+from pyesdb.engine.sqlite.locks import LockFile
 lock = LockFile(Path(sys.argv[1]))
 print(lock.try_acquire(lock), flush=True)
 sys.stdin.read()
@@ -324,7 +325,7 @@ def test_a_disk_that_fills_up_fails_the_copy_only(
 
     with pyesdb.open(data_dir, durability="os") as db:
         with monkeypatch.context() as patch:
-            patch.setattr("pyesdb.node.recovery.reconcile.adopt", full)
+            patch.setattr("pyesdb.engine.node.reconcile.adopt", full)
             with pytest.raises(pyesdb.DiskFull):
                 db.copy_store("kept", "x")
         assert sorted(db.list_stores()) == ["default", "kept"]

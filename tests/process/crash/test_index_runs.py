@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 import pyesdb
-from pyesdb.machine import transaction
+from pyesdb.engine.machine import transaction
 from tests.support.crash.power import index_runs, lab
 from tests.support.crash.power.images import Least, materialise
 from tests.support.golden.look import HERE

@@ -11,7 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.node.directory import FORMAT
+from pyesdb.engine.node.directory import FORMAT
 from pyesdb.operations import verify_catalog
 from tests.support.crash.killed_steps import dying
 from tests.support.golden.look import HERE

@@ -17,8 +17,8 @@ import pyesdb
 from pyesdb.cli import main
 from pyesdb.config.load import load
 from pyesdb.config.settings import SERVER
+from pyesdb.engine.node.periods.census import Census
 from pyesdb.model.results import CertificateState
-from pyesdb.node.periods.census import Census
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.app import app
 from pyesdb.server.monitoring import metrics

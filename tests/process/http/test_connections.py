@@ -17,8 +17,8 @@ from websockets.sync.client import connect
 from pyesdb import NewEvent, operations
 from pyesdb.model import limits
 from pyesdb.server.calls.shared import ServiceOptions
-from pyesdb.server.web import bodies, connection, exchange
-from pyesdb.server.web.traffic import Traffic
+from pyesdb.server.gateway import bodies, connection, exchange
+from pyesdb.server.gateway.traffic import Traffic
 from tests.support.server.fixtures import database, own_state
 from tests.support.server.http import head, http_client, raw_request, read_to_end
 from tests.support.server.small_site import SmallSite

@@ -14,7 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.server.web.bodies import BODY_BYTES_MAX
+from pyesdb.server.gateway.bodies import BODY_BYTES_MAX
 from tests.support.server.http import PATIENCE_S, HttpServer, http_server, raw_request
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")

@@ -14,7 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb.api import requests
-from pyesdb.node.lifecycle import stores
+from pyesdb.engine.node.lifecycle import stores
 from pyesdb.server.http import repetitions
 from pyesdb.server.http.routing import Route
 from tests.support.programs import library

@@ -16,7 +16,7 @@ from pyesdb import NewEvent, operations
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.tokens import Tokens
 from pyesdb.server.calls import service
-from pyesdb.server.web import handles
+from pyesdb.server.gateway import handles
 from tests.support.server.fixtures import database, own_state, server
 from tests.support.server.http import http_client, raw_request, read_to_end
 from tests.support.server.small_site import SmallSite, use_everything

@@ -12,11 +12,11 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from pyesdb import NewEvent, StoreFailed, select
+from pyesdb.engine.store.reading import read
 from pyesdb.model.events import with_metadata
 from pyesdb.server.http import paging
 from pyesdb.server.http.routes import reading
 from pyesdb.server.http.selectors import Select, alternatives_of, selector_of
-from pyesdb.store.reading import read
 from tests.support.server.api import Api, Shop, api, messages, ok, positions, problem, shop
 
 __all__ = ["api", "shop"]

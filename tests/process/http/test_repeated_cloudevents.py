@@ -7,7 +7,7 @@ from uuid import uuid4
 
 import pytest
 
-from pyesdb.server.web.handles import Handle
+from pyesdb.server.gateway.handles import Handle
 from tests.support.server.api import Shop, api, ok, problem, shop
 
 __all__ = ["api", "shop"]

@@ -16,8 +16,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.engine.store.reading import sql
 from pyesdb.model import limits
-from pyesdb.store.reading import sql
 from tests.support.server.tools import events, serving
 from tests.support.waiting import until
 
@@ -177,7 +177,7 @@ def test_a_statement_leaves_the_locks_and_files_alone(
 KILLED_PARENT = """
 import os, signal, sys, pyesdb
 from pyesdb.model import limits
-from pyesdb.store.reading import sql
+from pyesdb.engine.store.reading import sql
 limits.SQL_CPU_MAX_S = 0.3
 def exchange(child, request, _):
     child.stdin.write(request)

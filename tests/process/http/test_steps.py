@@ -4,9 +4,9 @@ import json
 from typing import Any
 from unittest.mock import Mock
 
+from pyesdb.server.gateway.steps import STEP_ITEMS, run_in_steps
 from pyesdb.server.http.decoding import decode_body
 from pyesdb.server.http.routes.appending import StreamAppend
-from pyesdb.server.web.steps import STEP_ITEMS, run_in_steps
 
 
 def test_a_large_body_yields_after_each_step() -> None:

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent
-from pyesdb.node.lifecycle import listing
+from pyesdb.engine.node.lifecycle import listing
 from tests.support.server.api import Api, Shop, api, messages, ok, positions, problem, shop
 from tests.support.server.http import http_client
 from tests.support.waiting import until

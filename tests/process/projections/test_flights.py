@@ -1,7 +1,7 @@
 """Delays per airline, a read model of the demo's flights, against a count that knows nothing of it.
 
 The flights of January, in a store for each airline, arrive while the read model is built, and built
-anew. The count comes straight from the csv (pyesdb.demo.independent_count).
+anew. The count comes straight from the csv (pyesdb.cli.demo.independent_count).
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.demo import flights, independent_count
-from pyesdb.demo.airline_delays import Updater
-from pyesdb.demo.loader import batches
-from pyesdb.demo.source import JANUARY, store_id
+from pyesdb.cli.demo import flights, independent_count
+from pyesdb.cli.demo.airline_delays import Updater
+from pyesdb.cli.demo.loader import batches
+from pyesdb.cli.demo.source import JANUARY, store_id
 from pyesdb.projections import Projection
 
 Delays = dict[str, tuple[int, int]]

@@ -66,7 +66,7 @@ def test_with_tls_a_locked_file_and_a_shutdown(tmp_path: Path) -> None:
 STALLING_SERVER = """
 import os, signal, sys, threading
 import pyesdb.cli
-from pyesdb.store.writing.applier import Applier
+from pyesdb.engine.store.writing.applier import Applier
 
 complete = Applier.complete
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import pyesdb
-from pyesdb.demo import source
+from pyesdb.cli.demo import source
 from tests.support.transfer import flights
 
 

@@ -13,7 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.node.upkeep import file_states
+from pyesdb.engine.node.upkeep import file_states
 from pyesdb.operations.cluster import describe
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import SECRET, program  # noqa: F401  (a fixture)

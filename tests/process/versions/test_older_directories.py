@@ -15,7 +15,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.operations import doctor, verify_catalog
-from pyesdb.telemetry.clock import set_source
+from pyesdb.runtime.telemetry.clock import set_source
 from pyesdb.transfer import export_events, import_events
 from tests.support.cli.fixtures import run_here
 from tests.support.contract.erasing import found

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 import pyesdb
-from pyesdb.node.directory import FORMAT
+from pyesdb.engine.node.directory import FORMAT
+from pyesdb.engine.store.offline.commit import last_entry
 from pyesdb.operations import verify_catalog
-from pyesdb.store.offline.commit import last_entry
 from tests.support.versions.fixtures import TODAY, Process, Raised, Start, slow
 
 APPEND = "db.store().append('s', NewEvent('E')).version"
@@ -96,7 +96,8 @@ STOPPED = """
 from pathlib import Path
 from sys import modules
 from time import sleep
-engine = modules.get('pyesdb.node.engine') or modules['pyesdb.node.node']
+names = 'pyesdb.node.engine', 'pyesdb.node.node', 'pyesdb.engine.node.node'
+engine = next(modules[name] for name in names if name in modules)
 real = engine.prepare
 def prepare(*args, **options):
     found = real(*args, **options)
@@ -194,7 +195,7 @@ def test_workers_that_start_together_wait_for_the_one_that_upgrades(
 SLOW = """
 from pathlib import Path
 from time import sleep
-from pyesdb.node.recovery import upgrade
+from pyesdb.engine.node.recovery import upgrade
 real = upgrade.set_format
 def set_format(*args):
     Path(BASE + '.upgrading').touch()
@@ -206,7 +207,7 @@ db = open(BASE)
 """
 WAITING = """
 from pathlib import Path
-from pyesdb.node.recovery import upgrade
+from pyesdb.engine.node.recovery import upgrade
 real = upgrade.wait_for_upgrade
 def wait_for_upgrade(lock):
     Path(BASE + '.waits').touch()

@@ -14,12 +14,12 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.upkeep import detector
+from pyesdb.engine.node.upkeep.inotify import Notices
+from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.administration import ChangedStores
-from pyesdb.node.upkeep import detector
-from pyesdb.node.upkeep.inotify import Notices
 from pyesdb.operations import add_token, remove_token
 from pyesdb.server.access.rights import Identity
-from pyesdb.sqlite.locks import LockFile
 from pyesdb.testing import frozen_clock
 from pyesdb.worker import Worker
 from tests.support.server.proxy import through_proxy

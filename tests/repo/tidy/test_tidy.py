@@ -101,10 +101,11 @@ def test_every_lower_bound_is_the_release_that_is_tested() -> None:
             assert f"{tested[name]}.0.0.0".startswith(f"{bound}."), dependency
 
 
-def test_every_room_has_a_design_note() -> None:
-    rooms = {path.parent for path in SRC.glob("*/__init__.py")}
-    missing = sorted(room.name for room in rooms if not (room / "DESIGN.md").is_file())
-    assert missing == []
+def test_every_package_has_a_design_note() -> None:
+    groups = [SRC, SRC / "engine", SRC / "runtime"]
+    packages = {path.parent for group in groups for path in group.glob("*/__init__.py")}
+    packages -= {*groups, SRC / "store"}  # `store` only serves old pickles
+    assert sorted(path.name for path in packages if not (path / "DESIGN.md").is_file()) == []
 
 
 def test_a_room_s_design_note_names_its_files() -> None:
@@ -126,7 +127,7 @@ def test_a_room_s_design_note_names_its_files() -> None:
 def test_a_design_note_names_no_file_that_is_gone() -> None:
     named = [
         note.parent / name
-        for note in sorted(SRC.glob("*/DESIGN.md"))
+        for note in sorted(SRC.rglob("DESIGN.md"))
         for name in re.findall(r"`(\w+\.py)`", note.read_text("utf-8"))
     ]
     assert [path for path in named if not path.exists()] == []
@@ -170,7 +171,7 @@ def test_wall_time_is_read_in_telemetry_only() -> None:
     found = [
         f"{path.relative_to(SRC)}:{line}"
         for path in SOURCES
-        if path not in allowed and SRC / "telemetry" not in path.parents
+        if path not in allowed and SRC / "runtime" / "telemetry" not in path.parents
         for line in facts_of(path).wall_clock_lines
     ]
     assert found == []
@@ -245,7 +246,7 @@ def test_relative_links_lead_somewhere() -> None:
     pages = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("benchmarks/*.md")]
     linked = [
         (page, target)
-        for page in [*pages, *SRC.glob("*/DESIGN.md")]
+        for page in [*pages, *SRC.rglob("DESIGN.md")]
         for target in link.findall(fenced.sub("", page.read_text("utf-8")))
     ]
     assert [(p.name, target) for p, target in linked if not (p.parent / target).exists()] == []

@@ -12,15 +12,15 @@ from typing import Any
 import pytest
 
 from pyesdb import select
-from pyesdb.log.contract import Batch, Log, Standing, State
-from pyesdb.machine.subscriptions import DEFERRED, OVERDUE
+from pyesdb.engine.log.contract import Batch, Log, Standing, State
+from pyesdb.engine.machine.subscriptions import DEFERRED, OVERDUE
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model import commands as c
 from pyesdb.model.commands import stamped
 from pyesdb.model.limits import EXPIRES_US
 from pyesdb.model.outcomes import Appended, Outcome
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
-from pyesdb.sqlite import files
-from pyesdb.store.writing.applier import Applier
 from tests.support.machine.digest import logical_digest
 from tests.support.machine.lab import SECOND, START
 from tests.support.replicated.simulated import FaultRates, SharedLog

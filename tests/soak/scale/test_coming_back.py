@@ -9,8 +9,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.node.recovery import reconcile
-from pyesdb.store.reading import connections
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.store.reading import connections
 from tests.support.scale.tools import let_rest, node_of, store_files
 
 

@@ -11,9 +11,9 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.concurrency.signals import SyncWaiter
+from pyesdb.engine.store.reading import answers, poll
 from pyesdb.model import queries
-from pyesdb.store.reading import answers, poll
+from pyesdb.runtime.concurrency.signals import SyncWaiter
 from tests.support.contract.tools import one
 from tests.support.scale.tools import let_rest, store_files, threads
 from tests.support.waiting import until

@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.concurrency.periodic import PeriodicTasks
+from pyesdb.runtime.concurrency.periodic import PeriodicTasks
 from tests.support.scale.tools import node_of
 from tests.support.waiting import until
 

@@ -19,11 +19,11 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.api.following import Following
-from pyesdb.concurrency.signals import Head, Signal, SyncWaiter
 from pyesdb.embedded.store import EmbeddedStore
+from pyesdb.engine.node.upkeep import poller
+from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.model import queries
-from pyesdb.node.upkeep import poller
-from pyesdb.node.upkeep.stamps import content_stamp
+from pyesdb.runtime.concurrency.signals import Head, Signal, SyncWaiter
 from tests.support.contract.following import taken
 from tests.support.contract.tools import new_events, one, output_of, positions
 from tests.support.scale.tools import let_rest, node_of, store_files, threads
@@ -302,7 +302,7 @@ def test_streams_of_the_system_are_left_out_unless_asked_for(database: pyesdb.Da
 def test_a_rare_event_is_looked_for_in_short_reads(
     store: pyesdb.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pyesdb.store.reading.read.EXAMINED_MAX", 300)
+    monkeypatch.setattr("pyesdb.engine.store.reading.read.EXAMINED_MAX", 300)
     for _ in range(2):
         store.append("a", [*new_events(999), one("Rare")])
     follow = following(store._store(), select.event_type("Rare"))
@@ -461,7 +461,7 @@ def test_commits_of_another_process_are_followed(
 
 SLOW = """
 import sys, time, apsw, pyesdb
-from pyesdb.sqlite import files
+from pyesdb.engine.sqlite import files
 
 files.load_vfs()
 base, slow = files.VFS, False

@@ -45,7 +45,7 @@ def test_descriptors_and_threads_follow_the_stores_in_use(
     crowd: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The periodic expiry would close and open stores while this test lists the descriptors.
-    monkeypatch.setattr("pyesdb.node.upkeep.open_stores.OpenStores.expire", lambda _: None)
+    monkeypatch.setattr("pyesdb.engine.node.upkeep.open_stores.OpenStores.expire", lambda _: None)
     with pyesdb.open(crowd, config={"max_open_stores": 8}) as db:
         stores = [db.store(store_id) for store_id in CROWD]
         before = threads()

@@ -11,7 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.node.catalog import catalog as c
+from pyesdb.engine.node.catalog import catalog as c
 from tests.support.scale.tools import let_rest, node_of, rests
 
 TWO = [NewEvent("E"), NewEvent("E")]

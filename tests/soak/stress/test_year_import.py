@@ -10,7 +10,7 @@ import click
 import pytest
 
 import pyesdb
-from pyesdb.demo import source
+from pyesdb.cli.demo import source
 from tests.support.transfer import flights
 
 

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.sqlite import files
-from pyesdb.store.checking import events, state, tables
-from pyesdb.store.checking.verify import verify_file
-from pyesdb.store.reader import Reader
-from pyesdb.store.reading import answers
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.store.checking import events, state, tables
+from pyesdb.engine.store.checking.verify import verify_file
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading import answers
 from tests.support.contract.tools import new_events
 from tests.support.machine.lab import Lab, event
 from tests.support.verify.tools import change, checkpoint, fill, told

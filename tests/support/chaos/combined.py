@@ -10,8 +10,8 @@ from random import Random
 from signal import SIGCONT, SIGKILL, SIGSTOP
 
 import pyesdb
+from pyesdb.engine.sqlite.files import size_of
 from pyesdb.operations.cluster import describe
-from pyesdb.sqlite.files import size_of
 from tests.support.chaos.faults import Fault, delete_log, file_of, flip, having
 from tests.support.chaos.history import Broken
 from tests.support.chaos.load import SHARED

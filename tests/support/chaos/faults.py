@@ -12,7 +12,7 @@ from random import Random
 from signal import SIGCONT, SIGKILL, SIGSTOP
 
 from pyesdb import PyesdbError
-from pyesdb.sqlite import pages
+from pyesdb.engine.sqlite import pages
 from tests.support.chaos.history import Broken
 from tests.support.chaos.load import SHARED
 from tests.support.chaos.log_damage import blocks, damage, is_of_shared_stream, period_of

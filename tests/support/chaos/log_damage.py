@@ -14,9 +14,9 @@ from pathlib import Path
 import msgspec
 
 from pyesdb.cluster.upkeep.truncation import GROWN_BYTES
-from pyesdb.log.periods import LogRecord
-from pyesdb.log.sharing import is_shared
-from pyesdb.sqlite import files
+from pyesdb.engine.log.periods import LogRecord
+from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.sqlite import files
 from tests.support.chaos.history import Broken
 from tests.support.chaos.load import SHARED
 from tests.support.chaos.nodes import START_S, Nodes

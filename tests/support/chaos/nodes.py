@@ -21,7 +21,7 @@ from pyesdb.cluster.dev import LocalCluster, LocalNode
 from pyesdb.cluster.members import Cluster, Member, check_members
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.process import process_of
-from pyesdb.log.sharing import is_shared
+from pyesdb.engine.log.sharing import is_shared
 from pyesdb.model.administration import ListCopies, Request, VerifyCatalog
 from pyesdb.model.results import CopyState, Problem, ReplicatedStore
 from pyesdb.operations.cluster import describe

@@ -8,7 +8,7 @@ from random import Random
 from signal import SIGKILL
 
 import pyesdb
-from pyesdb.node import directory
+from pyesdb.engine.node import directory
 from tests.support.chaos.history import Broken
 from tests.support.chaos.load import SHARED, Load
 from tests.support.chaos.nodes import START_S, Nodes

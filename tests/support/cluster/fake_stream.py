@@ -12,11 +12,11 @@ from pyesdb.cluster.logs.roll_call import Question
 from pyesdb.cluster.logs.stream_check import StreamCheck
 from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.cluster.nats.connection import Stored
-from pyesdb.log.contract import Batch
-from pyesdb.log.periods import Progress
+from pyesdb.engine.log.contract import Batch
+from pyesdb.engine.log.periods import Progress
 from pyesdb.model.commands import Barrier, Entry, encode_entry, with_digest
 from pyesdb.model.ids import uuid7_bytes
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.clock import now_us
 
 
 class Server:

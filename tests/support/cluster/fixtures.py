@@ -18,7 +18,7 @@ from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.program import find_program
 from pyesdb.cluster.nats.supervisor import LogServer
-from pyesdb.node.replicas import copies
+from pyesdb.engine.node.replicas import files as replica_files
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.ports import free_ports
 from tests.support.options import absent
@@ -75,7 +75,7 @@ def make(program: Path, tmp_path: Path) -> Iterator[Make]:
 @pytest.fixture
 def nodes(data_dir: Path, program: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
     del program  # nats-server, which it skips without
-    made, real = Nodes(data_dir), copies.renew
+    made, real = Nodes(data_dir), replica_files.renew
 
     def renew(*args: Any) -> None:
         made.renewals.append(None)
@@ -84,7 +84,7 @@ def nodes(data_dir: Path, program: Path, monkeypatch: pytest.MonkeyPatch) -> Ite
         finally:
             made.renewals.pop()
 
-    monkeypatch.setattr(copies, "renew", renew)
+    monkeypatch.setattr(replica_files, "renew", renew)
     made.open()
     yield made
     made.discard()

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable
 from importlib import import_module
 
-from pyesdb.machine.state import MACHINE_VERSION as TODAY
+from pyesdb.engine.machine.state import MACHINE_VERSION as TODAY
 
 LATER = TODAY + 1
 

@@ -28,14 +28,14 @@ from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.sleeping import Sleeping
 from pyesdb.embedded.database import node_of, open_directory
-from pyesdb.machine.state import MACHINE_VERSION
+from pyesdb.engine.machine.state import MACHINE_VERSION
+from pyesdb.engine.node import directory
+from pyesdb.engine.node.backups.backup import write_backup
+from pyesdb.engine.node.replicas.files import list_copies
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.commands import RaiseMachine, required
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.results import CopyState
-from pyesdb.node import directory
-from pyesdb.node.copies.backup import write_backup
-from pyesdb.node.replicas.copies import list_copies
 from tests.support.cluster.ports import free_ports
 from tests.support.options import chosen
 

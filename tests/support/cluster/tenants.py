@@ -12,7 +12,7 @@ from pyesdb.cluster.admin.vanished_streams import VanishedStreams
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.embedded.database import node_of
-from pyesdb.log.periods import LogRecord
+from pyesdb.engine.log.periods import LogRecord
 from tests.support.cluster.copies import are_equal
 from tests.support.cluster.nodes import Nodes
 from tests.support.waiting import until

@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 from zlib import crc32
 
 from pyesdb.embedded.database import node_of
-from pyesdb.node.lifecycle.nodes import set_drained
+from pyesdb.engine.node.lifecycle.nodes import set_drained
 from pyesdb.server.access.rights import Identity
 from tests.support.cluster.nodes import NAMES, Nodes
 from tests.support.cluster.served import Served, name_homes

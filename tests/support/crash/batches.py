@@ -16,7 +16,7 @@ from uuid import UUID
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.store.writing import applier
+from pyesdb.engine.store.writing import applier
 
 APPENDED = 40
 """Events of a batch, in two streams."""

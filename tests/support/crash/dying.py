@@ -11,8 +11,8 @@ import time
 from collections.abc import Callable
 
 import pyesdb
-from pyesdb.node.recovery import reconcile
-from pyesdb.telemetry.clock import set_source
+from pyesdb.engine.node import reconcile
+from pyesdb.runtime.telemetry.clock import set_source
 from tests.support.stress.interrupts import at_step
 
 

@@ -12,7 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.store.writing import applier
+from pyesdb.engine.store.writing import applier
 
 
 class Connection:

@@ -8,9 +8,9 @@ from uuid import UUID
 
 import pyesdb
 from pyesdb import StreamState, select
+from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model import commands as c
 from pyesdb.model.versions import ANY
-from pyesdb.store.writing.applier import Applier
 
 HERE = Path(__file__).parent
 STREAMS = ("order-1", "order-2", "order-3", "gone", "never-again", "log", "$events", "never")

@@ -17,11 +17,11 @@ from uuid import UUID
 
 import pyesdb
 from pyesdb import Append, NewEvent, select
-from pyesdb.machine import transaction
-from pyesdb.node import directory
-from pyesdb.node.catalog import actor
-from pyesdb.sqlite import files
-from pyesdb.telemetry.clock import set_source
+from pyesdb.engine.machine import transaction
+from pyesdb.engine.node import directory
+from pyesdb.engine.node.catalog import actor
+from pyesdb.engine.sqlite import files
+from pyesdb.runtime.telemetry.clock import set_source
 from tests.support.golden.look import HERE, continued, look
 
 SECOND = 1_000_000_000

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from pyesdb.machine import transaction
+from pyesdb.engine.machine import transaction
 from tests.support.machine.lab import SHORT_RUN, Lab
 
 

@@ -8,14 +8,14 @@ from typing import Any
 
 import msgspec
 
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model import commands as c
 from pyesdb.model.events import Record
 from pyesdb.model.limits import EXPIRES_US
 from pyesdb.model.outcomes import Appended, Done, Outcome, Refused
 from pyesdb.model.selectors import Selector
 from pyesdb.model.versions import ANY
-from pyesdb.sqlite import files
-from pyesdb.store.writing.applier import Applier
 from tests.support.machine.digest import dump, logical_digest
 
 SECOND = 1_000_000

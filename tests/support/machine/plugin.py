@@ -86,7 +86,7 @@ class Recorder:
 
     def closing(self, connection: Any) -> None:
         """A file is closed: how does it end?"""
-        from pyesdb.machine import Tx
+        from pyesdb.engine.machine import Tx
 
         if connection.in_transaction or not self._of:
             return
@@ -168,7 +168,7 @@ def replay(folder: Path, python: str = sys.executable) -> subprocess.CompletedPr
 
 def recording(recorder: Recorder, patch: pytest.MonkeyPatch) -> None:
     """Wrap what has to be seen: `apply` as the applier calls it, and its close."""
-    from pyesdb.store.writing import applier
+    from pyesdb.engine.store.writing import applier
 
     real_apply: Callable[..., Any] = applier.apply
     real_close: Callable[..., None] = applier.Applier.close

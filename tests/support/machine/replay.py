@@ -21,14 +21,14 @@ from typing import Any
 import apsw
 import msgspec
 
+from pyesdb.engine.sqlite import files, statements
+from pyesdb.engine.store.offline.identity import begin_after
+from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model import commands as c
 from pyesdb.model import limits
 from pyesdb.model.admission import admit
 from pyesdb.model.commands import decode_entry
 from pyesdb.model.errors import PyesdbError
-from pyesdb.sqlite import files, statements
-from pyesdb.store.offline.identity import begin_after
-from pyesdb.store.writing.applier import Applier
 from tests.support.machine.digest import dump, logical_digest
 
 PAGE_SIZES = (1024, 16384)
@@ -53,8 +53,8 @@ def empty_file(page_size: int) -> bytes:
 
 def otherwise() -> dict[int, bytes]:
     """Make this process differ from the one that recorded, and the templates by page size."""
-    from pyesdb.machine import transaction
-    from pyesdb.store.reading import connections
+    from pyesdb.engine.machine import transaction
+    from pyesdb.engine.store.reading import connections
 
     files.template()
     made = {size: empty_file(size) for size in PAGE_SIZES}

@@ -12,7 +12,7 @@ import json
 import sys
 from pathlib import Path
 
-from pyesdb.machine import transaction
+from pyesdb.engine.machine import transaction
 from tests.support.machine.lab import SHORT_RUN
 from tests.support.property.operations import Performer
 

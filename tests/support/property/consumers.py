@@ -22,7 +22,7 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.api.consuming import background, claims, in_flight
 from pyesdb.api.consuming import consumer as steps
-from pyesdb.telemetry.clock import set_source
+from pyesdb.runtime.telemetry.clock import set_source
 from tests.support.clock import Clock
 from tests.support.property.machines import new_directory
 

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 import pyesdb
-from pyesdb.store.checking.verify import verify_file
+from pyesdb.engine.store.checking.verify import verify_file
 from tests.support.options import chosen
 from tests.support.property import drawing
 from tests.support.property.model import Model

@@ -13,16 +13,16 @@ from random import Random
 from typing import Any
 
 from pyesdb.cluster.upkeep.sleeping import is_safe
-from pyesdb.log.catalog_periods import CatalogLog, has_missed_close, period_of
-from pyesdb.log.periods import Period
+from pyesdb.engine.log.catalog_periods import CatalogLog, has_missed_close, period_of
+from pyesdb.engine.log.periods import Period
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.store.writing.applier import Applier
+from pyesdb.engine.store.writing.proposer import Proposer
 from pyesdb.model import commands as c
 from pyesdb.model.errors import Internal
 from pyesdb.model.results import CopyState
 from pyesdb.model.versions import ANY
-from pyesdb.sqlite import files
-from pyesdb.store.writing.applier import Applier
-from pyesdb.store.writing.proposer import Proposer
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.clock import now_us
 from tests.support.replicated.members import Call, run_here
 from tests.support.replicated.simulated import FaultRates, SharedLog
 

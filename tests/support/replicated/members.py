@@ -12,13 +12,13 @@ from typing import Any
 
 import apsw
 
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.store.writing.applier import Applier
+from pyesdb.engine.store.writing.pending import PostedCall
+from pyesdb.engine.store.writing.proposer import Proposer
 from pyesdb.model import commands as c
 from pyesdb.model.errors import DatabaseClosed, Internal
 from pyesdb.model.outcomes import Outcome
-from pyesdb.sqlite import files
-from pyesdb.store.writing.applier import Applier
-from pyesdb.store.writing.pending import PostedCall
-from pyesdb.store.writing.proposer import Proposer
 from tests.support.replicated.simulated import FaultRates, SharedLog
 
 SECOND = 1_000_000

@@ -8,18 +8,18 @@ from uuid import uuid4
 
 import pytest
 
-from pyesdb.log.contract import Batch, Deliver, Standing, State
-from pyesdb.log.periods import FIRST, Period
-from pyesdb.machine.state import MACHINE_VERSION
+from pyesdb.engine.log.contract import Batch, Deliver, Standing, State
+from pyesdb.engine.log.periods import FIRST, Period
+from pyesdb.engine.machine.state import MACHINE_VERSION
+from pyesdb.engine.node import registry
+from pyesdb.engine.node.directory import is_database
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.replication import NewStream, OnCreated
+from pyesdb.engine.store.offline.commit import incarnation_of, last_entry
 from pyesdb.model.commands import RaiseMachine, required
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.limits import POSITION_MAX
-from pyesdb.node import registry
-from pyesdb.node.directory import is_database
-from pyesdb.node.node import Node
-from pyesdb.node.replication import NewStream, OnCreated
-from pyesdb.store.offline.commit import incarnation_of, last_entry
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.clock import now_us
 from tests.support.replicated.simulated import FaultRates, SharedLog, SimulatedLog
 
 

@@ -17,20 +17,20 @@ from pyesdb.cluster.members import Member
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.sleeping import Sleeping
 from pyesdb.config import settings
-from pyesdb.log.contract import Standing, State
-from pyesdb.log.periods import FIRST, Period, PeriodLog
+from pyesdb.engine.log.contract import Standing, State
+from pyesdb.engine.log.periods import FIRST, Period, PeriodLog
+from pyesdb.engine.node.periods.periods import Periods
+from pyesdb.engine.node.replication import NewStream, OnCreated
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.store.reading import progress
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.engine.store.writing.applier import Applier, Control
 from pyesdb.model import commands as c
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.errors import DatabaseClosed, Internal, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.results import CopyState
-from pyesdb.node.periods.periods import Periods
-from pyesdb.node.replication import NewStream, OnCreated
-from pyesdb.sqlite import files
-from pyesdb.store.reading import progress
-from pyesdb.store.runtime import StoreRuntime
-from pyesdb.store.writing.applier import Applier, Control
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.clock import now_us
 from tests.support.replicated.members import Call, run_here
 from tests.support.replicated.simulated import FaultRates, SharedLog
 

@@ -18,19 +18,19 @@ import msgspec
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.sleeping import Sleeping
-from pyesdb.log.contract import Standing, State
-from pyesdb.log.parts import Part
-from pyesdb.log.periods import Period, PeriodLog
-from pyesdb.log.sharing import SHARED_SINCE, is_shared, shared_key
+from pyesdb.engine.log.contract import Standing, State
+from pyesdb.engine.log.parts import Part
+from pyesdb.engine.log.periods import Period, PeriodLog
+from pyesdb.engine.log.sharing import SHARED_SINCE, is_shared, shared_key
+from pyesdb.engine.node.periods.periods import Periods
+from pyesdb.engine.node.replication import NewStream, OnCreated
+from pyesdb.engine.store.reading import progress
 from pyesdb.model import commands as c
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.results import CopyState
-from pyesdb.node.periods.periods import Periods
-from pyesdb.node.replication import NewStream, OnCreated
-from pyesdb.store.reading import progress
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.clock import now_us
 from tests.support.replicated.members import Call
 from tests.support.replicated.periods import NAMES, end_runtime, new_runtime, nothing
 from tests.support.replicated.simulated import FaultRates, SharedLog, SimulatedCarrier

@@ -11,9 +11,9 @@ from typing import Any
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import Stored
 from pyesdb.cluster.placement import Placement
-from pyesdb.log.contract import Batch, State
-from pyesdb.log.periods import LogRecord, Period, Progress
-from pyesdb.log.sharing import shared_key
+from pyesdb.engine.log.contract import Batch, State
+from pyesdb.engine.log.periods import LogRecord, Period, Progress
+from pyesdb.engine.log.sharing import shared_key
 from pyesdb.model.commands import Barrier, Entry, with_digest
 from pyesdb.model.errors import LeaderUnavailable
 from pyesdb.model.limits import POSITION_MAX

@@ -18,7 +18,7 @@ from pyesdb.cluster.admin.short_logs import ShortLogs
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import NO_MESSAGE, NO_STREAM, Stored, StreamError
 from pyesdb.cluster.placement import Placement
-from pyesdb.log.contract import Batch, State
+from pyesdb.engine.log.contract import Batch, State
 from pyesdb.model.commands import Barrier, Entry, with_digest
 from pyesdb.model.errors import LeaderUnavailable, Unavailable
 from pyesdb.model.limits import POSITION_MAX

@@ -15,10 +15,10 @@ from functools import partial
 from random import Random
 from typing import Any, NamedTuple
 
-from pyesdb.log.contract import Batch, Deliver, NotYetError, Standing, State
-from pyesdb.log.part_log import PartLog, PartLogs
-from pyesdb.log.part_sender import Flight, Job
-from pyesdb.log.parts import Location, PartIndex
+from pyesdb.engine.log.contract import Batch, Deliver, NotYetError, Standing, State
+from pyesdb.engine.log.part_log import PartLog, PartLogs
+from pyesdb.engine.log.part_sender import Flight, Job
+from pyesdb.engine.log.parts import Location, PartIndex
 from pyesdb.model.commands import Entry
 
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from pyesdb import NewEvent
-from pyesdb.node.node import Node
-from pyesdb.store.runtime import StoreRuntime
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.store.runtime import StoreRuntime
 
 
 def node_of(database: Any) -> Node:

@@ -19,8 +19,8 @@ from pyesdb.model import queries as q
 from pyesdb.model.events import Origin
 from pyesdb.model.limits import EXPIRES_US
 from pyesdb.model.versions import ANY
+from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.calls.service import Service
-from pyesdb.telemetry.clock import now_us
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.machine.lab import event

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.catalog.actor import on_behalf_of
 from pyesdb.model import administration as a
-from pyesdb.node.catalog.actor import on_behalf_of
-from pyesdb.node.recovery import reconcile
 from pyesdb.server.calls.requests import RecordedRequests
 
 ID = b"1" * 16

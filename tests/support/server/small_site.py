@@ -1,4 +1,4 @@
-"""A site of a few routes on `server.web`, to test it without the HTTP API or the console."""
+"""A site of a few routes on `server.gateway`, to test it without the HTTP API or the console."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from starlette.responses import JSONResponse, Response
 from pyesdb import NewEvent, PyesdbError
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
-from pyesdb.server.web.bodies import read_body
-from pyesdb.server.web.handles import Handle, Handles
-from pyesdb.server.web.streamed import Streamed
+from pyesdb.server.gateway.bodies import read_body
+from pyesdb.server.gateway.handles import Handle, Handles
+from pyesdb.server.gateway.streamed import Streamed
 from tests.support.server.tools import Serving
 
 

@@ -162,7 +162,7 @@ def of_configuration() -> Facts:
 
 def of_views() -> Facts:
     """What people and tools read in the file of a store."""
-    from pyesdb.sqlite.statements import statement
+    from pyesdb.engine.sqlite.statements import statement
 
     for name, columns in re.findall(r"CREATE VIEW (\w+) \(([^)]*)\)", statement("schema")):
         yield from ((f"view {name}", column.strip()) for column in columns.split(","))

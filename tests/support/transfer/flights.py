@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 import pyesdb
-from pyesdb.demo import flights, independent_count
+from pyesdb.cli.demo import flights, independent_count
 from tests.support.stress.tools import environment
 
 Told = tuple[str, str, int]

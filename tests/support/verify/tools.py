@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+from pyesdb.engine.sqlite import files
 from pyesdb.model import commands as c
 from pyesdb.model.selectors import Clause
 from pyesdb.model.versions import ANY
-from pyesdb.sqlite import files
 from tests.support.machine.lab import Lab, event, events, value
 
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 import pyesdb
+from pyesdb.engine.store.reading.browsing import bounds
 from pyesdb.model.events import Origin
-from pyesdb.store.reading.browsing import bounds
 from pyesdb.wire import codec
 
 _numbers = count()

@@ -9,9 +9,9 @@ from msgspec.structs import asdict, replace
 
 import pyesdb
 from pyesdb import NewEvent, select
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading.browsing import bounds, lists
 from pyesdb.model import browsing as b
-from pyesdb.store.reader import Reader
-from pyesdb.store.reading.browsing import bounds, lists
 
 
 def all_of(ask: Any, query: Any, field: str) -> list[Any]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyesdb.node import scavenging
+from pyesdb.engine.node import scavenging
 from tests.support.cli.fixtures import Shell, run_here
 
 

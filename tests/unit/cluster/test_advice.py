@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 import pyesdb
-from pyesdb.sqlite.advice import FOR_REPLICA, NODE_FILE
-from pyesdb.store.checking.verify import verify_file
+from pyesdb.engine.sqlite.advice import FOR_REPLICA, NODE_FILE
+from pyesdb.engine.store.checking.verify import verify_file
 
 
 @pytest.mark.parametrize("is_node", [False, True])

@@ -14,7 +14,7 @@ from pyesdb.cluster.admin.short_logs import newest_node
 from pyesdb.cluster.logs.confirmation import Extent, Verdict, find_missing, judge, within
 from pyesdb.cluster.logs.roll_call import UNKNOWN, Question, RollCall
 from pyesdb.cluster.placement import Placement
-from pyesdb.log.periods import Progress
+from pyesdb.engine.log.periods import Progress
 
 TIMES = {3: 30, 4: 40, 5: 35, 6: 60}
 """Entry 5 is from a leader whose clock was behind."""

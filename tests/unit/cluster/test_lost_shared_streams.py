@@ -13,14 +13,14 @@ from pyesdb.cluster.admin import lost_shared_streams
 from pyesdb.cluster.admin.lost_logs import has_same_end
 from pyesdb.cluster.admin.lost_shared_streams import LostSharedStreams, without_stream
 from pyesdb.cluster.placement import Placement
-from pyesdb.log.contract import Standing, State
-from pyesdb.log.parts import PartIndex
-from pyesdb.log.periods import LogRecord, Period
-from pyesdb.log.sharing import SharedList, shared_key
+from pyesdb.engine.log.contract import Standing, State
+from pyesdb.engine.log.parts import PartIndex
+from pyesdb.engine.log.periods import LogRecord, Period
+from pyesdb.engine.log.sharing import SharedList, shared_key
+from pyesdb.engine.node.replicas import abandoning
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.results import CopyState
-from pyesdb.node.replicas import abandoning
 
 KEY = shared_key("1", 3)
 STUCK = 1

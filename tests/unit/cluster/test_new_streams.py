@@ -6,9 +6,9 @@ import pytest
 
 from pyesdb.cluster.logs import new_streams
 from pyesdb.cluster.logs.new_streams import CREATING_MAX, LIFE_US, NewStreams, recordable_until
-from pyesdb.log.sharing import is_shared, replicas_of
+from pyesdb.engine.log.sharing import is_shared, replicas_of
+from pyesdb.engine.node.replication import NewStream
 from pyesdb.model.errors import Unavailable
-from pyesdb.node.replication import NewStream
 
 
 class JetStream:

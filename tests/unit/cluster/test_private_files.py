@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from pyesdb.cluster.private_files import write_private
-from pyesdb.sqlite import flushing
+from pyesdb.engine.sqlite import flushing
 
 
 def test_two_processes_write_a_file_at_the_same_moment(

@@ -8,9 +8,9 @@ from queue import SimpleQueue
 
 import pytest
 
-from pyesdb.concurrency import relay as module
-from pyesdb.concurrency.relay import Relay, gather
-from pyesdb.node.periods.source import call_later
+from pyesdb.engine.node.periods.source import call_later
+from pyesdb.runtime.concurrency import relay as module
+from pyesdb.runtime.concurrency.relay import Relay, gather
 from tests.support.waiting import until
 
 WAIT_S = 15

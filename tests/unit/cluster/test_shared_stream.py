@@ -12,9 +12,9 @@ import pytest
 
 from pyesdb.cluster.logs import replication, shared_check, shared_stream, shared_streams, stream_log
 from pyesdb.cluster.nats.connection import LOG_FULL, Stored
-from pyesdb.log import parts
-from pyesdb.log.contract import State
-from pyesdb.log.periods import Progress
+from pyesdb.engine.log import parts
+from pyesdb.engine.log.contract import State
+from pyesdb.engine.log.periods import Progress
 from pyesdb.model.commands import encode_entry
 from pyesdb.model.errors import Unavailable
 from tests.support.replicated.shared_stream import KEY, PERIOD, Cluster, Node

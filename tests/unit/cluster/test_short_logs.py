@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from pyesdb.cluster.logs import stream_log
-from pyesdb.log.contract import State
+from pyesdb.engine.log.contract import State
 from tests.support.cluster.fake_stream import stored
 from tests.support.replicated.short_logs import Cluster, Node, SimulatedLoop, now_us
 

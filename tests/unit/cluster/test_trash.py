@@ -14,8 +14,8 @@ from pyesdb import NewEvent
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.trash import Trash, lacking
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.backups.backup import find_in_trash, write_trash_backup
 from pyesdb.model.results import CopyState
-from pyesdb.node.copies.backup import find_in_trash, write_trash_backup
 from tests.support.replicated.nodes import replicate
 
 

@@ -10,8 +10,8 @@ import pytest
 
 import pyesdb
 from pyesdb.config.keys import KeySource
+from pyesdb.engine.sqlite import cipher
 from pyesdb.model.keys import Key
-from pyesdb.sqlite import cipher
 
 RAW = bytes(range(32))
 

@@ -12,8 +12,8 @@ import pytest
 import pyesdb
 from pyesdb import encryption
 from pyesdb.config.keys import KeySource
+from pyesdb.engine.sqlite import cipher
 from pyesdb.model.keys import Key, parse_key
-from pyesdb.sqlite import cipher
 
 RAW = bytes(range(32))
 FORMS = [RAW, RAW.hex(), RAW.hex().upper(), base64.b64encode(RAW), base64.urlsafe_b64encode(RAW)]

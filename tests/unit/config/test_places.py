@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.node import file_systems
-from pyesdb.sqlite import files
+from pyesdb.engine.node import file_systems
+from pyesdb.engine.sqlite import files
 
 
 @pytest.fixture

@@ -12,9 +12,9 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.sqlite import files
-from pyesdb.sqlite.locks import LockFile
-from pyesdb.store import copied_directory
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.locks import LockFile
+from pyesdb.engine.store import copied_directory
 
 LOG = Path("stores", "acme", "store.db-wal")
 

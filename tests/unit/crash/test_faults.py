@@ -13,8 +13,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.sqlite import files
-from pyesdb.store.writing import applier
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.store.writing import applier
 from tests.support.crash.faults import applier_of, grouped, outcome, put_fault
 from tests.support.stress.tools import contents
 

@@ -7,14 +7,14 @@ import sys
 from pathlib import Path
 from weakref import getweakrefs
 
-from pyesdb.sqlite import forking
-from pyesdb.sqlite.connection import Connection
-from pyesdb.sqlite.weak_connections import WeakConnections
+from pyesdb.engine.sqlite import forking
+from pyesdb.engine.sqlite.connection import Connection
+from pyesdb.engine.sqlite.weak_connections import WeakConnections
 
 FORGETS = """
 import gc, sys
 from pathlib import Path
-from pyesdb.sqlite.connection import Connection
+from pyesdb.engine.sqlite.connection import Connection
 
 gc.set_threshold(1)
 

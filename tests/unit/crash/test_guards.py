@@ -17,12 +17,13 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.node.lifecycle import stores
-from pyesdb.node.recovery import purging, reconcile
-from pyesdb.sqlite import files
-from pyesdb.sqlite.errors import MovedError
-from pyesdb.sqlite.locks import LockFile, command_of
-from pyesdb.store.writing.applier import Applier
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.lifecycle import stores
+from pyesdb.engine.node.recovery import purging
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.errors import MovedError
+from pyesdb.engine.sqlite.locks import LockFile, command_of
+from pyesdb.engine.store.writing.applier import Applier
 from tests.support.crash.faults import applier_of, grouped, queue_of
 from tests.support.stress.interrupts import at_step, interrupt
 from tests.support.stress.tools import contents

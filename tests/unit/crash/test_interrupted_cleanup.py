@@ -5,7 +5,7 @@ import errno
 import pytest
 
 from pyesdb import DiskFull
-from pyesdb.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import typed_errors
 
 
 def interrupt_and_fail(number: int) -> None:

@@ -13,11 +13,11 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.engine.node import full_disk
+from pyesdb.engine.sqlite import files, tail
+from pyesdb.engine.sqlite.compacting import Compacting
+from pyesdb.engine.store.offline import commit
 from pyesdb.model.commands import Seal, required
-from pyesdb.node import full_disk
-from pyesdb.sqlite import files, tail
-from pyesdb.sqlite.compacting import Compacting
-from pyesdb.store.offline import commit
 from tests.support.crash.damaged_wal import damage_log, killed, left_with_a_flipped_page
 
 

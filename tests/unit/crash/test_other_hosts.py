@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
-from pyesdb.sqlite import descriptor_locks
+from pyesdb.engine.sqlite import descriptor_locks
 
 
 @pytest.mark.parametrize("name", [".DS_Store", "._data", "lost+found", "desktop.ini"])

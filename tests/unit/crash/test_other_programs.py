@@ -15,9 +15,9 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.sqlite import files, other_programs, tail
-from pyesdb.sqlite.other_programs import Pages
-from pyesdb.store.checking import repair
+from pyesdb.engine.sqlite import files, other_programs, tail
+from pyesdb.engine.sqlite.other_programs import Pages
+from pyesdb.engine.store.checking import repair
 
 pytestmark = pytest.mark.usefixtures("unrecorded")  # other programs leave tables of their own
 PAGE = 4096

@@ -14,8 +14,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.sqlite import files
-from pyesdb.store.writing import applier
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.store.writing import applier
 from tests.support.stress.tools import environment
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs locks of open files")

@@ -13,9 +13,9 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.api import appending
-from pyesdb.sqlite import forking
-from pyesdb.store.writing import pool
-from pyesdb.store.writing.pending import RemoteCall
+from pyesdb.engine.sqlite import forking
+from pyesdb.engine.store.writing import pool
+from pyesdb.engine.store.writing.pending import RemoteCall
 from tests.support.crash.faults import put_fault, runtime_of
 
 WAIT_S = 30

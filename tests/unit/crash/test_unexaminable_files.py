@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from pyesdb.node.directory import Layout
+from pyesdb.engine.node.directory import Layout
 
 
 @pytest.mark.parametrize("code", [errno.EACCES, errno.EIO])

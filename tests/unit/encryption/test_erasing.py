@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent
-from pyesdb.node import scavenging
-from pyesdb.sqlite.compacting import Compacting
+from pyesdb.engine.node import scavenging
+from pyesdb.engine.sqlite.compacting import Compacting
 from tests.support.encryption.fixtures import Open
 from tests.support.encryption.plaintext import SECRETS, fill, found_in
 

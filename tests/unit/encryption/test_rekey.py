@@ -14,8 +14,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, encryption
-from pyesdb.node.recovery import reconcile
-from pyesdb.store.writing import group_commit
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.store.writing import group_commit
 from tests.support.crash.damaged_wal import left_with_a_flipped_page
 from tests.support.crash.faults import queue_of
 from tests.support.encryption.fixtures import A, B, Open

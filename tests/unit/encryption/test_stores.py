@@ -10,8 +10,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.engine.sqlite import cipher
 from pyesdb.operations import rebuild_catalog
-from pyesdb.sqlite import cipher
 from tests.support.encryption.fixtures import A, B, Open
 from tests.support.encryption.plaintext import SECRETS, fill, found_in
 
@@ -49,7 +49,7 @@ def test_an_encrypted_store_works_and_leaves_nothing_readable_on_disk(
 def test_what_is_made_of_a_store_is_encrypted_before_it_is_in_place(
     open_db: Open, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from pyesdb.node.recovery import reconcile
+    from pyesdb.engine.node import reconcile
 
     seen: dict[str, bytes] = {}
 
@@ -71,7 +71,7 @@ def test_what_was_promised_a_key_is_never_made_without_one(
     open_db: Open, data_dir: Path, keys: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The process dies behind StoreCreated, and the next one has no key."""
-    from pyesdb.node.recovery import reconcile
+    from pyesdb.engine.node import reconcile
 
     def die(step: str) -> None:
         if step == "noted StoreCreated":
@@ -224,8 +224,8 @@ def test_exclusive_and_several_writers(open_db: Open) -> None:
 
 def test_the_key_is_not_taken_for_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Over another VFS `PRAGMA key` answers ok, and the pages are written in plain."""
+    from pyesdb.engine.sqlite import files
     from pyesdb.model.keys import Key
-    from pyesdb.sqlite import files
 
     files.load_vfs()
     real = cipher.Connection

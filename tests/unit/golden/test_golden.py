@@ -15,10 +15,10 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.node import directory
-from pyesdb.sqlite import files, formats
-from pyesdb.store.checking.verify import verify_file
-from pyesdb.telemetry.clock import set_source
+from pyesdb.engine.node import directory
+from pyesdb.engine.sqlite import files, formats
+from pyesdb.engine.store.checking.verify import verify_file
+from pyesdb.runtime.telemetry.clock import set_source
 from tests.support.golden.look import HERE, continued, look
 from tests.support.unpacking import unpack
 from tests.support.verify.tools import told

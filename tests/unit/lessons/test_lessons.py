@@ -22,8 +22,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.sqlite import files
-from pyesdb.store.writing import applier, group_commit
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.store.writing import applier, group_commit
 from tests.support.contract.tools import output_of
 from tests.support.stress.tools import contents
 

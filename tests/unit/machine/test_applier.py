@@ -8,12 +8,12 @@ import apsw
 import pytest
 
 from pyesdb import Fault
-from pyesdb.machine import transaction
+from pyesdb.engine.machine import transaction
+from pyesdb.engine.store.writing import applier as applier_module
+from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model import commands as c
 from pyesdb.model.outcomes import Appended
 from pyesdb.model.versions import ANY, NO_STREAM
-from pyesdb.store.writing import applier as applier_module
-from pyesdb.store.writing.applier import Applier
 from tests.support.machine.lab import START, Lab, event, events, refused, stored
 
 
@@ -79,7 +79,7 @@ class BrokenError(Exception):
 
 def broken(tx: Any, entry: c.Entry) -> Any:
     """The machine, then a defect, when everything has been written but not committed."""
-    from pyesdb.machine import apply
+    from pyesdb.engine.machine import apply
 
     apply(tx, entry)
     raise BrokenError
@@ -176,7 +176,7 @@ class FailingCommit:
 
 @pytest.mark.parametrize("after", [False, True], ids=["lost", "done"])
 def test_a_commit_that_fails_is_resolved_by_what_is_recorded(lab: Lab, after: bool) -> None:
-    from pyesdb.store.writing.applier import CommitInDoubtError
+    from pyesdb.engine.store.writing.applier import CommitInDoubtError
 
     lab.append("s")
     command = lab.appending(("s", ANY, events(1)))

@@ -10,14 +10,14 @@ import pytest
 
 import pyesdb
 from pyesdb import NewerFormat
-from pyesdb.machine.state import MACHINE_VERSION
+from pyesdb.engine.machine.state import MACHINE_VERSION
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.store.writing.pending import PostedCall
 from pyesdb.model import commands as c
 from pyesdb.model.encoding import payload_key
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.outcomes import Refused
 from pyesdb.model.versions import ANY, NO_STREAM
-from pyesdb.sqlite import files
-from pyesdb.store.writing.pending import PostedCall
 from tests.support.machine.lab import SECOND, START, Lab, event, events, refused, stored, value
 from tests.support.scale.tools import node_of
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb.store.writing.pending import LoopDeadlines
+from pyesdb.engine.store.writing.pending import LoopDeadlines
 
 
 class Handle:

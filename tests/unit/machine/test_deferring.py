@@ -7,16 +7,16 @@ from typing import Any
 
 import pytest
 
-from pyesdb.log.clock import LogClock
-from pyesdb.machine import tidy
-from pyesdb.machine.subscriptions import DEFERRED, OVERDUE, WAKE_ROWS
+from pyesdb.engine.log.clock import LogClock
+from pyesdb.engine.machine import tidy
+from pyesdb.engine.machine.subscriptions import DEFERRED, OVERDUE, WAKE_ROWS
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading.poll import poll
+from pyesdb.engine.store.reading.read import OneConnection
 from pyesdb.model import commands as c
 from pyesdb.model import queries as q
 from pyesdb.model.events import Origin
 from pyesdb.model.versions import ANY
-from pyesdb.store.reader import Reader
-from pyesdb.store.reading.poll import poll
-from pyesdb.store.reading.read import OneConnection
 from tests.support.machine.lab import SECOND, Lab, value
 
 A = b"consumer-a"

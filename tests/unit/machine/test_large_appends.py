@@ -6,7 +6,7 @@ from typing import Any
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.sqlite.statements import ROWS
+from pyesdb.engine.sqlite.statements import ROWS
 
 EXTRAS: list[dict[str, Any]] = [
     {},

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyesdb.log.clock import LogClock
+from pyesdb.engine.log.clock import LogClock
 
 HOUR = 3_600_000_000
 

@@ -14,7 +14,7 @@ from pyesdb.model import commands as c
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 from tests.support.machine.lab import SECOND, START, Lab
 
-apply_module = sys.modules["pyesdb.machine.apply"]  # the package has a function of this name
+apply_module = sys.modules["pyesdb.engine.machine.apply"]  # the package has a function of this name
 
 
 def record(number: int) -> Any:

@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 
 from pyesdb import select
-from pyesdb.machine import deduplication, transaction
+from pyesdb.engine.machine import deduplication, transaction
+from pyesdb.engine.sqlite.statements import statement
+from pyesdb.engine.store.checking.verify import verify_file
+from pyesdb.engine.store.offline import fork
+from pyesdb.engine.store.reader import Reader
 from pyesdb.model import commands as c
 from pyesdb.model.errors import NewerFormat
 from pyesdb.model.outcomes import Appended
 from pyesdb.model.versions import ANY
-from pyesdb.sqlite.statements import statement
-from pyesdb.store.checking.verify import verify_file
-from pyesdb.store.offline import fork
-from pyesdb.store.reader import Reader
 from tests.support.machine.lab import SECOND, Lab, event, events, refused, stored, value
 from tests.support.verify.tools import change_unindexed, told
 

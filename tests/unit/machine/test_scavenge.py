@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from pyesdb.machine.append import stored_digest
-from pyesdb.machine.transaction import Tx
+from pyesdb.engine.machine.append import stored_digest
+from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model import commands as c
 from pyesdb.model.encoding import decode_json
 from pyesdb.model.outcomes import Appended

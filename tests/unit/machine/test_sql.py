@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from pyesdb.engine.sqlite.statements import rows, statement, texts
+from pyesdb.engine.store.reading.plan import StreamWalk, Walk
 from pyesdb.model.commands import RaiseMachine, RecordLog
 from pyesdb.model.versions import ANY
-from pyesdb.sqlite.statements import rows, statement, texts
-from pyesdb.store.reading.plan import StreamWalk, Walk
 from tests.support.machine.lab import Lab, event
 
 LARGE = {"event", "event_tag", "event_payload", "command", "stream", "tag", "pruned", "delivery"}

@@ -10,11 +10,11 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.machine import tidy
+from pyesdb.engine.machine import tidy
+from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.model import commands as c
 from pyesdb.model.encoding import payload_key
 from pyesdb.model.versions import ANY
-from pyesdb.store.checking.verify import verify_file
 from tests.support.machine.lab import Lab, event, value
 from tests.support.scale.tools import node_of
 
@@ -203,7 +203,7 @@ def test_a_store_finishes_by_itself_and_answers_right_in_the_meantime(data_dir: 
 
 
 def test_the_next_process_goes_on(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    from pyesdb.store.runtime import StoreRuntime
+    from pyesdb.engine.store.runtime import StoreRuntime
 
     with pyesdb.open(data_dir, durability="os") as db:
         db.store().append("s", [NewEvent("E", {"a": n % 9}) for n in range(3000)])

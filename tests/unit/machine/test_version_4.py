@@ -10,14 +10,14 @@ import pytest
 from msgspec.structs import replace
 
 import pyesdb
-from pyesdb.machine import event_keys
-from pyesdb.machine.state import MACHINE_VERSION
+from pyesdb.engine.machine import event_keys
+from pyesdb.engine.machine.state import MACHINE_VERSION
+from pyesdb.engine.store.checking.verify import verify_file
+from pyesdb.engine.store.offline import fork
 from pyesdb.model import commands as c
 from pyesdb.model.admission import admit
 from pyesdb.model.outcomes import Appended, Outcome, Refused, error_of
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
-from pyesdb.store.checking.verify import verify_file
-from pyesdb.store.offline import fork
 from tests.support.machine.lab import SECOND, Lab, event, events, refused, stored
 from tests.support.verify.tools import change, told
 

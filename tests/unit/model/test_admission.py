@@ -15,7 +15,7 @@ import pytest
 
 import pyesdb
 from pyesdb import select
-from pyesdb.machine import apply
+from pyesdb.engine.machine import apply
 from pyesdb.model import commands as c
 from pyesdb.model import limits
 from pyesdb.model.admission import admit

@@ -4,7 +4,7 @@ import sys
 from typing import Any
 from weakref import WeakValueDictionary
 
-from pyesdb.concurrency.weak import alive
+from pyesdb.runtime.concurrency.weak import alive
 
 
 class Value:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.node import figures
+from pyesdb.engine.node import figures
 from pyesdb.operations.activity import sample
 
 

@@ -15,11 +15,11 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.rebuild import rebuild
+from pyesdb.engine.sqlite import cipher, files
 from pyesdb.model.keys import Key
-from pyesdb.node.rebuild import rebuild
-from pyesdb.node.recovery import reconcile
 from pyesdb.operations import doctor, rebuild_catalog, verify_catalog
-from pyesdb.sqlite import cipher, files
 from tests.support.cli.fixtures import run_here
 from tests.support.contract.other import other
 from tests.support.contract.tools import everything

@@ -12,7 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
-from pyesdb.node.recovery import reconcile
+from pyesdb.engine.node import reconcile
 from pyesdb.operations import back_up, backups_in, erased_backups, newest_backups, rebuild_catalog
 from pyesdb.operations.backup_files import manifest_of
 from pyesdb.operations.backup_schedule import BackupSchedule

@@ -12,7 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.node import full_disk
+from pyesdb.engine.node import full_disk
 
 STORES = [f"t-{number}" for number in range(12)]
 

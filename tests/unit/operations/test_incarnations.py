@@ -10,7 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Cursor, HistoryChanged, NewEvent
-from pyesdb.node.catalog import incarnations
+from pyesdb.engine.node.catalog import incarnations
 from pyesdb.operations import rebuild_catalog
 from tests.support.earlier_catalogs import catalogs_beginning_after
 

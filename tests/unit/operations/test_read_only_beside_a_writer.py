@@ -14,8 +14,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.engine.sqlite import files
 from pyesdb.operations import back_up
-from pyesdb.sqlite import files
 
 EVENTS = 200
 """More than the first page of a read."""

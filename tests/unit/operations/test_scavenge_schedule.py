@@ -12,7 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
-from pyesdb.node.scavenging import scavenge
+from pyesdb.engine.node.scavenging import scavenge
 from pyesdb.operations import back_up, scavenge_schedule
 from pyesdb.operations.scavenge_schedule import AGAIN_S, ScavengeSchedule
 from tests.support.clock import Clock

@@ -14,9 +14,9 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
+from pyesdb.engine.sqlite.archive import read_manifest
 from pyesdb.model.administration import CompareBackup
 from pyesdb.operations import BackedUp, back_up, backups_in
-from pyesdb.sqlite.archive import read_manifest
 from tests.support.cli.fixtures import run_here
 from tests.support.server.tools import serving
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from pyesdb.log.catalog_periods import period_of
+from pyesdb.engine.log.catalog_periods import period_of
 from pyesdb.model.outcomes import Appended
 from tests.support.replicated.catalog import World
 

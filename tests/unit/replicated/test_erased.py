@@ -12,7 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.embedded.database import node_of
-from pyesdb.node import scavenging
+from pyesdb.engine.node import scavenging
 from pyesdb.operations import finish_erasure
 from tests.support.cli.fixtures import run_here
 from tests.support.replicated.nodes import replicate

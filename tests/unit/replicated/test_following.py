@@ -13,11 +13,11 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, StoreRemoved, Unavailable
 from pyesdb.embedded.database import node_of
-from pyesdb.node import scavenging
-from pyesdb.node.node import Node
-from pyesdb.node.periods.periods import Periods
-from pyesdb.node.recovery import reconcile
-from pyesdb.node.replicas import copies, reconciler
+from pyesdb.engine.node import reconcile, scavenging
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.periods.periods import Periods
+from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.node.replicas import reconciler
 from tests.support.replicated.nodes import replicate
 from tests.support.waiting import until
 
@@ -38,7 +38,7 @@ def test_an_error_of_one_store_does_not_end_the_thread(
     real, raised = Node.runtime, []
 
     def runtime(self: Node, store_id: str, wait_s: float | None = None) -> Any:
-        if wait_s == copies.STEP_S and not raised:
+        if wait_s == replica_files.STEP_S and not raised:
             raised.append(store_id)
             raise error
         return real(self, store_id, wait_s)

@@ -13,9 +13,9 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, OutcomeUnknown, StoreRemoved
 from pyesdb.embedded.database import node_of
-from pyesdb.log.contract import Standing, State
-from pyesdb.node.lifecycle import stores
-from pyesdb.node.replicas import copies
+from pyesdb.engine.log.contract import Standing, State
+from pyesdb.engine.node.lifecycle import stores
+from pyesdb.engine.node.replicas import files as replica_files
 from tests.support.replicated.nodes import replicate
 
 
@@ -39,7 +39,7 @@ def test_two_threads_may_seal_a_store(ended: bool) -> None:
         ended=StoreRemoved() if ended else None,
     )
     with nullcontext() if ended else pytest.raises(OutcomeUnknown):
-        copies.seal(cast(Any, node), runtime, cast(Any, record), 0)
+        replica_files.seal(cast(Any, node), runtime, cast(Any, record), 0)
 
 
 def test_a_damaged_store_can_be_removed(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:

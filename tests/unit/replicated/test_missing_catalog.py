@@ -7,7 +7,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
-from pyesdb.node.replicas.catalog import mark_outdated
+from pyesdb.engine.node.replicas.catalog import mark_outdated
 from tests.support.replicated.nodes import replicate
 
 

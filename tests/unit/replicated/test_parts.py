@@ -12,9 +12,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from pyesdb.log import part_sender, parts
-from pyesdb.log.contract import Batch, NotYetError, Standing, State
-from pyesdb.log.periods import End, LogRecord, Period, PeriodLog, Progress
+from pyesdb.engine.log import part_sender, parts
+from pyesdb.engine.log.contract import Batch, NotYetError, Standing, State
+from pyesdb.engine.log.periods import End, LogRecord, Period, PeriodLog, Progress
 from pyesdb.model import commands as c
 from pyesdb.model.errors import NewerFormat, StoreFailed
 from pyesdb.model.outcomes import Appended

@@ -10,15 +10,15 @@ from typing import Any
 import pytest
 
 from pyesdb.cluster.upkeep import sleeping
-from pyesdb.log.periods import End, LogRecord, Period
+from pyesdb.engine.log.periods import End, LogRecord, Period
+from pyesdb.engine.node.periods.periods import log_of
+from pyesdb.engine.store.reading import progress
+from pyesdb.engine.store.writing.applier import end_in
 from pyesdb.model import commands as c
 from pyesdb.model.errors import DeadlineExceeded, OutcomeUnknown, PyesdbError, Unavailable
 from pyesdb.model.outcomes import Appended, Done
 from pyesdb.model.results import CopyState
 from pyesdb.model.versions import ANY
-from pyesdb.node.periods.periods import log_of
-from pyesdb.store.reading import progress
-from pyesdb.store.writing.applier import end_in
 from tests.support.options import chosen
 from tests.support.replicated.members import FAULTS, Call
 from tests.support.replicated.periods import STORE, SimulatedCluster, SimulatedNode

@@ -14,7 +14,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from pyesdb.log.contract import Batch, Standing, State
+from pyesdb.engine.log.contract import Batch, Standing, State
+from pyesdb.engine.store.writing import applier as applier_module
+from pyesdb.engine.store.writing import proposer
+from pyesdb.engine.store.writing.pending import RemoteCall
 from pyesdb.model import commands as c
 from pyesdb.model.errors import (
     Corrupt,
@@ -29,9 +32,6 @@ from pyesdb.model.errors import (
 from pyesdb.model.limits import EXPIRES_US
 from pyesdb.model.outcomes import Appended, Done, Refused
 from pyesdb.model.versions import ANY
-from pyesdb.store.writing import applier as applier_module
-from pyesdb.store.writing import proposer
-from pyesdb.store.writing.pending import RemoteCall
 from tests.support.replicated.members import SECOND, Call, Cluster, Member
 from tests.support.replicated.simulated import FaultRates
 

@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.store.writing.group_commit import WaitingCalls
+from pyesdb.engine.store.writing.group_commit import WaitingCalls
 from tests.support.replicated.nodes import replicate
 
 

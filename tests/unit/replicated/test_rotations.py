@@ -12,14 +12,14 @@ import pytest
 
 from pyesdb.cluster.upkeep import rotation, sleeping
 from pyesdb.cluster.upkeep.unused_streams import unused_streams
-from pyesdb.log import sharing
-from pyesdb.log.periods import LogRecord
-from pyesdb.log.sharing import SharedList, is_shared, replicas_of
+from pyesdb.engine.log import sharing
+from pyesdb.engine.log.periods import LogRecord
+from pyesdb.engine.log.sharing import SharedList, is_shared, replicas_of
+from pyesdb.engine.node.periods.periods import log_of
 from pyesdb.model import commands as c
 from pyesdb.model.errors import NewerFormat, OutcomeUnknown, PyesdbError
 from pyesdb.model.outcomes import Appended
 from pyesdb.model.versions import ANY
-from pyesdb.node.periods.periods import log_of
 from tests.support.options import chosen
 from tests.support.replicated.members import FAULTS, Call
 from tests.support.replicated.periods import nothing

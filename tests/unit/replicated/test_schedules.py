@@ -10,13 +10,13 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
-from pyesdb.log.contract import Standing, State
+from pyesdb.engine.log.contract import Standing, State
+from pyesdb.engine.store.writing import proposer
 from pyesdb.model import commands as c
 from pyesdb.model.errors import OutcomeUnknown, PyesdbError
 from pyesdb.model.limits import EXPIRES_US
 from pyesdb.model.outcomes import Appended
 from pyesdb.model.versions import ANY
-from pyesdb.store.writing import proposer
 from tests.support.options import chosen
 from tests.support.replicated.members import FAULTS, SECOND, Call, Cluster
 

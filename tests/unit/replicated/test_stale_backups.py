@@ -15,10 +15,10 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.sqlite.archive import read_manifest
 from pyesdb.operations import BackedUp, add_token, back_up, backups_in
 from pyesdb.operations.backup_schedule import BackupSchedule
 from pyesdb.operations.cluster import open_stopped_node
-from pyesdb.sqlite.archive import read_manifest
 from tests.support.cli.fixtures import run_here
 from tests.support.replicated.nodes import replicate
 from tests.support.server.http import http_client

@@ -18,7 +18,7 @@ import pyesdb
 from pyesdb.embedded.database import node_of
 from pyesdb.operations import add_token
 from pyesdb.server.access import barriers
-from pyesdb.server.web.connection import ServerLoop
+from pyesdb.server.gateway.connection import ServerLoop
 from tests.support.kurrent.raw import RawClient, framed, messages
 from tests.support.replicated.nodes import replicate
 from tests.support.server.http import http_client

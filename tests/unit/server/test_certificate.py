@@ -13,10 +13,10 @@ import pytest
 
 import pyesdb
 from pyesdb.model.errors import RequestError
+from pyesdb.runtime.telemetry import clock
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.app import app
 from pyesdb.server.tls import Certificate
-from pyesdb.telemetry import clock
 from pyesdb.wire.certificates import check_for_clients
 from tests.support.cluster.authority import P256, Authority
 from tests.support.server.monitoring import get, samples

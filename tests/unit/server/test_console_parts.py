@@ -13,10 +13,10 @@ from starlette.responses import Response
 
 from pyesdb import InvalidSelector, RequestError
 from pyesdb.model import console_records
+from pyesdb.runtime.telemetry import clock
 from pyesdb.server.access import login_link
 from pyesdb.server.console import charts, filter_line, payloads, uploads
 from pyesdb.server.console.cookies import Cookies, signing_key
-from pyesdb.telemetry import clock
 
 JSON = "application/json"
 

@@ -6,12 +6,12 @@ from typing import Any
 import pytest
 
 import pyesdb
+from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model.errors import RateLimited
+from pyesdb.runtime.telemetry import clock
 from pyesdb.server.access.audit import record_for
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.console import audited
-from pyesdb.store.writing.applier import Applier
-from pyesdb.telemetry import clock
 
 
 def test_an_entry_needs_version_4_and_keeps_the_placement(

@@ -16,7 +16,7 @@ from pyesdb import NewEvent, operations
 from pyesdb.model import limits
 from pyesdb.server.calls import shares
 from pyesdb.server.calls.shares import Recent, Share
-from pyesdb.server.web import traffic
+from pyesdb.server.gateway import traffic
 from tests.support.server.tools import Serving
 
 

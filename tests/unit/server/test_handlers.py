@@ -8,8 +8,8 @@ import pyesdb
 from pyesdb.cluster.admin.lost_logs import Recovery
 from pyesdb.cluster.admin.status import Overview
 from pyesdb.embedded.handlers import HANDLERS
+from pyesdb.engine.node.figures import Figures
 from pyesdb.model import administration as a
-from pyesdb.node.figures import Figures
 from pyesdb.wire import files
 
 

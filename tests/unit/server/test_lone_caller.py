@@ -12,8 +12,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.server.calls import commands, shares
-from pyesdb.store.runtime import StoreRuntime
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.crash.faults import Gate

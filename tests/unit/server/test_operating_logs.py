@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.monitoring.logs import Form, logging_to_stderr
-from pyesdb.telemetry.log import logger
 
 
 def logged(capsys: pytest.CaptureFixture[str], form: Form) -> str:

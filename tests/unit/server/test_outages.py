@@ -12,9 +12,9 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.api.consuming import consumer as consuming
-from pyesdb.concurrency import groups
 from pyesdb.model.queries import Examine
 from pyesdb.projections import AsyncProjection, Projection, projector
+from pyesdb.runtime.concurrency import groups
 from tests.support.server.proxy import Proxy, through_proxy
 from tests.support.server.reading import SOON_S
 from tests.support.server.tools import serving

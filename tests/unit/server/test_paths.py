@@ -17,8 +17,8 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.config.keys import KeySource
+from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.model.errors import DiskFull, Unavailable
-from pyesdb.node.catalog import catalog as c
 from pyesdb.server.calls import transfers
 from pyesdb.transfer.copying import copy_events
 from pyesdb.wire import messages

@@ -12,14 +12,13 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
+from pyesdb.engine.node import locking, reconcile
+from pyesdb.engine.node.lifecycle import listing
+from pyesdb.engine.sqlite.errors import translate
+from pyesdb.engine.store.writing import group_commit
 from pyesdb.model.error_text import message_of
-from pyesdb.node import locking
-from pyesdb.node.lifecycle import listing
-from pyesdb.node.recovery import reconcile
 from pyesdb.server.access.paths import Paths
 from pyesdb.server.access.rights import Identity
-from pyesdb.sqlite.errors import translate
-from pyesdb.store.writing import group_commit
 from pyesdb.wire import messages
 from pyesdb.wire.errors import decode_error
 from tests.support.server.tools import Serving

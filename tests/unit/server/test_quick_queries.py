@@ -14,12 +14,12 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.store.reading.connections import NotAtOnceError
+from pyesdb.engine.store.reading.progress import head
 from pyesdb.model import queries as q
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import queries
 from pyesdb.server.calls.queries import ClientQueries
-from pyesdb.store.reading.connections import NotAtOnceError
-from pyesdb.store.reading.progress import head
 from tests.support.server.tools import serving
 
 RIGHTS: dict[str, Any] = {"both": {"read", "write"}, "writer": {"write"}}

@@ -15,8 +15,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.engine.node.upkeep.open_stores import OpenStores
 from pyesdb.model import limits
-from pyesdb.node.upkeep.open_stores import OpenStores
 from pyesdb.server.calls import transfers
 from pyesdb.server.calls.shares import _Line
 from pyesdb.server.calls.watches import Watcher

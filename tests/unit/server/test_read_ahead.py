@@ -13,7 +13,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.client.read_ahead import AFTER_PAGES
 from pyesdb.embedded.store import EmbeddedStore
-from pyesdb.store.reading import read
+from pyesdb.engine.store.reading import read
 from tests.support.server.tools import serving
 from tests.support.waiting import until
 

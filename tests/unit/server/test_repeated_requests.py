@@ -8,9 +8,9 @@ import pytest
 
 from pyesdb import NewEvent, Unavailable
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.lifecycle import stores
 from pyesdb.model import administration as a
-from pyesdb.node.lifecycle import stores
-from pyesdb.node.recovery import reconcile
 from tests.support.server.repeated_requests import Killed, answer, begin, carrying_out
 
 CREATE = a.CreateStore("shop", {})

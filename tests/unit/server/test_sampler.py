@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import NewEvent, select
+from pyesdb.engine.node import figures
 from pyesdb.model import monitoring as m
-from pyesdb.node import figures
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import visible
 from pyesdb.server.calls.shared import ServiceOptions, Shared

@@ -4,8 +4,8 @@ import threading
 
 import pytest
 
-from pyesdb.concurrency import shrinking_pool
-from pyesdb.concurrency.shrinking_pool import ShrinkingPool
+from pyesdb.runtime.concurrency import shrinking_pool
+from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 from tests.support.waiting import until
 
 

@@ -10,7 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.sqlite.files import VFS, load_vfs
+from pyesdb.engine.sqlite.files import VFS, load_vfs
 from tests.support.server.tools import Serving
 
 STRANGE = (

@@ -14,8 +14,8 @@ import pytest
 
 import pyesdb
 from pyesdb import InvalidSql, NewEvent, SqlResult
+from pyesdb.engine.sqlite import sandbox
 from pyesdb.model.sql import VIEWS, check_statement, csv_lines, json_rows
-from pyesdb.sqlite import sandbox
 from pyesdb.testing import frozen_clock
 
 Run = Callable[..., SqlResult]

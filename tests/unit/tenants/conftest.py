@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 import pyesdb
-from pyesdb.concurrency.periodic import PeriodicTasks
+from pyesdb.runtime.concurrency.periodic import PeriodicTasks
 from tests.support.scale.fixtures import not_replayed
 
 __all__ = ["not_replayed"]

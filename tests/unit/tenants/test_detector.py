@@ -11,9 +11,9 @@ from unittest.mock import Mock
 import pytest
 
 import pyesdb
-from pyesdb.node.upkeep import detector
-from pyesdb.node.upkeep.inotify import Notices
-from pyesdb.node.upkeep.poller import BUSY_POLL_S, LINGER_S, POLL_ALL_S, Poller
+from pyesdb.engine.node.upkeep import detector
+from pyesdb.engine.node.upkeep.inotify import Notices
+from pyesdb.engine.node.upkeep.poller import BUSY_POLL_S, LINGER_S, POLL_ALL_S, Poller
 
 WRITTEN_S = 1_000_000_000
 

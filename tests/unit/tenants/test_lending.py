@@ -11,8 +11,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.store.reading import answers
-from pyesdb.store.reading.connections import NotAtOnceError
+from pyesdb.engine.store.reading import answers
+from pyesdb.engine.store.reading.connections import NotAtOnceError
 from tests.support.contract.tools import output_of
 from tests.support.scale.tools import runtime_of, written_stores
 from tests.support.stress.interrupts import at_step, interrupt

@@ -8,10 +8,10 @@ import apsw
 import pytest
 
 from pyesdb import Append, NewEvent
-from pyesdb.node.upkeep import open_stores
-from pyesdb.sqlite import files, tail
-from pyesdb.sqlite.connection import Connection
-from pyesdb.store.cache_sizes import LARGE, SMALL
+from pyesdb.engine.node.upkeep import open_stores
+from pyesdb.engine.sqlite import files, tail
+from pyesdb.engine.sqlite.connection import Connection
+from pyesdb.engine.store.cache_sizes import LARGE, SMALL
 from tests.support.scale.tools import let_rest, node_of, open_ids, runtime_of, written_stores
 
 
@@ -166,7 +166,7 @@ def test_periodic_tasks_skip_open_stores_that_are_not_used(
         return object.__getattribute__(runtime, name)
 
     busy = runtime_of(stores[-1])
-    monkeypatch.setattr("pyesdb.node.upkeep.open_stores.IDLE_CHECKS_MAX", 2)
+    monkeypatch.setattr("pyesdb.engine.node.upkeep.open_stores.IDLE_CHECKS_MAX", 2)
     monkeypatch.setattr(type(busy), "__getattribute__", spy, raising=False)
     write(stores[-1], 1)
     node.opened.resize()

@@ -7,8 +7,8 @@ import apsw
 import pytest
 
 from pyesdb import Append, NewEvent
-from pyesdb.node.upkeep import open_stores
-from pyesdb.store.reading import answers
+from pyesdb.engine.node.upkeep import open_stores
+from pyesdb.engine.store.reading import answers
 from tests.support.contract.tools import output_of
 from tests.support.scale.tools import let_rest, node_of, open_ids, runtime_of, written_stores
 from tests.support.stress.interrupts import interrupt

@@ -8,7 +8,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.testing import frozen_clock
 
 

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from pyesdb.machine.state import newest_state
-from pyesdb.sqlite import files
-from pyesdb.sqlite.backup import FileSnapshot
-from pyesdb.store.checking.verify import verify_file
-from pyesdb.store.offline import fork
-from pyesdb.store.offline.identity import adopt
-from pyesdb.store.writing.applier import Control
+from pyesdb.engine.machine.state import newest_state
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.backup import FileSnapshot
+from pyesdb.engine.store.checking.verify import verify_file
+from pyesdb.engine.store.offline import fork
+from pyesdb.engine.store.offline.identity import adopt
+from pyesdb.engine.store.writing.applier import Control
 from tests.support.machine.lab import Lab
 from tests.support.verify.tools import checkpoint, fill
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from pyesdb.sqlite import pages
-from pyesdb.store.checking.verify import verify, verify_file
-from pyesdb.store.reader import Reader
+from pyesdb.engine.sqlite import pages
+from pyesdb.engine.store.checking.verify import verify, verify_file
+from pyesdb.engine.store.reader import Reader
 from tests.support.machine.lab import Lab
 from tests.support.verify.tools import change, change_unindexed, checkpoint, fill, flip, told
 
@@ -183,7 +183,7 @@ def counter(path: Path, name: str) -> None:
     """Raise one counter of the last state by one."""
     import msgspec
 
-    from pyesdb.machine.state import decode_state, encode_state
+    from pyesdb.engine.machine.state import decode_state, encode_state
 
     lab = Lab(path)
     ((value,),) = lab.rows("SELECT entry FROM event ORDER BY position DESC LIMIT 1")

@@ -6,7 +6,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.sqlite import pages
+from pyesdb.engine.sqlite import pages
 
 
 def with_flipped_header(data_dir: Path, place: int, bit: int) -> Path:

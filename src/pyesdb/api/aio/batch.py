@@ -15,13 +15,13 @@ from pyesdb.api.backend import AsyncStoreBackend
 from pyesdb.api.consuming.claims import Step
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.requests import check_hidden
-from pyesdb.concurrency.loops import Loop
 from pyesdb.model import queries as q
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import Ended
 from pyesdb.model.events import raw_metadata
 from pyesdb.model.subscriptions import DeliveredEvent, Lease
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.concurrency.loops import Loop
+from pyesdb.runtime.telemetry.clock import now_us
 
 BATCH_BYTES = 3 << 20
 """A batch ends once the data and metadata of its events reach this size."""

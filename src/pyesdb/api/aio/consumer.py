@@ -12,11 +12,11 @@ from pyesdb.api.consuming.claims import Ask, Step, Submit
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.consuming.in_flight import Owner
 from pyesdb.api.sync.consumer import Handler, check_run, forgotten, settled
-from pyesdb.concurrency.loops import Loop
-from pyesdb.concurrency.signals import AsyncWaiter
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import RequestError
 from pyesdb.model.subscriptions import DeliveredEvent, check_share
+from pyesdb.runtime.concurrency.loops import Loop
+from pyesdb.runtime.concurrency.signals import AsyncWaiter
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import AsyncStoreBackend

@@ -5,10 +5,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
-from pyesdb.concurrency.loops import shielded
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamVersion
+from pyesdb.runtime.concurrency.loops import shielded
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import AsyncRead

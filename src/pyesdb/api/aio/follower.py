@@ -6,13 +6,13 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from pyesdb.api.following import Following
-from pyesdb.concurrency.loops import Loop, shielded
-from pyesdb.concurrency.signals import AsyncWaiter
 from pyesdb.model import queries as q
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.versions import Cursor
+from pyesdb.runtime.concurrency.loops import Loop, shielded
+from pyesdb.runtime.concurrency.signals import AsyncWaiter
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import AsyncStoreBackend

@@ -7,9 +7,9 @@ from inspect import isasyncgen
 from typing import Any
 
 from pyesdb.api.handling import DecisionCall, S
-from pyesdb.concurrency.blocking import settled
 from pyesdb.deciders.queueing import Ticket
 from pyesdb.model.events import RecordedEvent
+from pyesdb.runtime.concurrency.blocking import settled
 
 
 class AsyncCall(DecisionCall[S]):

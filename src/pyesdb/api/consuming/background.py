@@ -16,13 +16,13 @@ from math import inf
 
 from pyesdb.api.backend import RunningStore
 from pyesdb.api.consuming.in_flight import InFlight, Settlements
-from pyesdb.concurrency.timer import timer
 from pyesdb.model.commands import Command, Gone, Settle, with_digest
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.mutexes import new_rlock
 from pyesdb.model.outcomes import Done, Outcome, Refused, error_of
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.concurrency.timer import timer
+from pyesdb.runtime.telemetry.log import logger
 
 RETRY_S, RETRY_MAX_S = 1.0, 10.0
 """The first and the maximum pause after an error. The pause doubles with each error."""

@@ -14,7 +14,6 @@ from msgspec import UNSET, UnsetType
 from pyesdb.api.backend import RunningStore
 from pyesdb.api.consuming.background import BackgroundSender
 from pyesdb.api.consuming.in_flight import InFlight, Settlements
-from pyesdb.concurrency.signals import Waiter
 from pyesdb.model import commands as c
 from pyesdb.model import queries as q
 from pyesdb.model.errors import OutcomeUnknown, PyesdbError
@@ -24,6 +23,7 @@ from pyesdb.model.limits import CLAIM_EVENTS_MAX
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.outcomes import Done
 from pyesdb.model.subscriptions import DeliveredEvent, Lease, delivered
+from pyesdb.runtime.concurrency.signals import Waiter
 
 
 class Ask(NamedTuple):

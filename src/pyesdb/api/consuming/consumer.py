@@ -26,7 +26,6 @@ from pyesdb.api.backend import RunningStore
 from pyesdb.api.consuming.claims import Ask, Claimed, Claims, Step, Steps, Submit, Wait
 from pyesdb.api.consuming.in_flight import InFlight, Owner, Settlements
 from pyesdb.api.server_outage import Outage
-from pyesdb.concurrency.signals import Signal, Waiter
 from pyesdb.model import commands as c
 from pyesdb.model import queries as q
 from pyesdb.model.checks import check_one_of
@@ -44,8 +43,9 @@ from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.refusals import not_upgraded
 from pyesdb.model.selectors import restriction
 from pyesdb.model.subscriptions import DeliveredEvent
-from pyesdb.telemetry.clock import now_us
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.concurrency.signals import Signal, Waiter
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
 
 WARN_EVERY_S = 60.0
 """The minimum interval between a consumer's warnings about slow handlers."""

@@ -23,7 +23,7 @@ from pyesdb.model.errors import RequestError
 from pyesdb.model.limits import CLAIM_EVENTS_MAX, REASON_CHARACTERS_MAX
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.subscriptions import DeliveredEvent, Kept, Lease
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.clock import now_us
 
 Owner = object
 """The thread or task that holds an event."""

@@ -6,12 +6,12 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from pyesdb.api.following import Following, passed
-from pyesdb.concurrency.signals import SyncWaiter
 from pyesdb.model import queries as q
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.versions import Cursor
+from pyesdb.runtime.concurrency.signals import SyncWaiter
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import StoreBackend

@@ -14,7 +14,6 @@ from pyesdb.api.following import Following, check_not_past, is_past
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, Unparking
 from pyesdb.api.sync.events import Events, Loaded
 from pyesdb.api.sync.follower import Follower
-from pyesdb.concurrency.blocking import finish
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
 from pyesdb.model.appends import Append
@@ -44,6 +43,7 @@ from pyesdb.model.subscriptions import (
     check_share,
 )
 from pyesdb.model.versions import Cursor, Token
+from pyesdb.runtime.concurrency.blocking import finish
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import DatabaseBackend, StoreBackend

@@ -23,7 +23,7 @@ from pyesdb.cli.output.documents import Serving
 from pyesdb.config.load import Loaded, load
 from pyesdb.config.paths import from_home
 from pyesdb.opening import target_of
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 from pyesdb.wire.local import is_loopback, local_token
 
 if TYPE_CHECKING:

@@ -28,7 +28,7 @@ def work(name: str, rebuild: str | None) -> None:
     up in the current directory first. --data or --url replaces the worker's own database. On
     SIGTERM or Ctrl-C, the worker finishes the events in flight and exits.
     """
-    from pyesdb.node.upkeep.resources import raise_descriptor_limit
+    from pyesdb.engine.node.upkeep.resources import raise_descriptor_limit
     from pyesdb.worker.aio import run_in_loop
     from pyesdb.worker.running import stopped_by
 

@@ -7,10 +7,10 @@ from pyesdb.cluster.logs.replication import LogSize, Replication
 from pyesdb.cluster.logs.stream_info import key_of, nodes_of
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.placement import Placement
+from pyesdb.engine.node.lifecycle.nodes import set_drained
+from pyesdb.engine.node.node import Node
 from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
 from pyesdb.model.results import CopyState
-from pyesdb.node.lifecycle.nodes import set_drained
-from pyesdb.node.node import Node
 
 
 def drain(node: Node, cluster: Cluster, placement: Placement, name: str, *, drained: bool) -> None:

@@ -21,21 +21,22 @@ from pyesdb.cluster.nats import leftovers
 from pyesdb.cluster.peers import answers_of, ask_each
 from pyesdb.cluster.upkeep.catalog_periods import CatalogPeriods
 from pyesdb.cluster.upkeep.unused_streams import unused_streams
-from pyesdb.log.periods import Period
-from pyesdb.log.sharing import is_shared
+from pyesdb.engine.log.periods import Period
+from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.periods.periods import log_of
+from pyesdb.engine.node.recovery import drafts
+from pyesdb.engine.node.recovery.redacting import clean_catalog_copy
+from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.node.scavenging import clean_copies, clean_copy
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.store.offline import commit
+from pyesdb.engine.store.reading import progress
 from pyesdb.model.administration import DescribeServer, EraseTraces
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.names import SYSTEM
-from pyesdb.node.periods.periods import log_of
-from pyesdb.node.recovery import drafts, reconcile
-from pyesdb.node.recovery.redacting import clean_catalog_copy
-from pyesdb.node.replicas import copies
-from pyesdb.node.scavenging import clean_copies, clean_copy
-from pyesdb.sqlite.errors import typed_errors
-from pyesdb.store.offline import commit
-from pyesdb.store.reading import progress
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -44,8 +45,8 @@ if TYPE_CHECKING:
     from pyesdb.cluster.members import Member
     from pyesdb.cluster.nats.supervisor import LogServer
     from pyesdb.cluster.peers import Peers
-    from pyesdb.node.node import Node
-    from pyesdb.store.runtime import StoreRuntime
+    from pyesdb.engine.node.node import Node
+    from pyesdb.engine.store.runtime import StoreRuntime
 
 EVERY_S = 5.0
 """How often a node checks whether another node has erased something."""
@@ -249,7 +250,7 @@ class Erasure:
         record = node.catalog.get(request.store_id)
         if record is None or not record.ready or record.incarnation != request.incarnation:
             raise Unavailable("the store was removed meanwhile")
-        if not copies.is_here(node, record):
+        if not replica_files.is_here(node, record):
             return True
         runtime = node.runtime(record.store_id, WAIT_S)
         return runtime.peek(progress.applied) >= request.last and clean_copy(node, runtime)

@@ -36,8 +36,11 @@ from pyesdb.cluster.logs.record_changes import retire_streams, write_records
 from pyesdb.cluster.peers import ask_each
 from pyesdb.cluster.upkeep.unused_streams import unused_streams
 from pyesdb.embedded.database import node_of
-from pyesdb.log.periods import FIRST, LogRecord
-from pyesdb.log.sharing import is_shared
+from pyesdb.engine.log.periods import FIRST, LogRecord
+from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node.lifecycle.handlers import Handler
+from pyesdb.engine.node.replicas.abandoning import abandon_shared_stream
+from pyesdb.engine.node.replicas.files import list_copies, set_aside
 from pyesdb.model.administration import (
     AbandonSharedStream,
     DescribeLogs,
@@ -50,10 +53,7 @@ from pyesdb.model.administration import (
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState, LogRecovery, NewLog
-from pyesdb.node.lifecycle.handlers import Handler
-from pyesdb.node.replicas.abandoning import abandon_shared_stream
-from pyesdb.node.replicas.copies import list_copies, set_aside
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.api.sync.database import Database
@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     from pyesdb.cluster.nats.connection import NatsConnection
     from pyesdb.cluster.nats.supervisor import LogServer
     from pyesdb.cluster.peers import Peers
-    from pyesdb.node.log_records import LogRecords
+    from pyesdb.engine.node.log_records import LogRecords
 
 
 PATIENCE_S = 20.0

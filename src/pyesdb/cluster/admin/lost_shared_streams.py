@@ -23,22 +23,22 @@ from msgspec.structs import replace
 from pyesdb.cluster.logs.comparison import chosen, ended_record
 from pyesdb.cluster.logs.record_changes import retire_streams, write_records
 from pyesdb.cluster.peers import answers_of
-from pyesdb.log.contract import State
+from pyesdb.engine.log.contract import State
+from pyesdb.engine.node.replicas.abandoning import ANSWER_US, abandon_shared_stream
+from pyesdb.engine.node.replicas.files import list_copies
 from pyesdb.model.administration import AbandonSharedStream, ListCopies, Request
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
-from pyesdb.node.replicas.abandoning import ANSWER_US, abandon_shared_stream
-from pyesdb.node.replicas.copies import list_copies
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.replication import Replication
     from pyesdb.cluster.members import Member
     from pyesdb.cluster.peers import Peers
-    from pyesdb.log.parts import PartIndex
-    from pyesdb.log.periods import LogRecord
+    from pyesdb.engine.log.parts import PartIndex
+    from pyesdb.engine.log.periods import LogRecord
+    from pyesdb.engine.node.context import Context
     from pyesdb.model.results import CopyState
-    from pyesdb.node.context import Context
 
 T = TypeVar("T")
 STORES_MAX = 200

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 from pyesdb.cluster.remedies import Remedy
 
 if TYPE_CHECKING:
+    from pyesdb.engine.node.log_records import LogRecords
     from pyesdb.model.results import CopyState, ReplicatedStore
-    from pyesdb.node.log_records import LogRecords
 
 _NAMED_MAX = 5
 

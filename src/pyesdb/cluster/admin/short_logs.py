@@ -21,13 +21,13 @@ from typing import TYPE_CHECKING
 
 from pyesdb.cluster.logs.roll_call import UNKNOWN
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.replication import Replication
     from pyesdb.cluster.logs.stream_check import StreamCheck
-    from pyesdb.log.periods import Period, Progress
-    from pyesdb.node.context import Context
+    from pyesdb.engine.log.periods import Period, Progress
+    from pyesdb.engine.node.context import Context
 
 _CATALOG_S = 5.0
 

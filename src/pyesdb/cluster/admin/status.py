@@ -25,7 +25,9 @@ from pyesdb.cluster.upkeep.checks import CLOCK_S
 from pyesdb.cluster.upkeep.duplicates import find_duplicates
 from pyesdb.cluster.upkeep.trash import lacking
 from pyesdb.embedded.database import node_of
-from pyesdb.log.sharing import is_shared
+from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
+from pyesdb.engine.node.periods.census import take_census
 from pyesdb.model.administration import (
     DescribeCluster,
     DescribeServer,
@@ -51,9 +53,7 @@ from pyesdb.model.results import (
     StoreFigures,
     VerifyResult,
 )
-from pyesdb.node.lifecycle.handlers import Handler, RequestContext
-from pyesdb.node.periods.census import take_census
-from pyesdb.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.clock import now_us
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import DatabaseBackend, OnProgress
@@ -61,7 +61,7 @@ if TYPE_CHECKING:
     from pyesdb.cluster.logs.replication import Replication
     from pyesdb.cluster.members import Cluster, Member
     from pyesdb.cluster.peers import Peers
-    from pyesdb.log.periods import Period
+    from pyesdb.engine.log.periods import Period
 
 ASK_S = 3.0
 """Timeout for a request to another node."""

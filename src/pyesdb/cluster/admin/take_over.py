@@ -35,29 +35,28 @@ from pyesdb.cluster.nats.supervisor import end_left_server
 from pyesdb.cluster.private_files import write_private
 from pyesdb.config.settings import EVERY
 from pyesdb.embedded.database import open_directory
-from pyesdb.log.periods import LogRecord
-from pyesdb.machine.periods import LOG_RECORDS, PERIODS_SINCE
+from pyesdb.engine.log.periods import LogRecord
+from pyesdb.engine.machine.periods import LOG_RECORDS, PERIODS_SINCE
+from pyesdb.engine.node import directory, reconcile
+from pyesdb.engine.node.log_records import recording
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.cipher import read_check
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.store.offline import commit
+from pyesdb.engine.store.reader import Reader
 from pyesdb.model.administration import UpdateStore
 from pyesdb.model.errors import DatabaseLocked, InvalidConfig, InvalidTarget, PyesdbError
 from pyesdb.model.names import SYSTEM
-from pyesdb.node import directory
-from pyesdb.node.log_records import recording
-from pyesdb.node.recovery import reconcile
-from pyesdb.sqlite import files
-from pyesdb.sqlite.cipher import read_check
-from pyesdb.sqlite.errors import typed_errors
-from pyesdb.store.offline import commit
-from pyesdb.store.reader import Reader
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.replication import Replication
     from pyesdb.cluster.members import Cluster
     from pyesdb.cluster.nats.connection import NatsConnection
     from pyesdb.config.load import Config
-    from pyesdb.machine.state import State
+    from pyesdb.engine.machine.state import State
+    from pyesdb.engine.node.catalog.catalog import Record
     from pyesdb.model.commands import Command
-    from pyesdb.node.catalog.catalog import Record
 
 PLAN = ".pyesdb.take-over.json"
 """The file that lists the logs still to be created.

@@ -19,14 +19,14 @@ from pyesdb.model.administration import DescribeServer
 from pyesdb.model.commands import RaiseMachine, required
 from pyesdb.model.errors import ConflictError, PyesdbError, Unavailable
 from pyesdb.model.results import ClusterUpgrade, ServerState
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.api.sync.database import Database
     from pyesdb.cluster.logs.replication import Replication
     from pyesdb.cluster.members import Cluster
     from pyesdb.cluster.peers import Peers
-    from pyesdb.node.node import Node
+    from pyesdb.engine.node.node import Node
 
 _ASK_S = 5.0
 _TIMEOUT_S = 15.0

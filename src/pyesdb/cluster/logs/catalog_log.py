@@ -14,13 +14,13 @@ from uuid import uuid4
 from pyesdb.cluster.logs.presence import Presence, other_nodes
 from pyesdb.cluster.logs.replication import BEGINS
 from pyesdb.cluster.nats.connection import NO_STREAM, NatsConnection, StreamError
-from pyesdb.log.catalog_periods import SUCCESSOR
-from pyesdb.log.periods import FIRST, Period
-from pyesdb.machine.state import MACHINE_VERSION
+from pyesdb.engine.log.catalog_periods import SUCCESSOR
+from pyesdb.engine.log.periods import FIRST, Period
+from pyesdb.engine.machine.state import MACHINE_VERSION
+from pyesdb.engine.node.catalog.incarnations import random_beginning
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
-from pyesdb.node.catalog.incarnations import random_beginning
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

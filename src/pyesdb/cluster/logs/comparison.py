@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from pyesdb.cluster.remedies import Remedy, replacing, without_advice
-from pyesdb.log.periods import LogRecord
+from pyesdb.engine.log.periods import LogRecord
 from pyesdb.model.errors import Corrupt, NewerFormat, StoreFailed
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState, NewLog, NodeCopy, ReplicatedStore

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from enum import Enum, auto
 from typing import NamedTuple
 
-from pyesdb.log.periods import Progress
+from pyesdb.engine.log.periods import Progress
 
 _SEARCH_MAX = 256
 """How many entries are searched for a replica's time. It covers what a late server has kept."""

@@ -14,9 +14,9 @@ import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from pyesdb.log.sharing import shared_key
+from pyesdb.engine.log.sharing import shared_key
+from pyesdb.engine.node.replication import NewStream
 from pyesdb.model.errors import Unavailable
-from pyesdb.node.replication import NewStream
 
 LIFE_US = 120_000_000
 """How long the catalog may take to record a new stream."""

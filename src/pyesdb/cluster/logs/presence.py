@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from pyesdb.cluster.nats.connection import API_S, NatsConnection
-from pyesdb.machine.state import MACHINE_VERSION
+from pyesdb.engine.machine.state import MACHINE_VERSION
+from pyesdb.engine.node.directory import is_database
+from pyesdb.engine.sqlite import files
 from pyesdb.model.errors import Unavailable
-from pyesdb.node.directory import is_database
-from pyesdb.sqlite import files
 
 if TYPE_CHECKING:
     from pathlib import Path

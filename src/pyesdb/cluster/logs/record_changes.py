@@ -12,8 +12,8 @@ from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 
 if TYPE_CHECKING:
-    from pyesdb.log.periods import LogRecord
-    from pyesdb.node.log_records import LogRecords
+    from pyesdb.engine.log.periods import LogRecord
+    from pyesdb.engine.node.log_records import LogRecords
 
 _ANSWER_S = 30.0
 """Longer than an election of the catalog's log."""

@@ -45,18 +45,18 @@ from pyesdb.cluster.nats.connection import (
     stored,
 )
 from pyesdb.cluster.placement import Placement
-from pyesdb.concurrency.relay import Relay
-from pyesdb.log.catalog_periods import SUCCESSOR, made_after
-from pyesdb.log.contract import Log, State
-from pyesdb.log.parts import PartIndex
-from pyesdb.log.periods import FIRST, LogRecord, Period, Progress
-from pyesdb.log.sharing import is_shared
+from pyesdb.engine.log.catalog_periods import SUCCESSOR, made_after
+from pyesdb.engine.log.contract import Log, State
+from pyesdb.engine.log.parts import PartIndex
+from pyesdb.engine.log.periods import FIRST, LogRecord, Period, Progress
+from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node.log_records import ONLY_FIRST, LogRecords
+from pyesdb.engine.node.replication import NewStream, OnCreated, PlacementRules
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, Unavailable
 from pyesdb.model.results import CopyState
-from pyesdb.node.log_records import ONLY_FIRST, LogRecords
-from pyesdb.node.replication import NewStream, OnCreated, PlacementRules
-from pyesdb.telemetry.clock import now_us
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.concurrency.relay import Relay
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
 
 BEGINS = "begins"
 """A key in the metadata of the catalog's log. The catalog's events begin after this position."""

@@ -15,9 +15,9 @@ import msgspec
 
 from pyesdb.cluster.logs.confirmation import is_majority
 from pyesdb.cluster.logs.presence import ask_presence
-from pyesdb.log.periods import Progress
+from pyesdb.engine.log.periods import Progress
 from pyesdb.model.errors import PyesdbError, Unavailable
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from nats.aio.msg import Msg

@@ -17,14 +17,14 @@ from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.logs.confirmation import Extent, Verdict, find_missing
 from pyesdb.cluster.logs.stream_check import PeriodCheck
 from pyesdb.cluster.logs.stream_info import has_first_leader, has_majority
-from pyesdb.log.contract import State
-from pyesdb.log.parts import PeriodKey
-from pyesdb.log.periods import Progress
-from pyesdb.telemetry.clock import now_us
+from pyesdb.engine.log.contract import State
+from pyesdb.engine.log.parts import PeriodKey
+from pyesdb.engine.log.periods import Progress
+from pyesdb.runtime.telemetry.clock import now_us
 
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.roll_call import RollCall
-    from pyesdb.log.part_log import PartLog, PartLogs
+    from pyesdb.engine.log.part_log import PartLog, PartLogs
 
 TOPIC = "periods"
 Info = Mapping[str, Any]

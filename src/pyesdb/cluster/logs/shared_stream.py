@@ -22,17 +22,17 @@ from pyesdb.cluster.logs.shared_check import Info, SharedCheck
 from pyesdb.cluster.logs.stream_info import has_majority, leadership_of
 from pyesdb.cluster.logs.stream_log import StreamLink, is_lasting, start_task
 from pyesdb.cluster.nats.connection import NO_MESSAGE, NatsConnection, Stored, StreamError
-from pyesdb.log.contract import Standing, State
-from pyesdb.log.part_log import PartLog, PartLogs
-from pyesdb.log.part_sender import Flight, Job
-from pyesdb.log.parts import prefix_in
+from pyesdb.engine.log.contract import Standing, State
+from pyesdb.engine.log.part_log import PartLog, PartLogs
+from pyesdb.engine.log.part_sender import Flight, Job
+from pyesdb.engine.log.parts import prefix_in
 from pyesdb.model.errors import LeaderUnavailable, Unavailable
-from pyesdb.telemetry.clock import now_us
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.roll_call import RollCall
-    from pyesdb.log.parts import Location, PartIndex, PeriodKey
+    from pyesdb.engine.log.parts import Location, PartIndex, PeriodKey
 
 _AGAIN_S, _AGAIN_MAX_S = 0.05, 0.5
 _READ_S = 1.0

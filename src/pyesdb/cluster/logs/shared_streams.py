@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING, Any
 
 from pyesdb.cluster.logs.shared_check import TOPIC, Answer, SharedQuestion
 from pyesdb.cluster.logs.shared_stream import SharedStream, Surroundings
-from pyesdb.log.contract import Standing, State
-from pyesdb.log.part_log import PartLog
+from pyesdb.engine.log.contract import Standing, State
+from pyesdb.engine.log.part_log import PartLog
 from pyesdb.model.errors import PyesdbError, Unavailable
 
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.stream_log import StreamLink
-    from pyesdb.log.parts import PeriodKey
-    from pyesdb.log.periods import Period, Progress
-    from pyesdb.node.log_records import LogRecords
+    from pyesdb.engine.log.parts import PeriodKey
+    from pyesdb.engine.log.periods import Period, Progress
+    from pyesdb.engine.node.log_records import LogRecords
 
 _FILES_S = 0.15
 """How long a node reads files for one roll call. A repeated roll call covers further files."""

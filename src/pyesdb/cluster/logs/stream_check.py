@@ -12,13 +12,13 @@ from pyesdb.cluster.logs.roll_call import UNKNOWN
 from pyesdb.cluster.logs.stream_info import ask_leader, has_first_leader, leadership_of
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.connection import NO_MESSAGE, StreamError
-from pyesdb.log.contract import State
+from pyesdb.engine.log.contract import State
 from pyesdb.model.errors import LeaderUnavailable
 
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.roll_call import Question, RollCall
     from pyesdb.cluster.nats.connection import NatsConnection
-    from pyesdb.log.periods import Progress
+    from pyesdb.engine.log.periods import Progress
 
 
 class PeriodCheck:

@@ -10,7 +10,7 @@ import msgspec
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.connection import LEADER_S, NatsConnection, microseconds
 from pyesdb.cluster.placement import Placement
-from pyesdb.log.sharing import is_shared, replicas_of
+from pyesdb.engine.log.sharing import is_shared, replicas_of
 
 _ANSWERED_NS = 3 * 10**9
 """A healthy replica has answered its leader within this time. Replicas answer once a second."""

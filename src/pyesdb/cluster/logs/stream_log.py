@@ -33,17 +33,17 @@ from pyesdb.cluster.logs.stream_info import (
     leadership_of,
 )
 from pyesdb.cluster.nats import connection as c
-from pyesdb.log.contract import Batch, Deliver, NotYetError, Standing, State
-from pyesdb.log.periods import Progress
+from pyesdb.engine.log.contract import Batch, Deliver, NotYetError, Standing, State
+from pyesdb.engine.log.periods import Progress
 from pyesdb.model.commands import Entry, decode_entry, encode_entry
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, StoreFailed, Unavailable
-from pyesdb.telemetry.clock import now_us
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.roll_call import Question
     from pyesdb.cluster.logs.stream_check import StreamCheck
-    from pyesdb.concurrency.relay import Relay
+    from pyesdb.runtime.concurrency.relay import Relay
 
 _ACK_TIMEOUT_S = 1.0
 """How long to wait for an acknowledgement before a batch is sent again."""

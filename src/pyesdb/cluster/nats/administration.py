@@ -9,8 +9,8 @@ from nats.errors import Error
 
 from pyesdb.cluster.nats.configuration import SYSTEM_USER, Kept
 from pyesdb.cluster.nats.connection import microseconds
-from pyesdb.telemetry.clock import now_us
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
 
 TIMEOUT_S = 5.0
 

@@ -21,7 +21,7 @@ from nats.aio.client import Client
 from nats.aio.msg import Msg
 
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, Unavailable
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 T = TypeVar("T")
 API_S = 5.0

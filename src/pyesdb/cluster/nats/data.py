@@ -24,10 +24,10 @@ from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.configuration import Kept, configuration, new_server_name
 from pyesdb.cluster.nats.process import CONFIGURATION
 from pyesdb.cluster.private_files import write_private
+from pyesdb.engine.sqlite.files import size_of
+from pyesdb.engine.sqlite.locks import LockFile, command_of
 from pyesdb.model.errors import DatabaseLocked, Fault, InvalidConfig
-from pyesdb.sqlite.files import size_of
-from pyesdb.sqlite.locks import LockFile, command_of
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 MAX_FILE_MIN = 16 << 30
 """The minimum size limit for all logs together.

@@ -11,7 +11,7 @@ from pyesdb.cluster.nats.configuration import Kept, node_of
 from pyesdb.cluster.nats.data import ServerData
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.model.results import RemoteLogServer
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 _REFUSED = re.compile(
     r"(\S+) - rid:\d+ - (?:Route Error 'Authorization Violation'|.*Cluster Name Conflict)"

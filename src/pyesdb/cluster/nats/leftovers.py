@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pyesdb.cluster.nats.monitoring import streams_in
+from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.errors import Unavailable
-from pyesdb.sqlite.errors import typed_errors
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator

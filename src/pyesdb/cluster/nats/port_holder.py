@@ -11,8 +11,8 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from pyesdb.cluster.members import Cluster, in_url, listen_host
+from pyesdb.engine.sqlite.locks import command_of
 from pyesdb.model.errors import Fault
-from pyesdb.sqlite.locks import command_of
 
 PORT_S = 1.0
 """How long a terminated server may still hold its port."""

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyesdb.model.errors import Fault
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 CONFIGURATION = "nats.conf"
 PID = "nats-server.pid"

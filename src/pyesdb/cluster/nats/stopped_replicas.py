@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any
 
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.connection import microseconds
-from pyesdb.telemetry.clock import now_us
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster

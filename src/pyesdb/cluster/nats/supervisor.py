@@ -28,11 +28,11 @@ from pyesdb.cluster.nats.ports import LOOPBACK, OF_LOG_SERVERS, free_ports
 from pyesdb.cluster.nats.process import end_process, process_of
 from pyesdb.cluster.nats.program import find_program
 from pyesdb.cluster.nats.stopped_replicas import StoppedReplicas
+from pyesdb.engine.sqlite.files import size_of
+from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import Fault, InvalidConfig, LeaderUnavailable, PyesdbError
-from pyesdb.sqlite.files import size_of
-from pyesdb.sqlite.locks import LockFile
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 START_S = 60.0
 """Timeout for the monitoring port to answer at startup. The server opens its streams afterwards."""

@@ -16,7 +16,7 @@ from pyesdb.cluster.members import in_url
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.upkeep.duplicates import second_node
 from pyesdb.model.errors import InvalidConfig
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

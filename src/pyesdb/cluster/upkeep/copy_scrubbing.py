@@ -11,16 +11,16 @@ import time
 from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING
 
+from pyesdb.engine.sqlite import pages
+from pyesdb.engine.store.checking.verify import verify
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
-from pyesdb.sqlite import pages
-from pyesdb.store.checking.verify import verify
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.cluster.placement import Placement
-    from pyesdb.node.catalog.catalog import Record
-    from pyesdb.node.node import Node
-    from pyesdb.store.runtime import StoreRuntime
+    from pyesdb.engine.node.catalog.catalog import Record
+    from pyesdb.engine.node.node import Node
+    from pyesdb.engine.store.runtime import StoreRuntime
 
 EVERY_S = 24 * 3600.0
 AGAIN_S = 600.0

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from pyesdb.sqlite.flushing import write_synced
+from pyesdb.engine.sqlite.flushing import write_synced
 
 EVERY_S = 2.0
 SLOW_BEATS, STALLED_BEATS = 3, 8

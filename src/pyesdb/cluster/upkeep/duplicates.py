@@ -16,7 +16,7 @@ from pyesdb.cluster.peers import answers_of
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.administration import ListLogServers
 from pyesdb.model.errors import InvalidConfig
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster, Member

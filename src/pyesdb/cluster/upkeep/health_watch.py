@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from pyesdb.cluster.upkeep import disk_probe
 from pyesdb.cluster.upkeep.heartbeats import Heartbeats
-from pyesdb.concurrency.periodic import PeriodicTasks
 from pyesdb.model.health import NodeHealth
+from pyesdb.runtime.concurrency.periodic import PeriodicTasks
 
 if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.connection import API_S
 from pyesdb.cluster.nats.monitoring import streams_in
-from pyesdb.concurrency.background import repeating
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.concurrency.background import repeating
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.cluster.nats.connection import NatsConnection

@@ -13,9 +13,9 @@ from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
 from pyesdb.cluster.peers import answers_of
-from pyesdb.concurrency.background import repeating
+from pyesdb.engine.node import directory
 from pyesdb.model.administration import DescribeLogs
-from pyesdb.node import directory
+from pyesdb.runtime.concurrency.background import repeating
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING, Any
 
 from pyesdb.cluster.logs.record_changes import retire_streams
 from pyesdb.cluster.logs.stream_info import key_of
-from pyesdb.concurrency.periodic import PeriodicTasks
-from pyesdb.log.sharing import is_shared
-from pyesdb.telemetry.log import logger
+from pyesdb.engine.log.sharing import is_shared
+from pyesdb.runtime.concurrency.periodic import PeriodicTasks
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.replication import LogSize, Replication
     from pyesdb.cluster.upkeep.truncation import Truncation
-    from pyesdb.node.context import Context
+    from pyesdb.engine.node.context import Context
 
 EVERY_S = 24 * 3600.0
 CHECK_S = 30.0

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from pyesdb.cluster.members import Member
     from pyesdb.cluster.peers import Peers
-    from pyesdb.node.node import Node
+    from pyesdb.engine.node.node import Node
 
 _ASK_S = 2.0
 

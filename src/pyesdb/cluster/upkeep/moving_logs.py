@@ -28,9 +28,9 @@ from pyesdb.cluster.logs.stream_info import (
 )
 from pyesdb.cluster.nats.configuration import node_of, only_on
 from pyesdb.cluster.nats.connection import API_S, StreamError
-from pyesdb.log.sharing import is_shared
+from pyesdb.engine.log.sharing import is_shared
 from pyesdb.model.errors import Unavailable
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -39,8 +39,8 @@ if TYPE_CHECKING:
     from pyesdb.cluster.nats.connection import NatsConnection
     from pyesdb.cluster.nats.supervisor import LogServer
     from pyesdb.cluster.placement import Placement
-    from pyesdb.node.context import Context
-    from pyesdb.node.replication import PlacementRules
+    from pyesdb.engine.node.context import Context
+    from pyesdb.engine.node.replication import PlacementRules
 
 EVERY_S = 3.0
 SETTLED_S = 60.0

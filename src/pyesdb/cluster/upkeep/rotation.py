@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 
 from pyesdb.cluster.logs.new_streams import LIFE_US, recordable_until
 from pyesdb.cluster.upkeep.unused_streams import unused_streams
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.replication import Replication
+    from pyesdb.engine.node.context import Context
     from pyesdb.model.errors import PyesdbError
-    from pyesdb.node.context import Context
 
 BYTES_MAX = 64 << 20
 MESSAGES_MAX = 50_000

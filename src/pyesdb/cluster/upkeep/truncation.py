@@ -18,14 +18,14 @@ from typing import TYPE_CHECKING
 
 from pyesdb.api.sync.database import backend_of
 from pyesdb.cluster.logs.stream_info import key_of
-from pyesdb.concurrency.periodic import PeriodicTasks
 from pyesdb.embedded.database import node_of
-from pyesdb.log.sharing import is_shared
+from pyesdb.engine.log.sharing import is_shared
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.names import SYSTEM
-from pyesdb.telemetry.clock import now_us
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.concurrency.periodic import PeriodicTasks
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.api.sync.database import Database

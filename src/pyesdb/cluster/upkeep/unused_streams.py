@@ -10,11 +10,11 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from pyesdb.cluster.logs.new_streams import recordable_until
-from pyesdb.log.periods import FIRST
+from pyesdb.engine.log.periods import FIRST
 
 if TYPE_CHECKING:
     from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.node.context import Context
+    from pyesdb.engine.node.context import Context
 
 _CATALOG_S = 5.0
 

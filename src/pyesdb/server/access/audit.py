@@ -14,18 +14,18 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from pyesdb.concurrency.shrinking_pool import ShrinkingPool
+from pyesdb.engine.node.catalog.actor import on_behalf_of
+from pyesdb.engine.node.catalog.catalog import append_to_catalog
 from pyesdb.model.console_records import RECORDS_SINCE
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.versions import ANY
-from pyesdb.node.catalog.actor import on_behalf_of
-from pyesdb.node.catalog.catalog import append_to_catalog
-from pyesdb.telemetry.clock import now_us
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
-    from pyesdb.node.node import Node
+    from pyesdb.engine.node.node import Node
     from pyesdb.server.access.rights import Identity
 
 REFUSED = "AccessRefused"

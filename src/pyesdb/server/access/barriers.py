@@ -11,10 +11,10 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from pyesdb.model.errors import PyesdbError
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
-    from pyesdb.store.runtime import StoreRuntime
+    from pyesdb.engine.store.runtime import StoreRuntime
 
 WAIT_S = 3.0
 """How long a request waits. It is short, because its connection is not authenticated."""

@@ -21,11 +21,11 @@ from pyesdb.model.error_text import RECORDED, Message, Part, message_of
 from pyesdb.model.errors import PyesdbError, error_for
 from pyesdb.model.queries import Page
 from pyesdb.model.results import StoreInfo, VerifyResult
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
+    from pyesdb.engine.node.node import Node
     from pyesdb.model.events import RecordedEvent
-    from pyesdb.node.node import Node
     from pyesdb.server.access.rights import Identity
 
 _PATH_SUFFIX = r"(?:/[^\s'\",:;()`]*)?(?![\w/])"

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from pyesdb.model.errors import InvalidConfig
 
 if TYPE_CHECKING:
-    from pyesdb.node.node import Node
+    from pyesdb.engine.node.node import Node
     from pyesdb.server.access.rights import Identity
 
 

@@ -14,16 +14,16 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, TypedDict, Unpack
 from urllib.parse import urlsplit
 
-from pyesdb.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.model.access import ANYBODY, CLUSTER, LOCAL, PEER, all_rights, digest_of
 from pyesdb.model.errors import AccessDenied, Unauthenticated, Unavailable
+from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
+from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.access.barriers import SharedBarriers
 from pyesdb.server.access.rights import Identity
-from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
-    from pyesdb.node.catalog.tokens import TokenRecord
-    from pyesdb.node.node import Node
+    from pyesdb.engine.node.catalog.tokens import TokenRecord
+    from pyesdb.engine.node.node import Node
     from pyesdb.server.asgi import Scope
 
 

@@ -11,6 +11,7 @@ from pyesdb.model.access import CLUSTER, PEER
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import AccessDenied, PyesdbError, RateLimited, RequestError, Unavailable
 from pyesdb.model.results import ClientFigures
+from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.tokens import catalog_is_stuck
 from pyesdb.server.calls import visible
@@ -21,7 +22,6 @@ from pyesdb.server.calls.history import HistoryCheck
 from pyesdb.server.calls.queries import ClientQueries, QuickQueries, find
 from pyesdb.server.calls.requests import RequestRunner, start_job
 from pyesdb.server.calls.watches import ClientWatches
-from pyesdb.telemetry.clock import now_us
 from pyesdb.wire import messages as m
 
 if TYPE_CHECKING:

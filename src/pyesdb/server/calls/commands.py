@@ -12,15 +12,15 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
+from pyesdb.engine.node import full_disk
+from pyesdb.engine.store.writing.group_commit import WriteQueue
+from pyesdb.engine.store.writing.pending import RemoteCall, outcome_unknown
 from pyesdb.model import limits
 from pyesdb.model.admission import admit
 from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.outcomes import Outcome, Refused
-from pyesdb.node import full_disk
 from pyesdb.server.access.rights import needs
 from pyesdb.server.calls.call import halted, too_late
-from pyesdb.store.writing.group_commit import WriteQueue
-from pyesdb.store.writing.pending import RemoteCall, outcome_unknown
 from pyesdb.wire import codec
 
 if TYPE_CHECKING:

@@ -28,7 +28,8 @@ from msgspec.structs import replace
 from pyesdb.client.connection import OnDone, RemoteConnection
 from pyesdb.client.link import OutgoingCall
 from pyesdb.client.store import RemoteStore
-from pyesdb.concurrency.loops import Loop
+from pyesdb.engine.node.backups.backup import CATCH_UP_S
+from pyesdb.engine.node.replication import StoreElsewhere
 from pyesdb.model import administration as a
 from pyesdb.model.errors import (
     ConnectionLost,
@@ -39,10 +40,9 @@ from pyesdb.model.errors import (
     Unavailable,
 )
 from pyesdb.model.names import SYSTEM
-from pyesdb.node.copies.backup import CATCH_UP_S
-from pyesdb.node.replication import StoreElsewhere
+from pyesdb.runtime.concurrency.loops import Loop
+from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.calls.call import ERRORS_OF_ONE_NODE, ClientCall, ClientState, stopping, too_late
-from pyesdb.telemetry.log import logger
 from pyesdb.wire import codec, files
 from pyesdb.wire import messages as m
 
@@ -50,8 +50,8 @@ if TYPE_CHECKING:
     from pyesdb.api.backend import OnProgress
     from pyesdb.client.address import Address
     from pyesdb.embedded.database import EmbeddedDatabase
+    from pyesdb.engine.store.runtime import StoreRuntime
     from pyesdb.server.access.rights import Identity
-    from pyesdb.store.runtime import StoreRuntime
 
 CONNECT_S = 2.0
 """How long connecting to a node may take before the next node is tried."""

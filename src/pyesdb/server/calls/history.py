@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from pyesdb.model import queries as q
 from pyesdb.model.errors import HistoryChanged, PyesdbError
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.embedded.store import EmbeddedStore

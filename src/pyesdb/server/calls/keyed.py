@@ -10,12 +10,12 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import TYPE_CHECKING
 
+from pyesdb.engine.node.catalog.catalog import append_to_catalog
 from pyesdb.model.errors import ConflictError, InvalidConfig, NotFound, PyesdbError, error_for
 from pyesdb.model.versions import ANY
-from pyesdb.node.catalog.catalog import append_to_catalog
 
 if TYPE_CHECKING:
-    from pyesdb.node.node import Node
+    from pyesdb.engine.node.node import Node
 
 PREFIX, ANSWERED = "$request-", "RequestAnswered"
 KEY_BYTES = 16

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import Any
 
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 AWAY_S = 0.01
 """The longest pause of the loop. The standby thread wakes this often while there is work."""

@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Any, cast
 import msgspec
 from msgspec.structs import replace
 
+from pyesdb.engine.store.reading.answers import answer
+from pyesdb.engine.store.reading.connections import NotAtOnceError
 from pyesdb.model import limits
 from pyesdb.model import queries as q
 from pyesdb.model.errors import RequestError
@@ -26,15 +28,13 @@ from pyesdb.model.sql import check_statement
 from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.server.access.rights import needs
 from pyesdb.server.calls.call import stopping
-from pyesdb.store.reading.answers import answer
-from pyesdb.store.reading.connections import NotAtOnceError
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 
 if TYPE_CHECKING:
     from pyesdb.embedded.store import EmbeddedStore
+    from pyesdb.engine.store.runtime import StoreRuntime
     from pyesdb.server.calls.call import ClientCall
-    from pyesdb.store.runtime import StoreRuntime
 
 VALUE_BYTES = 8 << 10
 """The largest event data, snapshot or other value that a quick query reads.

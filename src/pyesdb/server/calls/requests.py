@@ -18,18 +18,18 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from pyesdb.config.validation import validate
+from pyesdb.engine.node.catalog import first_event
+from pyesdb.engine.node.catalog.actor import on_behalf_of
+from pyesdb.engine.node.catalog.catalog import CREATE_FAILED, PREFIX
+from pyesdb.engine.node.lifecycle.repeated import FINISH_S, RequestEvent, finish_request
+from pyesdb.engine.store.reading import answers
+from pyesdb.engine.store.reading.read import AllRead
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
 from pyesdb.model.errors import CommandMismatch, StoreStarting, Unavailable
-from pyesdb.node.catalog import first_event
-from pyesdb.node.catalog.actor import on_behalf_of
-from pyesdb.node.catalog.catalog import CREATE_FAILED, PREFIX
-from pyesdb.node.lifecycle.repeated import FINISH_S, RequestEvent, finish_request
 from pyesdb.server.access.rights import needs
 from pyesdb.server.calls import keyed, visible
 from pyesdb.server.calls.forwarding import Router, catch_up_for, needs_newer_copy
-from pyesdb.store.reading import answers
-from pyesdb.store.reading.read import AllRead
 from pyesdb.wire import codec, files
 
 if TYPE_CHECKING:

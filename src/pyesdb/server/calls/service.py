@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from pyesdb.concurrency.signals import AsyncWaiter
 from pyesdb.model.access import UNKNOWN
 from pyesdb.model.errors import (
     AccessDenied,
@@ -17,13 +16,14 @@ from pyesdb.model.errors import (
     Unauthenticated,
     Unavailable,
 )
+from pyesdb.runtime.concurrency.signals import AsyncWaiter
+from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.access.tokens import Tokens, check_browser
 from pyesdb.server.calls.caller import Caller, CommonHandlers, Observer
 from pyesdb.server.calls.forwarding import Forwarding
 from pyesdb.server.calls.queries import QuickQueries
 from pyesdb.server.calls.requests import RequestRunner
 from pyesdb.server.calls.shared import ServiceOptions, Shared
-from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.embedded.database import EmbeddedDatabase

@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
-from pyesdb.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.config.validation import validate
+from pyesdb.engine.node.lifecycle.handlers import Handler
+from pyesdb.engine.node.lifecycle.listing import Visible
+from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.model import administration as a
 from pyesdb.model import limits
 from pyesdb.model.error_text import advice, message_of
 from pyesdb.model.errors import StoreNotFound, StoreRemoved
 from pyesdb.model.monitoring import MeasureServer
 from pyesdb.model.names import SYSTEM
-from pyesdb.node.lifecycle.handlers import Handler
-from pyesdb.node.lifecycle.listing import Visible
-from pyesdb.node.replicas import copies
+from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.server.access.audit import Refusals
 from pyesdb.server.access.paths import Paths
 from pyesdb.server.access.rights import Identity
@@ -140,7 +140,7 @@ class Shared:
         store = self._stores.get(store_id)
         if store is None or store.ended is not None:
             if not copying:
-                copies.check_copy(self.database.node, store_id)
+                replica_files.check_copy(self.database.node, store_id)
             store = self._stores[store_id] = self.database.find(store_id, None, timeout_s)
             if len(self._stores) > self._forget_at:
                 self._prune_cache()
@@ -155,7 +155,7 @@ class Shared:
         node = self.database.node
         if node.replication is not None and store_id in self._stores and store_id != SYSTEM:
             if not copying:
-                copies.check_copy(node, store_id)
+                replica_files.check_copy(node, store_id)
             node.runtime(store_id, timeout_s)
         return self.find(store_id, timeout_s, copying=copying)
 
@@ -169,7 +169,7 @@ class Shared:
         """Drop removed stores and idle replicas from the cache, at a constant amortized cost."""
         node = self.database.node
         for store_id, store in self._stores.copy().items():
-            is_optional = copies.may_lack_runtime(node, store.incarnation)
+            is_optional = replica_files.may_lack_runtime(node, store.incarnation)
             if store.ended is not None or (is_optional and not store.runtime.open):
                 self._stores.pop(store_id, None)
         self._forget_at = 2 * len(self._stores) + FORGET_AT

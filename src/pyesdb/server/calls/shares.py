@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from pyesdb.model import limits
 from pyesdb.model.errors import RateLimited, Unavailable
-from pyesdb.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from concurrent.futures import Executor

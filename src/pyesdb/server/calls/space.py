@@ -11,8 +11,8 @@ import threading
 from pathlib import Path
 from shutil import disk_usage
 
+from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.errors import DiskFull, LimitExceeded
-from pyesdb.sqlite.errors import typed_errors
 
 RESERVE_BYTES, RESERVE_PART = 1 << 30, 20
 """The default amount of disk space that stays free: 1 GiB or 5 % of the disk, whichever is less."""

@@ -22,7 +22,7 @@ from pyesdb.wire.errors import encode_error
 
 if TYPE_CHECKING:
     from pyesdb.client.store import RemoteStore
-    from pyesdb.concurrency.signals import Signal
+    from pyesdb.runtime.concurrency.signals import Signal
 
 RETRY_S, SEARCH_MS = 1.0, 15_000
 """The pause between searches for another replica to watch, and the deadline of one search."""

@@ -33,13 +33,13 @@ from pyesdb.server.console.routes import (
     View,
 )
 from pyesdb.server.console.visit import THEMES, Visit, zone_named
+from pyesdb.server.gateway.bodies import read_body
 from pyesdb.server.http.problems import usual_status
-from pyesdb.server.web.bodies import read_body
 
 if TYPE_CHECKING:
     from pyesdb.model.access import Right
     from pyesdb.server.asgi import Receive, Scope, Send
-    from pyesdb.server.web.handles import Handles
+    from pyesdb.server.gateway.handles import Handles
 
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "

@@ -13,9 +13,9 @@ from pyesdb.model import browsing as b
 from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.errors import PyesdbError, RateLimited
 from pyesdb.model.selectors import select
+from pyesdb.runtime.telemetry import clock
+from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.console.visit import Visit
-from pyesdb.telemetry import clock
-from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.model.events import RecordedEvent

@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from pyesdb.telemetry import clock
+from pyesdb.runtime.telemetry import clock
 
 if TYPE_CHECKING:
     from starlette.requests import Request

@@ -11,7 +11,7 @@ from markupsafe import Markup, escape
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.monitoring import Curve
 from pyesdb.model.wording import visible
-from pyesdb.telemetry import clock
+from pyesdb.runtime.telemetry import clock
 
 _TYPE_CHARACTERS_MAX = 24
 _SIZES = ("KiB", "MiB", "GiB", "TiB")

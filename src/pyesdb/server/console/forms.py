@@ -15,7 +15,7 @@ from pyesdb.model.errors import AccessDenied, ConflictError, RequestError
 from pyesdb.server.access.tokens import check_browser
 from pyesdb.server.console import uploads
 from pyesdb.server.console.routes import Done, Form, Question, View
-from pyesdb.server.web.bodies import body_parts, read_body
+from pyesdb.server.gateway.bodies import body_parts, read_body
 
 if TYPE_CHECKING:
     from pyesdb.server.console.visit import Visit

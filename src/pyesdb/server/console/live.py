@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from pyesdb.concurrency.signals import AsyncWaiter
 from pyesdb.model import queries as q
+from pyesdb.runtime.concurrency.signals import AsyncWaiter
 from pyesdb.server.console.visit import whole_number
 
 if TYPE_CHECKING:

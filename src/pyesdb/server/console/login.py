@@ -11,16 +11,16 @@ from starlette.responses import RedirectResponse, Response
 from pyesdb.model.access import digest_of
 from pyesdb.model.console_records import LOGGED_OUT, LOGOUTS_MAX, SESSION_PREFIX, Logouts
 from pyesdb.model.errors import AccessDenied, PyesdbError, Unauthenticated, Unavailable
+from pyesdb.runtime.telemetry import clock
 from pyesdb.server.console import forms
 from pyesdb.server.console.cookies import SESSION_S
 from pyesdb.server.console.rendering import render
 from pyesdb.server.console.routes import View
-from pyesdb.server.web.bodies import read_body
-from pyesdb.telemetry import clock
+from pyesdb.server.gateway.bodies import read_body
 
 if TYPE_CHECKING:
     from pyesdb.server.console.visit import Visit
-    from pyesdb.server.web.handles import Handles
+    from pyesdb.server.gateway.handles import Handles
 
 _RECORD_S = 5.0
 """How long a logout waits for a majority of the nodes."""

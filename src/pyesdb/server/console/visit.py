@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pyesdb.model.queries import Query
     from pyesdb.server.calls.shared import ServiceOptions
     from pyesdb.server.console.cookies import Cookies
-    from pyesdb.server.web.handles import Handle
+    from pyesdb.server.gateway.handles import Handle
 
 T = TypeVar("T")
 PAGE_ROWS = 50

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable
 
     from pyesdb.server.asgi import Message, Receive, Scope, Send
-    from pyesdb.server.web.handles import Handles
+    from pyesdb.server.gateway.handles import Handles
 
 _GRACE_S = 0.25
 """A command gets this much time after the deadline to report that it was not stored."""

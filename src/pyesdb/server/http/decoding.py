@@ -15,8 +15,8 @@ from pyesdb.model import limits
 from pyesdb.model.encoding import deeper_than
 from pyesdb.model.errors import LimitExceeded, RequestError
 from pyesdb.model.json_text import explain_malformed
+from pyesdb.server.gateway.steps import in_steps
 from pyesdb.server.http.fields import NULL
-from pyesdb.server.web.steps import in_steps
 
 T = TypeVar("T")
 _PARAMETERS_MAX = 1000

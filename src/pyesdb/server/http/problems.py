@@ -9,10 +9,10 @@ from pyesdb.model import errors as e
 from pyesdb.model.access import masked
 from pyesdb.model.error_text import message_of
 from pyesdb.model.states import StreamState
+from pyesdb.runtime.telemetry.log import logger
+from pyesdb.server.gateway import bodies
 from pyesdb.server.http import decoding
 from pyesdb.server.http.fields import doc
-from pyesdb.server.web import bodies
-from pyesdb.telemetry.log import logger
 
 E = TypeVar("E", bound=e.PyesdbError)
 PROBLEM = "application/problem+json"

@@ -15,9 +15,9 @@ from pyesdb.model.encoding import is_json
 from pyesdb.model.errors import RequestError
 from pyesdb.model.ids import derived_uuid, uuid7_bytes
 from pyesdb.server.calls import keyed
+from pyesdb.server.gateway.bodies import read_body
 from pyesdb.server.http.fields import JSON, KEY_BYTES_MAX
 from pyesdb.server.http.problems import with_status
-from pyesdb.server.web.bodies import read_body
 from pyesdb.wire import codec
 
 if TYPE_CHECKING:
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from pyesdb.model.commands import Command
     from pyesdb.model.outcomes import Outcome
     from pyesdb.server.asgi import Scope
+    from pyesdb.server.gateway.handles import Handle
     from pyesdb.server.http.repetitions import Repetitions
-    from pyesdb.server.web.handles import Handle
 
 T = TypeVar("T")
 STEP_EVENTS = 100

@@ -16,14 +16,14 @@ from pyesdb.model import limits
 from pyesdb.model.errors import RateLimited
 from pyesdb.model.events import ANSWER_BYTES
 from pyesdb.server.calls.shares import SMALL_BYTES
+from pyesdb.server.gateway.exchange import EXCHANGE, STALLED_S, BaseExchange
 from pyesdb.server.kurrent.status import Code, Failure, failure_of
-from pyesdb.server.web.exchange import EXCHANGE, STALLED_S, BaseExchange
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from pyesdb.model.errors import PyesdbError
-    from pyesdb.server.web.traffic import Traffic
+    from pyesdb.server.gateway.traffic import Traffic
 
 Headers = list[tuple[bytes, bytes]]
 

@@ -16,15 +16,15 @@ from h2.errors import ErrorCodes
 from h2.settings import SettingCodes, Settings
 
 from pyesdb.model import limits
+from pyesdb.server.gateway.connection import HEAD_S, KEEP_ALIVE_S
+from pyesdb.server.gateway.exchange import PART_BYTES
 from pyesdb.server.kurrent.call import WINDOW_BYTES, Call, Headers
-from pyesdb.server.web.connection import HEAD_S, KEEP_ALIVE_S
-from pyesdb.server.web.exchange import PART_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from pyesdb.server.web.connection import HttpConnection
-    from pyesdb.server.web.traffic import Traffic
+    from pyesdb.server.gateway.connection import HttpConnection
+    from pyesdb.server.gateway.traffic import Traffic
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HEADER_BYTES_MAX = 16 << 10

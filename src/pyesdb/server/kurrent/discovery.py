@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 from uuid import uuid4
 
+from pyesdb.runtime.telemetry import clock
 from pyesdb.server.access.tokens import uses_tls
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.status import Code, Failure
-from pyesdb.telemetry import clock
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -32,11 +32,11 @@ from pyesdb.model.errors import (
 from pyesdb.model.kurrent_events import LINK
 from pyesdb.model.queries import from_any_copy
 from pyesdb.server.calls.shares import SMALL_BYTES, STEP_S
+from pyesdb.server.gateway.exchange import EXCHANGE, SCOPE_KEY, BaseExchange
 from pyesdb.server.kurrent.encoding import source_stream_of, target_of
 from pyesdb.server.kurrent.group import ALL, dropped, load, missing
 from pyesdb.server.kurrent.group_queue import Delivery, EventQueue, Reservations
 from pyesdb.server.kurrent.status import Failure, failure_of
-from pyesdb.server.web.exchange import EXCHANGE, SCOPE_KEY, BaseExchange
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -44,11 +44,11 @@ if TYPE_CHECKING:
     from pyesdb.api.consuming.consumer import ConsumerSteps
     from pyesdb.model.events import RecordedEvent
     from pyesdb.model.subscriptions import DeliveredEvent, Lease
+    from pyesdb.server.gateway.handles import Handles
+    from pyesdb.server.gateway.traffic import Traffic
     from pyesdb.server.kurrent.group import Group
     from pyesdb.server.kurrent.group_member import Member
     from pyesdb.server.kurrent.request import Request
-    from pyesdb.server.web.handles import Handles
-    from pyesdb.server.web.traffic import Traffic
 
 Action = Literal["ack", "retry", "park", "skip"]
 CHECK_S = 1.0

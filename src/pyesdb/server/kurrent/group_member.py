@@ -12,10 +12,10 @@ from msgspec.structs import replace
 
 from pyesdb.model import limits
 from pyesdb.model.errors import RateLimited
+from pyesdb.server.gateway.exchange import PART_BYTES
 from pyesdb.server.kurrent.encoding import Encoder
 from pyesdb.server.kurrent.group_queue import EVENT_BYTES, Delivery, EventQueue
 from pyesdb.server.kurrent.status import failure_of
-from pyesdb.server.web.exchange import PART_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable

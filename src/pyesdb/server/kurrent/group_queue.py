@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
     from pyesdb.model.subscriptions import DeliveredEvent
-    from pyesdb.server.web.exchange import BaseExchange
+    from pyesdb.server.gateway.exchange import BaseExchange
 
 EVENT_BYTES = 500
 """The memory of an event without its data and metadata, roughly."""

@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from pyesdb.model.subscriptions import SubscriptionInfo
+    from pyesdb.server.gateway.handles import Handles
     from pyesdb.server.kurrent.request import Request
-    from pyesdb.server.web.handles import Handles
 
 _SERVICE = "/event_store.client.persistent_subscriptions.PersistentSubscriptions/"
 _SETTLEMENT_BYTES_MAX = 512 << 10

@@ -16,6 +16,7 @@ from pyesdb.model.kurrent_events import new_event
 from pyesdb.model.names import check_stream
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.states import ExpectedVersion, StreamState
+from pyesdb.server.gateway.steps import in_steps
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.existence import exists, store_parts
 from pyesdb.server.kurrent.repeats import Stored
@@ -30,7 +31,6 @@ from pyesdb.server.kurrent.writing import (
     code_of,
     parse_uuid,
 )
-from pyesdb.server.web.steps import in_steps
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

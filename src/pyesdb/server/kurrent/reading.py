@@ -14,14 +14,14 @@ from pyesdb.model.errors import RateLimited, StreamDeleted, StreamNotFound, Stre
 from pyesdb.model.names import EVENTS
 from pyesdb.model.selectors import select
 from pyesdb.server.calls.shares import STEP_S
+from pyesdb.server.gateway.exchange import PART_BYTES
+from pyesdb.server.gateway.fetching import CATCHING_UP_S, fetch
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.encoding import Encoder, made_up_event
 from pyesdb.server.kurrent.filters import Selection, selection_of_filter, selection_of_stream
 from pyesdb.server.kurrent.metadata import METADATA_PREFIX, read_metadata
 from pyesdb.server.kurrent.request import END, now
 from pyesdb.server.kurrent.status import Code, Failure, stream_deleted
-from pyesdb.server.web.exchange import PART_BYTES
-from pyesdb.server.web.fetching import CATCHING_UP_S, fetch
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

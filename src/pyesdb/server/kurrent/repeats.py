@@ -14,9 +14,9 @@ from pyesdb.model.appends import Append
 from pyesdb.model.commands import EventKeys, event_key
 from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.states import StreamState
+from pyesdb.server.gateway.event_keys import append_with_keys
 from pyesdb.server.kurrent.status import Code, Failure
 from pyesdb.server.kurrent.writing import code_of
-from pyesdb.server.web.event_keys import append_with_keys
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

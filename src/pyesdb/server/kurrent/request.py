@@ -13,10 +13,10 @@ from pyesdb.model import limits
 from pyesdb.model import queries as q
 from pyesdb.model.access import digest_of
 from pyesdb.model.errors import StoreRemoved, StreamNotFound, Unauthenticated
+from pyesdb.runtime.telemetry import clock
+from pyesdb.server.gateway.exchange import SCOPE_KEY
 from pyesdb.server.kurrent.call import REQUEST_BYTES_MAX
 from pyesdb.server.kurrent.status import Code, Failure
-from pyesdb.server.web.exchange import SCOPE_KEY
-from pyesdb.telemetry import clock
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from pyesdb.model.results import StreamInfo
     from pyesdb.server.access.rights import Identity
     from pyesdb.server.asgi import Scope
+    from pyesdb.server.gateway.handles import Handle, Handles
     from pyesdb.server.kurrent.call import Call
-    from pyesdb.server.web.handles import Handle, Handles
 
 T = TypeVar("T")
 M = TypeVar("M", bound="Message")

@@ -15,9 +15,9 @@ from pyesdb.server.kurrent.request import Request, authenticate
 from pyesdb.server.kurrent.status import Code, Failure
 
 if TYPE_CHECKING:
+    from pyesdb.server.gateway.connection import HttpConnection
+    from pyesdb.server.gateway.handles import Handles
     from pyesdb.server.kurrent.call import Call
-    from pyesdb.server.web.connection import HttpConnection
-    from pyesdb.server.web.handles import Handles
 
 ALPN_PROTOCOLS = ["http/1.1", "h2"]
 """A client that offers both, like curl or a browser, wants the HTTP API or the console."""

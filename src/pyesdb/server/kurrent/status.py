@@ -14,8 +14,8 @@ from google.protobuf.message import DecodeError
 from pyesdb.model import errors as e
 from pyesdb.model.access import masked
 from pyesdb.model.error_text import message_of
+from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.kurrent import messages as m
-from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -9,8 +9,8 @@ from pyesdb.model import limits
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.calls.shares import SMALL_BYTES
+from pyesdb.server.gateway.steps import in_steps
 from pyesdb.server.kurrent.status import Code, Failure, denied
-from pyesdb.server.web.steps import in_steps
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -16,9 +16,9 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Protocol
 
+from pyesdb.engine.node.periods.census import Census, take_census
 from pyesdb.model.monitoring import OperationFigures
 from pyesdb.model.results import CertificateState, ClientFigures, StoreFigures, StoreStatus
-from pyesdb.node.periods.census import Census, take_census
 from pyesdb.server.monitoring.spans import record, tracer
 from pyesdb.wire.messages import package_version
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from prometheus_client import Metric
 
     from pyesdb.embedded.database import EmbeddedDatabase
-    from pyesdb.node.upkeep.budget import Budget
+    from pyesdb.engine.node.upkeep.budget import Budget
     from pyesdb.server.access.rights import Identity
 
 STORES_MAX = 1000

@@ -12,7 +12,7 @@ from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from pyesdb.node.catalog.catalog import Record, Template
+    from pyesdb.engine.node.catalog.catalog import Record, Template
 
 BEHIND_S = 60.0
 """A subscription needs attention when an event has waited this long."""

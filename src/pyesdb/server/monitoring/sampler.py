@@ -17,15 +17,15 @@ from typing import TYPE_CHECKING, Literal
 
 from pyesdb.model.errors import DatabaseClosed, Ended, Forked
 from pyesdb.model.results import StoreFigures
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.monitoring.history import History, Trace
 from pyesdb.server.monitoring.sampled import SampledStore
-from pyesdb.telemetry.clock import now_us
-from pyesdb.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.embedded.database import EmbeddedDatabase
+    from pyesdb.engine.node.catalog.catalog import Template
     from pyesdb.model.monitoring import Period, StoreSample
-    from pyesdb.node.catalog.catalog import Template
     from pyesdb.server.monitoring.metrics import Meter
 
 EVERY_S, WATCHED_EVERY_S = 15.0, 3.0

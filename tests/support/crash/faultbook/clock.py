@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from uuid import uuid4
 
 from pyesdb import NewEvent
-from pyesdb.telemetry.clock import set_source
+from pyesdb.runtime.telemetry.clock import set_source
 from tests.support.crash.faultbook.book import entry
 from tests.support.crash.faultbook.scene import HURT, OTHER, Scene
 from tests.support.crash.faultbook.vfs import Fault, Gate, faults

@@ -17,9 +17,9 @@ from typing import Any
 import pytest
 
 import pyesdb
+from pyesdb.engine.node import directory
+from pyesdb.engine.sqlite import cipher
 from pyesdb.model.keys import Key
-from pyesdb.node import directory
-from pyesdb.sqlite import cipher
 from pyesdb.transfer import InvalidExport, TruncatedExport, export_events, import_events
 from tests.support.crash.faultbook.book import entry
 from tests.support.crash.faultbook.scene import HURT, OTHER, Scene

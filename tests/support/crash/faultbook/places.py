@@ -16,7 +16,7 @@ from typing import Any
 
 import apsw
 
-from pyesdb.store.offline.commit import incarnation_of
+from pyesdb.engine.store.offline.commit import incarnation_of
 from pyesdb.transfer import export_events
 from tests.support.crash.faultbook.book import Skipped, entry
 from tests.support.crash.faultbook.disk import DOUBT

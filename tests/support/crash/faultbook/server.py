@@ -14,7 +14,7 @@ import traceback
 from pathlib import Path
 from typing import Any
 
-from pyesdb.sqlite import files
+from pyesdb.engine.sqlite import files
 from tests.support.crash.faultbook import book
 from tests.support.crash.faultbook.check import check
 from tests.support.crash.faultbook.scene import LONGEST_S

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pyesdb
-from pyesdb.sqlite import files
+from pyesdb.engine.sqlite import files
 from tests.support.crash.lab import content, ledger
 from tests.support.crash.lab.ledger import Call, Ledger, Line
 from tests.support.crash.lab.lives import LivesCheck, read_aside, year_passed

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 import pyesdb
-from pyesdb.machine import transaction
+from pyesdb.engine.machine import transaction
 from tests.support.crash.lab import check, worker
 from tests.support.crash.lab.worker import COUNTS, STOP, Round
 from tests.support.machine.lab import SHORT_RUN

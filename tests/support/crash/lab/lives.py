@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pyesdb
-from pyesdb.sqlite import files
+from pyesdb.engine.sqlite import files
 from tests.support.crash.lab import content
 from tests.support.crash.lab.ledger import Call, Line
 from tests.support.crash.lab.stored import Contents, Found, contents, expected, results_of

@@ -10,7 +10,7 @@ from typing import Any
 
 import pyesdb
 from pyesdb import AppendCondition, StreamState, select
-from pyesdb.telemetry.clock import set_source
+from pyesdb.runtime.telemetry.clock import set_source
 from pyesdb.transfer import import_events
 from tests.support.crash.lab import content
 from tests.support.crash.lab.content import CONTESTED, STORES, Parts

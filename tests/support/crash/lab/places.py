@@ -18,14 +18,14 @@ from typing import Any
 
 import apsw
 
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.backups import backup
+from pyesdb.engine.sqlite import backup as pages
+from pyesdb.engine.sqlite import files, new_file
+from pyesdb.engine.sqlite.locks import LockFile
+from pyesdb.engine.store import runtime
+from pyesdb.engine.store.writing import applier
 from pyesdb.model.commands import AppendEvents, Entry, Scavenge, StreamAppend
-from pyesdb.node.copies import backup
-from pyesdb.node.recovery import reconcile
-from pyesdb.sqlite import backup as pages
-from pyesdb.sqlite import files, new_file
-from pyesdb.sqlite.locks import LockFile
-from pyesdb.store import runtime
-from pyesdb.store.writing import applier
 from pyesdb.transfer import engine
 
 PLACES = {

@@ -11,7 +11,7 @@ import sys
 import traceback
 from pathlib import Path
 
-from pyesdb.machine import transaction
+from pyesdb.engine.machine import transaction
 from tests.support.crash.power import index_runs, sweeps, tenants, vfs
 from tests.support.crash.power.calls import Call, Journal
 from tests.support.crash.power.disk import Disk

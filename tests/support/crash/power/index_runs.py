@@ -7,7 +7,7 @@ from uuid import UUID
 
 import pyesdb
 from pyesdb import AppendCondition, NewEvent, select
-from pyesdb.machine import transaction
+from pyesdb.engine.machine import transaction
 from tests.support.crash.power.calls import Call, Journal
 
 BEFORE = 20

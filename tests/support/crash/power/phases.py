@@ -11,10 +11,10 @@ from contextlib import contextmanager
 from typing import Any
 from weakref import WeakSet
 
-from pyesdb.node.upkeep.open_stores import OpenStores
-from pyesdb.store import runtime
-from pyesdb.store.cache_sizes import SMALL
-from pyesdb.store.writing.applier import Applier
+from pyesdb.engine.node.upkeep.open_stores import OpenStores
+from pyesdb.engine.store import runtime
+from pyesdb.engine.store.cache_sizes import SMALL
+from pyesdb.engine.store.writing.applier import Applier
 from tests.support.crash.power import vfs
 
 PHASES = ("opening", "promotion", "shrinking", "small checkpoint", "lent read", "eviction")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.store.writing import pool
+from pyesdb.engine.store.writing import pool
 from tests.support.crash.power.calls import Call, Journal
 
 STORES = [f"tenant-{number}" for number in range(pool.SWEEP_MIN)]

@@ -119,7 +119,7 @@ def _pwrite(descriptor: int, data: bytes, offset: int) -> int:
 def watch(disk: Disk, cut: Cut) -> PowerVFS:
     """From now on; the VFS must be kept as long as SQLite is used."""
     State.disk, State.cut = disk, cut
-    from pyesdb.sqlite import files
+    from pyesdb.engine.sqlite import files
 
     default = apsw.vfs_names()[0]
     vfs = PowerVFS()

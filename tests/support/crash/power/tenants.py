@@ -19,8 +19,8 @@ from random import Random
 from typing import Any, NoReturn
 
 import pyesdb
-from pyesdb.concurrency.periodic import PeriodicTasks
-from pyesdb.node.upkeep.open_stores import BUSY
+from pyesdb.engine.node.upkeep.open_stores import BUSY
+from pyesdb.runtime.concurrency.periodic import PeriodicTasks
 from tests.support.crash.power import vfs
 from tests.support.crash.power.calls import Call, Journal, command_id, store_append
 from tests.support.crash.power.disk import Disk

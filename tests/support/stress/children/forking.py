@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.sqlite import forking
+from pyesdb.engine.sqlite import forking
 
 warnings.simplefilter("ignore")
 forking.WAIT_S = 100  # so that no child is refused on a busy machine

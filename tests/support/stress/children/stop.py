@@ -8,7 +8,7 @@ import signal
 import sys
 
 import pyesdb
-from pyesdb.store.writing.applier import Applier
+from pyesdb.engine.store.writing.applier import Applier
 
 directory, name, _ = sys.argv[1:]
 run_commit = Applier.run_commit

@@ -13,7 +13,7 @@ from pyesdb.cli.options.settings import current, database, database_options, is_
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Verified
 from pyesdb.cli.output.progress import progress
-from pyesdb.store import damage
+from pyesdb.engine.store import damage
 
 
 @click.command(cls=show.JsonCommand, prints=Verified)

@@ -15,7 +15,7 @@ from pyesdb.server.console.frame import remember_store, store_view
 from pyesdb.server.console.pages.progress import reporting
 from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
 from pyesdb.server.console.visit import Visit, attempt
-from pyesdb.server.web import backups
+from pyesdb.server.gateway import backups
 
 if TYPE_CHECKING:
     from starlette.responses import Response

@@ -15,7 +15,7 @@ from pyesdb.server.console.forms import check_started_here, decode
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import Visit, attempt
-from pyesdb.server.web.bodies import read_body
+from pyesdb.server.gateway.bodies import read_body
 
 _CELLS_MAX = 5_000
 """A page shows no more cells than this. A download has the whole result."""

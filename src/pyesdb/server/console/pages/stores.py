@@ -11,7 +11,7 @@ from pyesdb.model.names import check_store_id
 from pyesdb.server.console import charts
 from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
-from pyesdb.server.web import backups
+from pyesdb.server.gateway import backups
 
 _ASCENDING = ("id", "status")
 """The columns whose first click sorts in ascending order."""

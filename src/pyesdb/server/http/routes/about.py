@@ -6,11 +6,11 @@ import msgspec
 
 from pyesdb.model import limits
 from pyesdb.model.access import RIGHTS, Right
+from pyesdb.server.gateway.bodies import BODY_BYTES_MAX
 from pyesdb.server.http import paging
 from pyesdb.server.http.fields import doc
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import Routes
-from pyesdb.server.web.bodies import BODY_BYTES_MAX
 from pyesdb.wire.messages import package_version
 
 routes = Routes("Server")

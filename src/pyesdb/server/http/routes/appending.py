@@ -19,6 +19,8 @@ from pyesdb.model.names import EVENTS
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.selectors import AppendCondition
+from pyesdb.server.gateway.event_keys import append_with_keys
+from pyesdb.server.gateway.steps import in_steps
 from pyesdb.server.http.decoding import decode_body, header_text
 from pyesdb.server.http.events import CloudEvent, EventToAppend
 from pyesdb.server.http.fields import (
@@ -44,8 +46,6 @@ from pyesdb.server.http.versions import (
     expected_of,
     set_etag,
 )
-from pyesdb.server.web.event_keys import append_with_keys
-from pyesdb.server.web.steps import in_steps
 
 routes = Routes("Appending")
 STRUCTURED = "application/cloudevents+json"

@@ -18,6 +18,7 @@ from pyesdb.model import limits
 from pyesdb.model import queries as q
 from pyesdb.model.durations import delay_us, to_us
 from pyesdb.model.outcomes import Done
+from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Event, Time, event_of
 from pyesdb.server.http.fields import Position, Strict, doc
@@ -25,7 +26,6 @@ from pyesdb.server.http.problems import with_status
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routes.subscriptions import PATH, OfSubscription
 from pyesdb.server.http.routing import Failure, Routes
-from pyesdb.telemetry.clock import now_us
 
 routes = Routes("Subscriptions")
 WAIT_MAX_S = 55

@@ -9,6 +9,7 @@ from pyesdb.model import administration as a
 from pyesdb.model import errors as e
 from pyesdb.model.encoding import OCTETS
 from pyesdb.model.names import check_store_id
+from pyesdb.server.gateway import backups
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Time
 from pyesdb.server.http.fields import Number, Parameters, StoreId, Strict, doc
@@ -17,7 +18,6 @@ from pyesdb.server.http.request import Request
 from pyesdb.server.http.routes.stores import Store, described
 from pyesdb.server.http.routing import STORE, Routes
 from pyesdb.server.http.selectors import Select, selector_of
-from pyesdb.server.web import backups
 
 routes = Routes("Stores")
 

@@ -12,14 +12,14 @@ from pyesdb.model import errors as e
 from pyesdb.model import queries as q
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.versions import Cursor
+from pyesdb.server.gateway.fetching import CATCHING_UP_S, fetch
+from pyesdb.server.gateway.streamed import Streamed
 from pyesdb.server.http.events import CloudEvent, Event, Format, encode_event, one_line
 from pyesdb.server.http.fields import EVENT_STREAM, CursorText, Hidden, Number, Reading, Strict, doc
 from pyesdb.server.http.problems import Problem, problem_of
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import STORE, Routes
 from pyesdb.server.http.selectors import filter_of, with_filter
-from pyesdb.server.web.fetching import CATCHING_UP_S, fetch
-from pyesdb.server.web.streamed import Streamed
 
 routes = Routes("Reading")
 PROGRESS_S = 15.0

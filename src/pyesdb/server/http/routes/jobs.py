@@ -10,14 +10,14 @@ import msgspec
 from starlette.responses import Response
 
 from pyesdb.api.backend import OnProgress
+from pyesdb.server.gateway.exchange import exchange_of
+from pyesdb.server.gateway.streamed import Streamed
 from pyesdb.server.http.events import one_line
 from pyesdb.server.http.fields import EVENT_STREAM, Parameters, doc
 from pyesdb.server.http.problems import Problem, problem_of
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routes.following import PROGRESS_S
 from pyesdb.server.http.routing import STORE, Routes
-from pyesdb.server.web.exchange import exchange_of
-from pyesdb.server.web.streamed import Streamed
 
 T = TypeVar("T")
 routes = Routes("Stores")

@@ -15,6 +15,7 @@ from pyesdb.model.encoding import OCTETS
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.selectors import Selector
 from pyesdb.model.versions import Cursor
+from pyesdb.server.gateway.streamed import Streamed
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import CloudEvent, Event, Format, Time, encode_event, one_line
 from pyesdb.server.http.fields import (
@@ -33,7 +34,6 @@ from pyesdb.server.http.request import STEP_EVENTS, Request
 from pyesdb.server.http.routing import STORE, Routes
 from pyesdb.server.http.selectors import Select, filter_of, selector_of, with_filter
 from pyesdb.server.http.versions import ETAG, set_etag
-from pyesdb.server.web.streamed import Streamed
 
 routes = Routes("Reading")
 CLOUDEVENTS_PAGE = "application/vnd.pyesdb.cloudevents-page+json"

@@ -1,0 +1,100 @@
+"""Starts the loaders as child processes, kills them with SIGKILL half-way, starts them again."""
+
+import json
+import subprocess
+import sys
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from queue import SimpleQueue
+from threading import Thread
+from typing import Any
+
+import click
+
+MODULE = "pyesdb.cli.demo.loader"
+PARTS = 2
+"""Number of loader processes. They share the directory, and each has its own airlines."""
+
+Process = subprocess.Popen[str]
+
+
+class LoaderFailed(click.ClickException):
+    """A loader process ended with an error. It printed the error to stderr."""
+
+    exit_code = 1
+
+
+def until_killed(data: Path, source: Path, half: int, report: Callable[[int], None]) -> int:
+    """Run the loaders and kill them (SIGKILL) once they have reported `half` events.
+
+    Returns how many were killed. A loader without work ends by itself.
+    """
+    with _loaders(data, source, "--hold-last") as processes:
+        for stored, idle in _reports(processes):
+            report(stored)
+            if stored >= half or idle == len(processes):
+                for process in processes:
+                    process.kill()
+                break
+        codes = [process.wait() for process in processes]
+    if max(codes) > 0 or min(codes) == 0:
+        raise LoaderFailed(f"the loaders exited before they were killed (exit codes {codes})")
+    return sum(code < 0 for code in codes)
+
+
+def to_the_end(data: Path | str, source: Path, report: Callable[[int], None], *flags: str) -> int:
+    """Run the loaders until they are done. Returns the number of events that they stored.
+
+    `data`: a directory, or the address of a server.
+    """
+    stored = 0
+    with _loaders(data, source, *flags) as processes:
+        for stored, _ in _reports(processes):
+            report(stored)
+        codes = [process.wait() for process in processes]
+    if any(codes):
+        raise LoaderFailed(f"the loaders failed (exit codes {codes})")
+    return stored
+
+
+@contextmanager
+def _loaders(data: Path | str, source: Path, *flags: str) -> Generator[list[Process]]:
+    with ExitStack() as stack:
+        processes: list[Process] = []
+        for part in range(PARTS):
+            share = ["--part", str(part), "--parts", str(PARTS)]
+            command = [sys.executable, "-m", MODULE, str(data), str(source), *share, *flags]
+            process = subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+            )
+            processes.append(stack.enter_context(process))
+            stack.callback(process.kill)
+        yield processes
+
+
+def _reports(processes: list[Process]) -> Iterator[tuple[int, int]]:
+    """Yield the number of stored events, and of loaders that ended or hold their last append."""
+    queue: SimpleQueue[tuple[int, dict[str, Any] | None]] = SimpleQueue()
+    for number, process in enumerate(processes):
+        Thread(target=_read_reports, args=(number, process, queue), daemon=True).start()
+    stored = [0] * len(processes)
+    idle, ended = set[int](), set[int]()
+    while len(ended) < len(processes):
+        number, report = queue.get()
+        if report is None:
+            ended.add(number)
+        else:
+            stored[number] = report["stored"]
+        if report is None or "holding" in report:
+            idle.add(number)
+        yield sum(stored), len(idle)
+
+
+def _read_reports(
+    number: int, process: Process, queue: SimpleQueue[tuple[int, dict[str, Any] | None]]
+) -> None:
+    for line in process.stdout or ():
+        if line.endswith("\n"):
+            queue.put((number, json.loads(line)))
+    queue.put((number, None))

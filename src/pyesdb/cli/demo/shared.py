@@ -1,0 +1,169 @@
+"""State that the steps of one demo share, and the check that a directory belongs to the demo."""
+
+import tempfile
+import zipfile
+from collections import Counter
+from collections.abc import Generator, Iterable
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from pathlib import Path
+from time import perf_counter
+
+import click
+
+import pyesdb
+from pyesdb.cli.demo import independent_count
+from pyesdb.cli.demo.flights import DAY_STARTS
+from pyesdb.cli.demo.independent_count import Expected
+from pyesdb.cli.demo.report import Reporter
+from pyesdb.cli.demo.source import Source, store_id
+
+OPERATIONS = "operations"
+MARKER = "demo"
+
+
+DAY = timedelta(days=1)
+EARLY = timedelta(minutes=DAY_STARTS)
+
+
+def start_of_day(moment: datetime) -> datetime:
+    """The start of the demo day of a moment: 05:00 UTC."""
+    return (moment - EARLY).replace(hour=0, minute=0, second=0, microsecond=0) + EARLY
+
+
+@dataclass
+class Counted:
+    """The result of a complete read of one airline's store."""
+
+    types: Counter[str] = field(default_factory=Counter[str])
+    streams: Counter[str] = field(default_factory=Counter[str])
+    first: datetime | None = None
+    last: datetime | None = None
+    in_order: bool = True
+    gapless: bool = True
+
+
+@dataclass
+class Run:
+    """One run of the demo: the database, the flights, and the results of the steps so far."""
+
+    db: pyesdb.Database
+    data: Path
+    source: Source
+    expected: Expected
+    airlines: dict[str, str]
+    reporter: Reporter
+    scratch: Path
+    """A temporary directory for files that are not part of the database."""
+    again: bool = False
+    counted: dict[str, Counted] = field(default_factory=dict[str, Counted])
+    removed: str = ""
+    rebuilt: set[str] = field(default_factory=set[str])
+    """The airlines whose projection was rebuilt during the load."""
+    delays_failed: str = ""
+    """The error that ended the projection during the load, if any."""
+
+    def store(self, carrier: str) -> pyesdb.Store:
+        """The store of an airline."""
+        return self.db.store(store_id(carrier))
+
+    @property
+    def flying(self) -> list[str]:
+        """Codes of the airlines that have flights in the source."""
+        return sorted(self.expected.types)
+
+    def stored(self) -> int:
+        """Events that the loaders have stored so far, by the tracked positions of the stores."""
+        return sum(self.store(c).tracked(self.source.name) or 0 for c in self.flying)
+
+
+class Watch:
+    """A stopwatch that also gives rates."""
+
+    def __init__(self) -> None:
+        self._start = perf_counter()
+
+    @property
+    def seconds(self) -> float:
+        """Seconds since the start."""
+        return perf_counter() - self._start
+
+    def rate(self, count: int, what: str) -> str:
+        """Format a count with its rate: "81,078 events in 3.1 s (26,154 events/s)"."""
+        seconds = self.seconds
+        per_second = f"{count / seconds:,.0f} {what}/s"
+        return f"{count:,} {what} in {seconds:.2f} s ({per_second})"
+
+
+def claim(db: pyesdb.Database, source: Source, *, live: bool = False) -> bool:
+    """Mark the directory as the demo's. Returns whether it was marked already.
+
+    Raises UsageError for a database that is not the demo's, or has another kind of demo.
+    Invariant: nothing is written to such a database.
+    """
+    stores = db.list_stores()
+    if OPERATIONS in stores:
+        first = db.store(OPERATIONS).read(MARKER, missing_ok=True).first()
+        if first is not None:
+            return _check_same_demo(first, source, live=live)
+    if set(stores) - {OPERATIONS, "default"} or not _is_empty(db, stores):
+        raise click.UsageError(
+            "this directory is a database, but not the demo's. Use a new directory for --data"
+        )
+    operations = db.create_store(OPERATIONS, exist_ok=True)
+    operations.append(
+        MARKER,
+        pyesdb.NewEvent(
+            "DemoStarted", {"source": source.name, "title": source.title, "live": live}
+        ),
+        expected=pyesdb.StreamState.NO_STREAM,
+    )
+    return False
+
+
+def _check_same_demo(first: pyesdb.RecordedEvent, source: Source, *, live: bool) -> bool:
+    if first.json().get("live", False) != live:
+        raise click.UsageError(
+            f"this directory contains a demo that ran {'without' if live else 'with'} --live. Use "
+            "another directory for --data"
+        )
+    if first.json()["source"] == source.name:
+        return True
+    raise click.UsageError(
+        f"this directory contains a demo that was loaded with different {first.json()['title']}. "
+        "Use another directory for --data"
+    )
+
+
+def _is_empty(db: pyesdb.Database, stores: Iterable[str]) -> bool:
+    return all(db.store(name).read_all(limit=1).first() is None for name in stores)
+
+
+def count_source(path: Path) -> independent_count.Expected:
+    """Run the independent count. Raises UsageError for a file that has no flights."""
+    try:
+        expected = independent_count.count(path)
+    except (OSError, EOFError, LookupError, ValueError, TypeError, AttributeError) as error:
+        raise click.UsageError(f"{path} cannot be read as flights: {error!r}") from None
+    except zipfile.BadZipFile as error:
+        raise click.UsageError(f"{path} is not a zip file: {error}") from None
+    if not expected.flights:
+        raise click.UsageError(f"{path} has no flights")
+    return expected
+
+
+@contextmanager
+def directory(given: str | None, *, keep: bool) -> Generator[Path]:
+    """The directory that the user names, else a temporary one. Raises UsageError for a server."""
+    if given == ":memory:" or "://" in (given or ""):
+        raise click.UsageError(
+            "the demo needs a directory: its loaders are processes that share it"
+        )
+    if given is not None:
+        yield Path(given)
+    elif keep:
+        yield Path(tempfile.mkdtemp(prefix="pyesdb-demo-"))
+    else:
+        with tempfile.TemporaryDirectory(prefix="pyesdb-demo-") as temporary:
+            yield Path(temporary)

@@ -1,0 +1,99 @@
+"""`pyesdb demo`: runs the steps in order."""
+
+import shutil
+import sys
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+
+import pyesdb
+from pyesdb.cli import exits
+from pyesdb.cli.demo import (
+    airline_delays,
+    load_a_year,
+    look_back,
+    manage_stores,
+    source,
+)
+from pyesdb.cli.demo.report import Reporter, Step
+from pyesdb.cli.demo.shared import Run, Watch, claim, count_source, directory
+from pyesdb.cli.options.settings import current
+
+STEPS: tuple[Callable[[Run], Step], ...] = (
+    load_a_year.create_stores,
+    load_a_year.load_flights,
+    load_a_year.count_everything,
+    airline_delays.delays_per_airline,
+    look_back.follow_an_aircraft,
+    look_back.delays_by_tag,
+    look_back.world_as_of,
+    manage_stores.race_for_gates,
+    manage_stores.remove_an_airline,
+    manage_stores.read_the_audit,
+)
+
+
+def tell(path: Path | None, *, year: bool, keep: bool, cluster: bool, live_port: int | None) -> int:
+    """Run the demo: live if it has a port, in a cluster, or as a tour. Returns the exit code."""
+    if live_port is not None:
+        from pyesdb.cli.demo import live
+
+        return live.run(path, year=year, keep=keep, port=live_port)
+    if cluster:
+        from pyesdb.cli.demo import three_nodes  # it needs more packages
+
+        return three_nodes.tell(path, year=year, keep=keep)
+    dataset = source.chosen(path, year=year)
+    settings = current()
+    reporter = Reporter(as_json=settings.json)
+    watch = Watch()
+    expected = count_source(dataset.path)
+    with (
+        directory(settings.data, keep=keep) as data,
+        tempfile.TemporaryDirectory(prefix="pyesdb-demo-read-model-") as scratch,
+        pyesdb.open(data) as db,
+    ):
+        again = claim(db, dataset)
+        reporter.say(f"PyESDB demo: {expected.flights:,} {dataset.title}", "bold")
+        reporter.say(f"in {data}{', again' if again else ''}")
+        airlines = {code: code for code in expected.types} | source.airlines()
+        run = Run(db, data, dataset, expected, airlines, reporter, Path(scratch), again)
+        mismatches = reporter.steps(step(run) for step in STEPS)
+    kept_dir = data if settings.data or keep else None
+    _print_summary(reporter, watch.seconds, mismatches, kept_dir)
+    return exits.FAILED if mismatches else exits.OK
+
+
+def _print_summary(
+    reporter: Reporter, seconds: float, mismatches: int, kept_dir: Path | None
+) -> None:
+    where = kept_dir or "DIR"
+    figure = f"all {len(STEPS)} steps agree with the csv, in {seconds:.1f} s"
+    if mismatches:
+        figure = f"{mismatches} of {len(STEPS)} steps found a MISMATCH, in {seconds:.1f} s"
+    step = Step(
+        "What to try next",
+        figure,
+        'with pyesdb.open("my-data") as db: ...',
+        [
+            *([] if kept_dir else ["pyesdb demo --data DIR      # keeps the stores; then:"]),
+            f"pyesdb store list --data {where}",
+            f"pyesdb streams --limit 5 --store airline-ua --data {where}",
+            f"pyesdb read --all --tag destination:LAX --limit 5 --store airline-ua --data {where}",
+        ],
+        {
+            "seconds": seconds,
+            "wrong_steps": mismatches,
+            "data": str(kept_dir) if kept_dir else None,
+        },
+        "see above" if mismatches else "",
+    )
+    reporter.step(len(STEPS) + 1, step)
+    reporter.say(f"\nTo watch the flights arrive in your browser: {_command()} demo --live", "bold")
+
+
+def _command() -> str:
+    """Return how to run pyesdb. After `make demo`, its environment is not on the PATH."""
+    program = sys.argv[0]
+    is_off_path = Path(program).name == "pyesdb" and shutil.which("pyesdb") != program
+    return program if is_off_path else "pyesdb"

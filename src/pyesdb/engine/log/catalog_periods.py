@@ -1,0 +1,155 @@
+"""The periods of the catalog's own log.
+
+A store finds its next stream in the catalog. The catalog has no such place, so its `Close` names
+the next stream, which was made beforehand. The catalog therefore never sleeps.
+
+Such a *successor* is created for one particular period, and its name contains the entry after which
+that period began. From that number, any node can tell whether a `Close` can still name the stream.
+
+Invariants:
+- A `Close` names only an existing stream that was created to follow the period that it ends.
+- A stream is deleted only if no required replica will read it, and no `Close` can still name it.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Protocol
+
+from pyesdb.engine.log.contract import Standing, State
+from pyesdb.engine.log.periods import FIRST, End, LogRecord, OnDone, Period, PeriodLog
+
+if TYPE_CHECKING:
+    from pyesdb.engine.log.contract import Log
+    from pyesdb.model.commands import Command
+
+SUCCESSOR = re.compile(r"c([0-9]+)x[0-9a-f]+")
+"""The `Period.stream` of each period of the catalog except the first."""
+
+
+class CatalogStreams(Protocol):
+    """The streams of the catalog's log, each named by its `Period.stream`."""
+
+    def names(self) -> list[str]:
+        """Return the streams that exist. Raises Unavailable."""
+        ...
+
+    def make(self, stream: str) -> None:
+        """Create an empty stream. Raises Unavailable."""
+        ...
+
+    def delete(self, stream: str) -> None:
+        """Delete a stream if it exists. Raises Unavailable."""
+        ...
+
+
+def period_of(end: End) -> Period:
+    """Return the period that a catalog follows after its last `Close`."""
+    return Period(end.successor, end.entry) if end.entry else FIRST
+
+
+def record_of(end: End) -> LogRecord:
+    """Describe the catalog's log as the catalog describes the log of a store."""
+    return LogRecord(periods=(period_of(end),), last=None)
+
+
+def former_streams(names: Iterable[str], end: End) -> list[str]:
+    """Return the streams of the periods before `end`, and the successors that lost a race."""
+    current = period_of(end).stream
+    return [name for name in names if name != current and made_after(name) < end.entry]
+
+
+def made_after(stream: str) -> int:
+    """Return the catalog's last `Close` when a successor was created; -1 for other streams."""
+    match = SUCCESSOR.fullmatch(stream)
+    return int(match[1]) if match else -1
+
+
+def has_missed_close(applied: int, closed_elsewhere: Iterable[int]) -> bool:
+    """Whether a catalog lacks the end of a period, so that its stream may be deleted."""
+    return any(applied < closed for closed in closed_elsewhere)
+
+
+class CatalogLog(PeriodLog):
+    """The catalog's log on one node. The parameters are methods of `log.periods.PeriodSource`."""
+
+    def __init__(
+        self,
+        end: Callable[[], End],
+        follow: Callable[[Period], Log],
+        later: Callable[[float, Callable[[], None]], None],
+    ) -> None:
+        super().__init__(_OwnSource(self, end, follow, later))
+
+    def begin_next_period(self, streams: CatalogStreams) -> None:
+        """Make a successor, and send the `Close` that names it. Another node may be faster."""
+        closed = self.end.entry
+        successor = f"c{closed}x{secrets.token_hex(8)}"
+        streams.make(successor)
+        with self._mutex:
+            if self.end.entry == closed:  # otherwise any node may delete the successor
+                self.end_period(successor)
+
+    def delete_former_streams(
+        self, streams: CatalogStreams, is_synced: Callable[[int], bool]
+    ) -> bool:
+        """Delete the streams before the current one; returns whether none is left.
+
+        `is_synced(entry)` says whether enough nodes have that entry on their disks.
+        """
+        end = self.end
+        old_streams = former_streams(streams.names(), end)
+        if old_streams and not is_synced(end.entry):
+            return False
+        for stream in old_streams:
+            streams.delete(stream)
+        return True
+
+
+class _OwnSource:
+    """A `log.periods.PeriodSource` that learns of the next period from the log itself."""
+
+    standing = Standing(State.OPEN)
+
+    def __init__(
+        self,
+        log: PeriodLog,
+        end: Callable[[], End],
+        follow: Callable[[Period], Log],
+        later: Callable[[float, Callable[[], None]], None],
+    ) -> None:
+        self._log = log
+        self.end, self._follow, self._later = end, follow, later
+
+    def is_abandoned(self, period: Period) -> bool:
+        del period
+        return False
+
+    def follow(self, period: Period) -> Log:
+        return self._follow(period)
+
+    def later(self, delay_s: float, function: Callable[[], None]) -> None:
+        self._later(delay_s, function)
+
+    def record(self) -> LogRecord:
+        return record_of(self._log.end)
+
+    def chain(self, entry: int) -> bytes:
+        return b""
+
+    def is_sealed(self) -> bool:
+        return False
+
+    def sealing(self) -> int:
+        return 0
+
+    def due(self) -> list[Command]:
+        return []
+
+    def open(self, record: LogRecord, after: int, on_done: OnDone) -> None:
+        raise AssertionError("the catalog never sleeps")
+
+    def catch_up(self, on_done: OnDone) -> None:
+        raise AssertionError("the catalog never sleeps")

@@ -1,0 +1,311 @@
+"""Implements `log.contract.Log` for a period in a shared stream, as a position in the index.
+
+A log is *held* from its start, and after each election, until its node has confirmed that the
+stream has the entries of the store's replicas.
+
+Invariants:
+- A held log sends no batch and begins no delivery of entries.
+- The reader never waits for a store, and a store that cannot apply its entries keeps none.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections.abc import Iterable, Sequence
+from functools import partial
+from typing import Protocol
+from weakref import WeakValueDictionary
+
+import msgspec
+
+from pyesdb.engine.log.contract import Batch, Deliver, NotYetError, Standing, State
+from pyesdb.engine.log.part_sender import PartSender, Transport
+from pyesdb.engine.log.parts import Location, PartIndex, PeriodKey
+from pyesdb.engine.log.periods import Progress
+from pyesdb.model.commands import Entry, decode_entry
+from pyesdb.model.errors import PyesdbError, StoreFailed
+from pyesdb.runtime.concurrency.weak import alive
+from pyesdb.runtime.telemetry.log import logger
+
+_DELIVERED_MAX = 64
+"""How many entries a store applies before the other stores get their turn."""
+_AGAIN_S = 0.05
+_OPEN = Standing(State.OPEN)
+
+
+class Carrier(Transport, Protocol):
+    """What the logs need from their stream. Any thread may call these methods."""
+
+    def confirm(self) -> None:
+        """Examine `PartLogs.held()` soon, and release the logs that may continue."""
+        ...
+
+    def fetch(self, log: PartLog, index: PartIndex, locations: Sequence[Location]) -> None:
+        """Read some of these batches again, and call `log.on_fetched`, also after a failure."""
+        ...
+
+
+class PartLogs:
+    """The logs of a node in one shared stream. Its methods run on the stream's thread."""
+
+    def __init__(self, carrier: Carrier) -> None:
+        self.carrier = carrier
+        self.index = PartIndex()
+        self.sender = PartSender(carrier)
+        self.standing = _OPEN
+        self.mutex = threading.Lock()
+        """Guards the state of all logs. It is never held during a delivery."""
+        self.delivered = threading.Condition(self.mutex)
+        self.started = WeakValueDictionary[PeriodKey, "PartLog"]()
+        """Weak, so that the runtime of an idle store can end while its period is open."""
+        self.unconfirmed: dict[PartLog, None] = {}
+
+    def add(self, time_us: int, body: bytes) -> list[PeriodKey]:
+        """Index and deliver the next message; return its periods. Raises msgspec.DecodeError."""
+        mark, parts = self.index.add(time_us, body)
+        periods = [period for period, _ in parts]
+        self.schedule(filter(None, map(self.started.get, periods)))
+        self.sender.on_indexed(mark)
+        return periods
+
+    def schedule(self, logs: Iterable[PartLog], *, notify: bool = False) -> None:
+        """Start the deliveries that are due. Any thread may call this."""
+        with self.mutex:
+            jobs = [log.run for log in logs if log.claim(notify=notify)]
+        if jobs:
+            self.carrier.apply(jobs)
+
+    def set_standing(self, standing: Standing) -> None:
+        """Report the state of the stream to all stores, if it has changed."""
+        if standing.state is not self.standing.state:
+            self.standing = standing
+            self.schedule(alive(self.started), notify=True)
+
+    def hold(self) -> None:
+        """Hold all logs, because the stream may have lost messages."""
+        with self.mutex:
+            for log in alive(self.started):
+                if not log.is_held:
+                    log.is_held, self.unconfirmed[log] = True, None
+
+    def reset(self) -> None:
+        """Forget all messages, so that the stream can be read again from message 1."""
+        self.hold()
+        self.index = PartIndex()
+
+    def held(self) -> dict[PartLog, Progress]:
+        """Return the unconfirmed logs, each with the last entry offered to its store."""
+        with self.mutex:
+            return {log: log.offered for log in self.unconfirmed}
+
+
+class PartLog:
+    """The log of one period. Any thread may call the methods of the contract."""
+
+    def __init__(self, logs: PartLogs, store_id: str, period: PeriodKey) -> None:
+        self._logs = logs
+        self.store_id = store_id
+        self.period = period
+        self.is_held = True
+        self.offered = Progress()
+        """The last entry that the store may have applied."""
+        self._applied = 0
+        self._deliver: Deliver | None = None
+        self._is_closed = False
+        self._starts = 0
+        self._standing = _OPEN
+        """The state of this period, apart from the state of the stream."""
+        self._must_notify = False
+        self._is_scheduled = False
+        """Whether `run` is queued or running, or the store has asked for a pause."""
+        self._is_fetching = False
+        self._fetched: dict[Location, bytes] = {}
+        """Batches for the next delivery, which the cache may drop before it begins."""
+        self._deliverer = 0
+        """The thread that is delivering entries, or 0."""
+        self._reminder: object = None
+
+    # -- the contract
+
+    def start(self, applied: int, clock: int, deliver: Deliver) -> None:
+        """See `log.contract.Log`."""
+        logs = self._logs
+        with logs.mutex:
+            if self._is_closed:
+                return
+            if previous := logs.started.get(self.period):
+                previous.is_held = True
+                logs.unconfirmed.pop(previous, None)
+            self._applied, self.offered, self._deliver = applied, Progress(applied, clock), deliver
+            self._starts += 1
+            logs.started[self.period], logs.unconfirmed[self] = self, None
+        logs.carrier.confirm()
+
+    def propose(self, batch: Batch) -> None:
+        """See `log.contract.Log`."""
+        if self._deliver is not None:
+            self._logs.sender.propose(self, batch)
+
+    def settled(self, batch: Batch) -> None:
+        """See `log.contract.Log`."""
+        self._logs.sender.settle(self, batch)
+
+    def remind(self, delay_s: float) -> None:
+        """See `log.contract.Log`."""
+        self._reminder = reminder = object()
+        self._logs.carrier.later(delay_s, partial(self._on_reminder, reminder))
+
+    @property
+    def standing(self) -> Standing:
+        """See `log.contract.Log`."""
+        own, stream = self._standing, self._logs.standing
+        is_misfit = own.error is not None or own.state is State.BEHIND
+        return own if is_misfit or stream.state is State.OPEN else stream
+
+    def close(self) -> None:
+        """See `log.contract.Log`."""
+        logs = self._logs
+        with logs.mutex:
+            self._is_closed, self.is_held, self._deliver = True, True, None
+            logs.unconfirmed.pop(self, None)
+            while self._deliverer not in (0, threading.get_ident()) and not sys.is_finalizing():
+                logs.delivered.wait()
+            if logs.started.get(self.period) is self:
+                del logs.started[self.period]
+        logs.sender.settle_all(self)
+
+    # -- confirmation, on the stream's thread
+
+    def progress(self) -> Progress:
+        """The last entry that the store may apply without a further confirmation."""
+        index, (entry, clock, _) = self._logs.index, self.offered
+        last = entry if self.is_held else index.last_entry(self.period)
+        for number in range(entry + 1, last + 1):
+            clock = max(clock, index.time_of(index.locate(self.period, number).message))
+        return Progress(last, clock)
+
+    def decide(self, examined: Progress, state: State, error: PyesdbError | None = None) -> None:
+        """Set the state of a held log, unless its progress has changed since it was `examined`.
+
+        OPEN releases it. BEHIND and DIVERGED last until the next `start`. An error is not replaced
+        by UNCONFIRMED.
+        """
+        logs = self._logs
+        with logs.mutex:
+            if self not in logs.unconfirmed or examined != self.offered:
+                return
+            if state not in (State.UNCONFIRMED, State.SHORT):
+                del logs.unconfirmed[self]
+            self.is_held, previous = state is not State.OPEN, self._standing
+            is_new = (state, error is None) != (previous.state, previous.error is None)
+            if is_new and not (state is State.UNCONFIRMED and previous.error):
+                self._standing, self._must_notify = Standing(state, time.monotonic(), error), True
+            self._fetched = {}  # they may be from a previous index
+        if state is State.OPEN:
+            logs.sender.resume(self)
+        logs.schedule([self])
+
+    # -- deliveries
+
+    def notify(self) -> None:
+        """Call the store, although there is no new entry."""
+        self._logs.schedule([self], notify=True)
+
+    def _on_reminder(self, reminder: object) -> None:
+        if reminder is self._reminder:
+            self.notify()
+
+    def on_fetched(self, index: PartIndex, batches: dict[Location, bytes]) -> None:
+        """Accept the result of `Carrier.fetch`."""
+        with self._logs.mutex:
+            self._is_fetching = False
+            self._fetched = batches if index is self._logs.index and not self.is_held else {}
+        self._logs.schedule([self])
+
+    def claim(self, *, notify: bool = False) -> bool:
+        """Return whether the caller, which holds the mutex, must schedule `run`."""
+        self._must_notify |= notify
+        if self._is_scheduled or self._deliver is None:
+            return False
+        self._is_scheduled = self._must_notify or self._last_due() > self._applied
+        return self._is_scheduled
+
+    def _last_due(self) -> int:
+        return 0 if self.is_held or self._is_fetching else self._logs.index.last_entry(self.period)
+
+    def run(self) -> None:
+        """Deliver the next entries. Runs on the applying thread."""
+        logs, delay_s = self._logs, None
+        with logs.mutex:
+            deliver, starts, first = self._deliver, self._starts, self._applied + 1
+            batches = self._take()
+            must_notify, self._must_notify = self._must_notify, False
+            self._deliverer = threading.get_ident()
+        entries, error = _decode(first, batches)
+        try:
+            if deliver is not None and (entries or must_notify):
+                deliver(entries)
+        except NotYetError as pause:
+            delay_s = pause.delay_s
+        except Exception:  # noqa: BLE001  (no entry may be left out)
+            logger.exception("applying entries of store %s", self.store_id)
+            delay_s = _AGAIN_S
+        finally:
+            with logs.mutex:
+                self._deliverer, self._is_scheduled = 0, delay_s is not None
+                if self._is_closed:
+                    logs.delivered.notify_all()
+                if delay_s is None and starts == self._starts:
+                    self._applied += len(entries)
+                    if error is not None:
+                        self._fail(error)
+                has_more = self.claim()
+        if delay_s is not None:
+            logs.carrier.later(delay_s, self._end_pause)
+        elif has_more:
+            logs.carrier.apply([self.run])
+
+    def _take(self) -> list[tuple[int, bytes]]:
+        """Return the times and batches of the next entries, or else request them."""
+        index, fetched, self._fetched = self._logs.index, self._fetched, {}
+        due = range(self._applied + 1, self._last_due() + 1)[:_DELIVERED_MAX]
+        locations = [index.locate(self.period, entry) for entry in due]
+        batches, clock = list[tuple[int, bytes]](), self.offered.clock
+        for location in locations:
+            batch = fetched.get(location, index.batch_at(location))
+            if batch is None:
+                break
+            batches.append((time_us := index.time_of(location.message), batch))
+            clock = max(clock, time_us)
+        if batches:
+            self.offered = Progress(max(self.offered.entry, self._applied + len(batches)), clock)
+        elif locations:
+            self._is_fetching = True
+            self._logs.carrier.fetch(self, index, locations)
+        return batches
+
+    def _end_pause(self) -> None:
+        with self._logs.mutex:
+            self._is_scheduled = False
+        self._logs.schedule([self])
+
+    def _fail(self, error: PyesdbError) -> None:
+        """Deliver no further entry until the next `start`."""
+        self._logs.unconfirmed.pop(self, None)
+        self._standing = Standing(State.OPEN, time.monotonic(), error)
+        self.is_held = self._must_notify = True
+
+
+def _decode(first: int, batches: list[tuple[int, bytes]]) -> tuple[list[Entry], PyesdbError | None]:
+    """Return the entries before the first one that cannot be decoded, and its error."""
+    entries: list[Entry] = []
+    for number, (time_us, batch) in enumerate(batches, first):
+        try:
+            entries.append(Entry(number, time_us, decode_entry(batch).commands))
+        except PyesdbError as error:
+            return entries, error
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            return entries, StoreFailed(f"entry {number} of the log cannot be decoded: {error}")
+    return entries, None

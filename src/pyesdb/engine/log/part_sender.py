@@ -1,0 +1,228 @@
+"""Combines the batches of many stores into the messages of a shared stream.
+
+Invariant: no message is encoded with a batch that is settled, or whose log is held.
+"""
+
+from __future__ import annotations
+
+import secrets
+import threading
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Protocol
+
+import msgspec
+
+from pyesdb.engine.log.contract import Batch
+from pyesdb.engine.log.parts import PeriodKey, Prefix, encode_message
+from pyesdb.model.commands import Entry, encode_entry
+
+MESSAGE_BYTES = 64 << 10
+"""The limit for the batches of one message. A larger batch travels alone."""
+PARTS_MAX = 1000
+FLIGHTS_MAX = 1
+"""How many messages a node has in flight to one stream."""
+GATHER_FROM = 4
+GATHER_S = 0.02
+"""With at least GATHER_FROM batches, a message waits this long for the callers just answered."""
+_EXPIRY_S = 0.5
+"""How often unsettled batches are checked for expiry."""
+
+Job = Callable[[], None]
+
+
+class Origin(Protocol):
+    """The log that has proposed a batch."""
+
+    period: PeriodKey
+    is_held: bool
+
+    def notify(self) -> None:
+        """Call the store, although there is no new entry."""
+        ...
+
+
+class Flight(msgspec.Struct, eq=False):
+    """A message that has not reached this node's index yet."""
+
+    mark: int
+    batches: list[Batch]
+    expires: int
+
+
+class Transport(Protocol):
+    """What a sender needs from its stream and its node. No method blocks or calls back at once."""
+
+    def send(self, flight: Flight) -> None:
+        """Send the encoded flight until it is stored. Called on the stream's thread."""
+        ...
+
+    def withdraw(self, flight: Flight) -> None:
+        """Stop sending a message. Called on the stream's thread."""
+        ...
+
+    def later(self, delay_s: float, job: Job) -> None:
+        """Run a job on the stream's thread."""
+        ...
+
+    def apply(self, jobs: Sequence[Job]) -> None:
+        """Run jobs on the applying thread."""
+        ...
+
+    def now(self) -> int:
+        """The time by which batches expire (us)."""
+        ...
+
+
+class PartSender:
+    """Keeps each batch until it is settled or has expired."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+        self._mutex = threading.Lock()
+        self._unsettled: dict[Origin, dict[Batch, bytes]] = {}
+        self._origins: dict[Batch, Origin] = {}
+        self._queue = OrderedDict[Batch, int]()
+        """The batches for the next messages, with their sizes."""
+        self._queued_bytes = 0
+        self._flights: dict[int, Flight] = {}
+        self._expected = 0
+        """How many batches the next message waits for."""
+        self._gathering = 0
+        """The mark of the last message. The next message waits for that message's callers."""
+        self._will_flush = self._will_expire = False
+
+    # -- from any thread
+
+    def propose(self, origin: Origin, batch: Batch) -> None:
+        """Queue a batch."""
+        body = encode_entry(Entry(0, 0, batch.commands))
+        with self._mutex:
+            if self._origins.get(batch) is origin:
+                return
+            self._forget(batch)  # it may have been proposed in the store's previous period
+            self._origins[batch] = origin
+            self._unsettled.setdefault(origin, {})[batch] = body
+            must_flush = not origin.is_held and self._enqueue(batch, len(body))
+            will_expire, self._will_expire = self._will_expire, True
+        if must_flush:
+            self._transport.later(0.0, self._flush)
+        if not will_expire:
+            self._transport.later(_EXPIRY_S, self._expire)
+
+    def settle(self, origin: Origin, batch: Batch) -> None:
+        """Do not send a batch again."""
+        with self._mutex:
+            if self._origins.get(batch) is origin:
+                self._forget(batch)
+
+    def settle_all(self, origin: Origin) -> None:
+        """Do not send any batch of a log again."""
+        with self._mutex:
+            for batch in list(self._unsettled.get(origin, ())):
+                self._forget(batch)
+
+    def _forget(self, batch: Batch) -> None:
+        if (origin := self._origins.pop(batch, None)) is not None:
+            self._queued_bytes -= self._queue.pop(batch, 0)
+            del self._unsettled[origin][batch]
+            if not self._unsettled[origin]:
+                del self._unsettled[origin]
+
+    def _enqueue(self, batch: Batch, size: int) -> bool:
+        """Return whether the caller must schedule `_flush`."""
+        self._queued_bytes += size - self._queue.get(batch, 0)
+        self._queue[batch] = size
+        must_flush = not self._will_flush and self._is_due()
+        self._will_flush |= must_flush
+        return must_flush
+
+    def _is_due(self) -> bool:
+        if not self._queue or len(self._flights) >= FLIGHTS_MAX:
+            return False
+        return len(self._queue) >= self._expected or self._queued_bytes >= MESSAGE_BYTES
+
+    # -- on the stream's thread
+
+    def resume(self, origin: Origin) -> None:
+        """Send all unsettled batches of a log that was held. The stream may have lost any."""
+        with self._mutex:
+            for batch, body in self._unsettled.get(origin, {}).items():
+                if self._enqueue(batch, len(body)):
+                    self._transport.later(0.0, self._flush)
+
+    def encode(self, flight: Flight, prefix: Prefix) -> bytes:
+        """Encode a message for one attempt to send it. It may have no part left."""
+        with self._mutex:
+            parts = [
+                (origin.period, self._unsettled[origin][batch])
+                for batch in flight.batches
+                if (origin := self._origins.get(batch)) and not origin.is_held
+            ]
+        return encode_message(flight.mark, parts, prefix)
+
+    def on_indexed(self, mark: int) -> None:
+        """Handle an indexed message from any node, after its deliveries have been scheduled."""
+        if mark not in self._flights:
+            return
+        with self._mutex:
+            flight = self._flights.pop(mark)
+            callers = len(flight.batches) + len(self._queue)
+            gathers = GATHER_S > 0 and min(callers, PARTS_MAX) >= GATHER_FROM
+            self._expected = min(callers * 9 // 10, PARTS_MAX) if gathers else 0
+            self._gathering = mark
+        self._transport.withdraw(flight)
+        self._flush()
+        if self._expected:  # the delay begins when the callers have their answers
+            end = partial(self._end_gathering, mark)
+            self._transport.apply([partial(self._transport.later, GATHER_S, end)])
+
+    def _end_gathering(self, mark: int) -> None:
+        if mark == self._gathering:
+            self._expected = 0
+            self._flush()
+
+    def _flush(self) -> None:
+        flights: list[Flight] = []
+        with self._mutex:
+            self._will_flush = False
+            while self._is_due() and (batches := self._take()):
+                flight = Flight(secrets.randbits(63), batches, max([b.expires for b in batches]))
+                self._flights[flight.mark], self._expected = flight, 0
+                flights.append(flight)
+        for flight in flights:
+            self._transport.send(flight)
+
+    def _take(self) -> list[Batch]:
+        """Remove the batches of one message from the queue."""
+        batches, space = list[Batch](), MESSAGE_BYTES
+        while self._queue and len(batches) < PARTS_MAX:
+            batch, size = next(iter(self._queue.items()))
+            if batches and size > space:
+                break
+            self._queued_bytes -= self._queue.pop(batch)
+            if not self._origins[batch].is_held:
+                batches.append(batch)
+                space -= size
+        return batches
+
+    def _expire(self) -> None:
+        now = self._transport.now()
+        with self._mutex:
+            expired = {batch: log for batch, log in self._origins.items() if batch.expires < now}
+            for batch in expired:
+                self._forget(batch)
+            unwanted = [
+                self._flights.pop(flight.mark)
+                for flight in list(self._flights.values())
+                if self._origins.keys().isdisjoint(flight.batches)
+            ]
+            self._will_expire = will_expire = bool(self._origins)
+        for flight in unwanted:
+            self._transport.withdraw(flight)
+        for origin in expired.values():
+            origin.notify()
+        self._flush()
+        if will_expire:
+            self._transport.later(_EXPIRY_S, self._expire)

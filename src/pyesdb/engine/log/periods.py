@@ -1,0 +1,475 @@
+"""A store's log as a series of periods, each in a stream of its own or in a shared stream.
+
+The first `Close` of a period ends it. The catalog records which stream comes next, and the store
+*sleeps* until there is one.
+
+Invariants:
+- No message after the first `Close` of a period is delivered.
+- A batch is sent only to a stream that the catalog has recorded.
+- A file never follows a period that began before the file's last `Close`.
+- No delivery from a stream begins after the stream was abandoned.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NamedTuple, Protocol
+
+import msgspec
+
+from pyesdb.engine.log.contract import Batch, Deliver, Log, Standing, State
+from pyesdb.model.commands import Close, Command, Entry, Seal, required
+from pyesdb.model.errors import PyesdbError, StoreFailed
+from pyesdb.model.limits import EXPIRES_US
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
+
+_AGAIN_S = 0.2
+"""The pause after a failed attempt to begin a period."""
+_OPEN = Standing(State.OPEN)
+
+OnDone = Callable[[PyesdbError | None], None]
+
+
+class End(NamedTuple):
+    """The last `Close` of a store. Its entry is 0 if there was none."""
+
+    entry: int = 0
+    successor: str = ""
+
+
+class Progress(NamedTuple):
+    """How much of its log a replica has applied."""
+
+    entry: int = 0
+    """Its last entry."""
+    clock: int = 0
+    """The latest time among its entries (us); 0 if it is not known."""
+    closed: int = 0
+    """The entry of its last `Close`."""
+
+
+class Period(msgspec.Struct, frozen=True, array_like=True):
+    """A part of a log. Its nth batch in the stream is entry `after` + n."""
+
+    stream: str
+    after: int
+    chain: bytes = b""
+    """The chain after entry `after`; empty if it is not known."""
+
+
+FIRST = Period("", 0)
+"""The period of a store that was created with a stream. That stream is named after the store's
+incarnation, and its messages have the numbers of their entries."""
+
+
+class LogRecord(msgspec.Struct, frozen=True, array_like=True):
+    """What the catalog records of a store's log."""
+
+    version: int = 0
+    """It increases with each change; 0 if there was none."""
+    periods: tuple[Period, ...] = ()
+    """The periods whose streams may still exist, the oldest first."""
+    last: int | None = 0
+    """The last entry of a store that sleeps; None while its newest period is open."""
+    chain: bytes = b""
+    """The chain after entry `last`; empty if it is not known."""
+    traces: tuple[str, ...] = ()
+    """The shared streams that may still have bytes of periods that have left this record."""
+
+    @property
+    def first(self) -> int:
+        """The number of the last entry that is no longer in any stream."""
+        return self.periods[0].after if self.periods else self.last or 0
+
+    @property
+    def closed(self) -> int:
+        """The last entry of the last period that has ended."""
+        return self.periods[-1].after if self.last is None else self.last
+
+    @property
+    def current(self) -> Period | None:
+        """The open period."""
+        return self.periods[-1] if self.last is None else None
+
+    def ended(self) -> dict[Period, int]:
+        """The periods that have ended, with their last entries."""
+        ends = [*[period.after for period in self.periods[1:]], self.last]
+        return {
+            period: end for period, end in zip(self.periods, ends, strict=False) if end is not None
+        }
+
+    def contradicts(self, entry: int, chain: bytes) -> bool:
+        """Whether a period has ended at this entry with a different chain."""
+        chains = {period.after: period.chain for period in self.periods} | {self.last: self.chain}
+        return bool(chain) and chains.get(entry, b"") not in (b"", chain)
+
+    def period_after(self, applied: int, closed: int) -> Period | None:
+        """The period with the entry that follows `applied`, for a file with a `Close` at `closed`.
+
+        After a power cut, this record may be older than the file. Its open period has then ended,
+        and the later messages of that stream are not entries.
+        """
+        begun = [period for period in self.periods if period.after <= applied]
+        if not begun or begun[-1].after < closed:
+            return None
+        return begun[-1] if self.last is None or applied < self.last else None
+
+    def ends_with(self, applied: int, closed: int) -> bool:
+        """Whether no recorded period has, or will get, an entry after `applied`."""
+        if self.last is not None:
+            return applied == self.last
+        return applied == closed > self.periods[-1].after
+
+
+class PeriodSource(Protocol):
+    """What the log of one store needs from its node. No method waits for other nodes."""
+
+    def record(self) -> LogRecord:
+        """The newest record that this node knows. The node calls `advance` when it changes."""
+        ...
+
+    def end(self) -> End:
+        """The last `Close` in the store's file."""
+        ...
+
+    def chain(self, entry: int) -> bytes:
+        """The chain after an entry, if the store's file ends with it; otherwise empty."""
+        ...
+
+    def is_sealed(self) -> bool:
+        """Whether the store's file is sealed."""
+        ...
+
+    def sealing(self) -> int:
+        """The revision with which the store's file was last sealed or unsealed."""
+        ...
+
+    def due(self) -> list[Command]:
+        """The commands that must precede all others, according to the catalog."""
+        ...
+
+    def is_abandoned(self, period: Period) -> bool:
+        """Whether this node has promised to apply no further entry of a period's stream."""
+        ...
+
+    def follow(self, period: Period) -> Log:
+        """Return the log of a period's stream, which is not started. Raises PyesdbError."""
+        ...
+
+    def open(self, record: LogRecord, after: int, on_done: OnDone) -> None:
+        """Record a new period, unless the catalog has a newer record than this."""
+        ...
+
+    def catch_up(self, on_done: OnDone) -> None:
+        """Apply everything that the catalog has committed before this call."""
+        ...
+
+    @property
+    def standing(self) -> Standing:
+        """The state of the catalog's log."""
+        ...
+
+    def later(self, delay_s: float, function: Callable[[], None]) -> None:
+        """Call a function after a delay, on another thread."""
+        ...
+
+
+class PeriodLog:
+    """A `log.contract.Log` that follows one period after another, and begins one when needed."""
+
+    def __init__(self, source: PeriodSource) -> None:
+        self._source = source
+        self._mutex = threading.Condition()
+        self._deliver: Deliver | None = None
+        self._is_closed = False
+        self._applied: int = 0
+        self._clock: int = 0
+        """The number and the time of the last entry that was delivered, or is being delivered."""
+        self.end = End()
+        """The last `Close` among those entries."""
+        self._offered = 0
+        """The highest value of `_applied`, which goes back when a delivery fails."""
+        self._starts = 0
+        """How often `start` was called."""
+        self._following: tuple[Period | None, int] = None, 0
+        """The period of `_stream`, and the value of `_starts` when it was chosen."""
+        self._stream: Log | None = None
+        self._batches: dict[Batch, Batch] = {}
+        """The unsettled batches, each with the form in which it was last sent."""
+        self._closing: Batch | None = None
+        """The `Close` that was sent to the current stream."""
+        self._deliverer = 0
+        """The thread that is delivering entries, or 0."""
+        self._has_request = False
+        """Whether a request to the catalog is in flight."""
+        self._standing = _OPEN
+        """The state while there is no stream."""
+
+    # -- the contract
+
+    def start(self, applied: int, clock: int, deliver: Deliver) -> None:
+        """See `log.contract.Log`."""
+        with self._mutex:
+            if self._is_closed:
+                return
+            self._applied, self._clock, self.end = applied, clock, self._source.end()
+            self._offered = max(self._offered, applied)
+            self._deliver = deliver
+            self._starts += 1
+        self.advance()
+
+    def propose(self, batch: Batch) -> None:
+        """See `log.contract.Log`."""
+        with self._mutex:
+            self._batches.setdefault(batch, batch)
+            if stream := self._open_stream():
+                self._send(stream, batch)
+                return
+        self.advance()
+
+    def settled(self, batch: Batch) -> None:
+        """See `log.contract.Log`."""
+        with self._mutex:
+            sent = self._batches.pop(batch, batch)
+            if self._stream is not None:
+                self._stream.settled(sent)
+
+    def remind(self, delay_s: float) -> None:
+        """See `log.contract.Log`. A change of the stream ends the delay."""
+        with self._mutex:
+            if self._stream is None:
+                self._source.later(0.0, self._notify)
+            else:
+                self._stream.remind(delay_s)
+
+    @property
+    def standing(self) -> Standing:
+        """See `log.contract.Log`. A sleeping store accepts batches if the catalog does."""
+        stream, period = self._stream, self._following[0]
+        if stream is not None:
+            standing = stream.standing
+            if standing.state is State.GONE and period in self._source.record().ended():
+                return Standing(State.BEHIND, standing.since)  # other nodes have its entries
+            return standing
+        if self._standing is _OPEN:
+            state, since, _ = self._source.standing
+            if state in (State.NO_LEADER, State.UNCONFIRMED, State.FULL, State.GONE):
+                return Standing(state, since)
+        return self._standing
+
+    def close(self) -> None:
+        """See `log.contract.Log`."""
+        with self._mutex:
+            self._is_closed, self._deliver = True, None
+            self._batches.clear()
+            stream = self._stream
+            while self._deliverer not in (0, threading.get_ident()) and not sys.is_finalizing():
+                self._mutex.wait()
+        if stream is not None:
+            stream.close()
+
+    # -- periods
+
+    def end_period(self, successor: str = "", *, after: int | None = None) -> None:
+        """Send `Close` to the open stream, if there is one. It is never sent to a later stream.
+
+        With `after`, only the period that began after that entry is ended.
+        """
+        with self._mutex:
+            if after is not None and (period := self._following[0]) and period.after != after:
+                return
+            stream, now = self._open_stream(), max(now_us(), self._clock)
+            if stream is not None and (self._closing is None or self._closing.expires < now):
+                close = required(Close, ("", 0), self.end.entry, successor)
+                self._closing = Batch([close], now + EXPIRES_US)
+                stream.propose(self._closing)
+
+    def wait_for_delivery(self, timeout_s: float) -> bool:
+        """Wait until no delivery is in progress. Returns False if that takes too long."""
+        with self._mutex:
+            return self._mutex.wait_for(lambda: not self._deliverer, timeout_s)
+
+    def last_offered(self) -> int | None:
+        """Return the last entry that the file may have, or is getting; None before `start`."""
+        with self._mutex:
+            return self._offered if self._starts else None
+
+    def advance(self) -> None:
+        """Follow the period that has the next entry. If there is none, handle waiting batches."""
+        with self._mutex:
+            if self._deliver is None or self._deliverer:  # each delivery calls `advance` at its end
+                return
+            record, before = self._source.record(), (self._stream, self._standing)
+            period = record.period_after(self._applied, self.end.entry)
+            is_new = (period, self._starts) != self._following
+            if is_new or period is None:
+                self._update_standing(record)
+            if is_new:
+                self._follow(period if self._standing.error is None else None)
+            request = self._next_request(record)
+            if before != (self._stream, self._standing):
+                self._source.later(0.0, self._notify)
+            old_stream = before[0] if before[0] is not self._stream else None
+        if old_stream is not None:
+            old_stream.close()
+        if request is not None:
+            request()
+
+    def _follow(self, period: Period | None) -> None:
+        self._following, self._stream, self._closing = (None, self._starts), None, None
+        try:
+            stream = None if period is None else self._source.follow(period)
+        except PyesdbError as error:
+            logger.debug("a period cannot be followed yet: %s", error)
+            self._source.later(_AGAIN_S, self.advance)
+            return
+        self._following, self._stream = (period, self._starts), stream
+        if stream is not None:
+            self._standing = _OPEN
+            stream.start(self._applied, self._clock, partial(self._on_entries, stream))
+            for batch in self._batches:
+                self._send(stream, batch)
+
+    def _open_stream(self) -> Log | None:
+        """The current stream, unless its `Close` has arrived or it is abandoned."""
+        period = self._following[0]
+        if period is not None and self._source.is_abandoned(period):
+            return None
+        is_open = period is not None and period.after >= self.end.entry and not self._is_closed
+        return self._stream if is_open else None
+
+    def _send(self, stream: Log, batch: Batch) -> None:
+        """Send a batch, with the settings that have changed since it was made.
+
+        A sleeping store gets no entry for new settings, so any batch may have to carry them.
+        """
+        due = [command for command in self._source.due() if command not in batch.commands]
+        sent = Batch([*due, *batch.commands], batch.expires) if due else batch
+        self._batches[batch] = sent
+        stream.propose(sent)
+
+    def _on_entries(self, stream: Log, entries: Sequence[Entry]) -> None:
+        """Deliver the entries of a stream, up to its first `Close`."""
+        with self._mutex:
+            deliver = self._deliver
+            if deliver is None or stream is not self._stream:
+                return
+            before = self._applied, self._clock, self.end
+            new_entries = self._take(entries) if self._following[1] == self._starts else []
+            if new_entries:
+                self._deliverer = threading.get_ident()
+        if not new_entries:
+            deliver(())
+            return
+        starts = self._starts
+        try:
+            deliver(new_entries)
+        except BaseException:  # the stream delivers them again
+            if starts == self._starts:
+                self._applied, self._clock, self.end = before
+            raise
+        finally:
+            with self._mutex:
+                self._deliverer = 0
+                self._mutex.notify_all()
+            self.advance()
+
+    def _take(self, entries: Sequence[Entry]) -> list[Entry]:
+        """Select the new entries of the current period, and count them as delivered."""
+        new_entries: list[Entry] = []
+        for entry in entries:
+            if entry.seq > self._applied and self._open_stream() is not None:
+                new_entries.append(entry)
+                self._applied, self._clock = entry.seq, max(self._clock, entry.time)
+                self._offered = max(self._offered, entry.seq)
+                if entry.commands and isinstance(last := entry.commands[-1], Close):
+                    self.end = End(entry.seq, last.successor)
+        return new_entries
+
+    def _notify(self) -> None:
+        if (deliver := self._deliver) is not None:
+            deliver(())
+
+    # -- without a stream
+
+    def _update_standing(self, record: LogRecord) -> None:
+        now = now_us()
+        self._batches = {batch: batch for batch in self._batches if batch.expires >= now}
+        if record.contradicts(self._applied, self._source.chain(self._applied)):
+            if self._standing.state is not State.DIVERGED:
+                self._standing = Standing(
+                    State.DIVERGED, time.monotonic(), _diverged_error(self._applied)
+                )
+        elif self._applied < record.first:
+            if self._standing.state is not State.BEHIND:
+                self._standing = Standing(State.BEHIND, time.monotonic())
+        elif not self._batches or self._standing.state is not State.NO_LEADER:
+            self._standing = _OPEN  # without waiting batches, no retry would end the outage
+
+    def _next_request(self, record: LogRecord) -> Callable[[], None] | None:
+        """Return what the waiting batches need, which is usually a request to the catalog."""
+        batches = list(self._batches)
+        if self._stream is not None or self._has_request or not batches or self._standing.error:
+            return None
+        if not record.ends_with(self._applied, self.end.entry):  # the catalog is not current
+            return None
+        if self._source.is_sealed() and not _has_new_seal(batches, self._source.sealing()):
+            self._batches = {}  # the replicas in the trash would miss a new period
+            return partial(_refuse, batches)
+        self._has_request = True
+        if all(batch.on_current for batch in batches):
+            return partial(self._source.catch_up, partial(self._on_caught_up, batches))
+        return partial(self._source.open, record, self._applied, self._on_answer)
+
+    def _on_caught_up(self, batches: list[Batch], error: PyesdbError | None) -> None:
+        """Answer barriers without an entry, if the store still sleeps."""
+        with self._mutex:
+            applied = self._applied
+            is_current = self._source.record().ends_with(applied, self.end.entry)
+            is_current &= not (self._deliverer or self._standing.error or self._source.is_sealed())
+        for batch in batches if is_current and error is None else ():
+            if batch.on_current is not None:
+                batch.on_current(applied)
+        self._on_answer(error)
+
+    def _on_answer(self, error: PyesdbError | None) -> None:
+        """End a request to the catalog."""
+        if error is not None:
+            logger.debug("a sleeping store cannot be woken yet: %s", error)
+            self._source.later(_AGAIN_S, partial(self._resume, State.NO_LEADER))
+        else:
+            self._resume(State.OPEN)
+
+    def _resume(self, state: State) -> None:
+        with self._mutex:
+            self._has_request = False
+            if self._standing.state not in (state, State.BEHIND, State.DIVERGED):
+                self._standing = _OPEN if state is State.OPEN else Standing(state, time.monotonic())
+        self.advance()
+
+
+def _diverged_error(entry: int) -> StoreFailed:
+    return StoreFailed(
+        f"a period of the log ended with a different entry {entry} than the one that this node "
+        "applied. This node keeps its copy, which may contain events that no other node has"
+    )
+
+
+def _refuse(batches: list[Batch]) -> None:
+    for batch in batches:
+        if batch.on_sealed is not None:
+            batch.on_sealed()
+
+
+def _has_new_seal(batches: list[Batch], revision: int) -> bool:
+    """Whether the batches contain a `Seal` that is newer than `revision`.
+
+    Every node seals a removed store, so a repeated `Seal` often lands after the `Close`.
+    """
+    commands = [command for batch in batches for command in batch.commands]
+    return any(isinstance(command, Seal) and command.revision > revision for command in commands)

@@ -1,0 +1,402 @@
+"""Appending: all checks first, then the write. After the first write nothing can be refused.
+
+Most appends add one event to an active stream without retention. `append_one` is a fast path for
+them, with the same results as `append`. A test compares the two.
+"""
+
+from hashlib import blake2b
+from struct import Struct as Layout
+
+from msgspec.structs import replace
+
+from pyesdb.engine.machine.conditions import matching_position
+from pyesdb.engine.machine.deduplication import Known
+from pyesdb.engine.machine.parts import Result, join, split
+from pyesdb.engine.machine.refusals import (
+    deleted,
+    over_limit,
+    refuse,
+    tombstoned,
+    wrong_version,
+)
+from pyesdb.engine.machine.state import ACTIVE, DELETED, TOMBSTONED, Stream
+from pyesdb.engine.machine.transaction import Tx
+from pyesdb.model.commands import AppendEvents, Condition, StreamAppend
+from pyesdb.model.encoding import decode_json, deeper_than, encode_tags, is_json, payload_value
+from pyesdb.model.errors import InvalidEvent
+from pyesdb.model.events import Record, record_bytes
+from pyesdb.model.outcomes import Appended, Refused, encode_outcome
+from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
+
+_NESTED_MAX = 200
+"""The maximum depth of indexed JSON. It is far below the recursion limit of any interpreter."""
+_PLACE = Layout(">qqqqq")
+
+
+def stored_digest(
+    content: bytes, stream: int, version: int, position: int, created: int, count: int
+) -> bytes:
+    """The digest of an append as stored; `version` and `position` are its first event's."""
+    place = _PLACE.pack(stream, version, position, created, count)
+    return blake2b(content + place, digest_size=16).digest()
+
+
+def append_one(tx: Tx, command: AppendEvents, known: Known) -> tuple[Appended, bytes] | None:
+    """Append the event and record the outcome; None if `append` must decide."""
+    id_, appends, now, settings = command.id, command.appends, tx.now, tx.settings
+    if id_ in known or now > command.expires or command.tracking or command.many or command.keys:
+        return None
+    part = appends[0]
+    stream, size = tx.streams.get(part.stream), part.size
+    if (
+        stream is None
+        or len(part.events) != 1
+        or len(appends) != 1
+        or part.expected not in (ANY, stream.last)
+        or stream.state != ACTIVE
+        or stream.max_count is not None
+        or size > settings.max_event_bytes
+        or size > settings.max_append_bytes
+    ):
+        return None
+    kind, event_id, time, content_type, data, metadata, tags = part.events[0]
+    type_ = tx.types.get(kind)
+    if type_ is None or event_id == stream.last_id:
+        return None
+    if command.condition is not None and matching_position(tx, command.condition) is not None:
+        return None
+    state, stream_id = tx.state, stream.id
+    stream.last = version = stream.last + 1
+    state.position = stream.last_position = position = state.position + 1
+    stream.last_id = event_id
+    state.events += 1
+    state.bytes += size
+    encoded_tags = b""
+    if tags:
+        encoded_tags = encode_tags(tags)
+        for tag in tags:
+            tag_id = tx.tag_id(tag)
+            tx.new_event_tags += (tag_id, position)
+            tx.newest[tag_id] = position
+    digest = stored_digest(part.digest, stream_id, version, position, now, 1)
+    tx.new_events += (
+        position,
+        stream_id,
+        version,
+        type_,
+        event_id,
+        now,
+        time,
+        content_type,
+        data,
+        metadata,
+        encoded_tags,
+        digest,
+        None,
+    )
+    outcome = Appended(((stream_id, 1, version, position),))
+    encoded = encode_outcome(outcome)
+    tx.new_records += (id_, command.digest, now, encoded)
+    if id_ > tx.newest_record:
+        tx.newest_record = id_
+    known[id_] = [(command.digest, encoded)]
+    return outcome, encoded
+
+
+def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
+    """Check and write an append to one or more streams, all or nothing."""
+    refusal = _check_limits(tx, command)
+    if refusal:
+        return refusal
+    if command.many and (refusal := _check_tombstones(tx, command)):
+        return refusal
+    earlier: list[Result] = []
+    refusals: list[Refused] = []
+    has_new_events = has_duplicate = False
+    parts, begins = command.appends, set(command.begins or ())
+    joined = join(parts) if command.many else parts
+    for part in joined:
+        check = _check_first_version if part.stream in begins else _check_expected
+        outcome = check(tx, part, tx.streams.get(part.stream))
+        if isinstance(outcome, Refused):
+            return outcome
+        if outcome:
+            has_duplicate = True
+            earlier.append(outcome[0])
+            if part.expected >= NO_STREAM:
+                refusals.append(
+                    wrong_version(part.stream, part.expected, _last_version(tx, part.stream))
+                )
+        elif part.events:
+            has_new_events = True
+        else:
+            earlier.append(_write(tx, part))  # no events: it only returns the result
+    if has_duplicate and not has_new_events:
+        results = earlier if joined is parts else split(tx, parts, joined, earlier)
+        return Appended(tuple(results), command.many, duplicate=True)
+    if refusals:
+        return refusals[0]
+    refusal = None if joined is parts else _check_later_parts(tx, parts, begins)
+    if refusal := refusal or _check_conflicts(tx, command):
+        return refusal
+    _set_first_versions(tx, joined, begins)
+    if command.tracking:
+        tx.run("set_tracked", *command.tracking)
+    return Appended(tuple([_write(tx, part) for part in command.appends]), command.many)
+
+
+def _check_limits(tx: Tx, command: AppendEvents) -> Refused | None:
+    settings = tx.settings
+    count = size = 0
+    for part in command.appends:
+        count += len(part.events)
+        size += part.size
+        if part.size > settings.max_event_bytes:
+            largest = max(map(record_bytes, part.events))
+            if largest > settings.max_event_bytes:
+                return over_limit("max_event_bytes", settings.max_event_bytes, largest)
+    if count > settings.max_append_events:
+        return over_limit("max_append_events", settings.max_append_events, count)
+    if size > settings.max_append_bytes:
+        return over_limit("max_append_bytes", settings.max_append_bytes, size)
+    return None
+
+
+def _check_tombstones(tx: Tx, command: AppendEvents) -> Refused | None:
+    for part in command.appends:
+        stream = tx.stream(part.stream)
+        if stream is not None and stream.state == TOMBSTONED:
+            return tombstoned(part.stream)
+    return None
+
+
+def _last_version(tx: Tx, name: str) -> int:
+    stream = tx.stream(name)
+    return -1 if stream is None else stream.last
+
+
+def _check_expected(
+    tx: Tx, part: StreamAppend, stream: Stream | None
+) -> Refused | list[Result] | None:
+    """Return a refusal, the original result of a duplicate append, or None to continue."""
+    expected = part.expected
+    if stream is None or stream.unused:
+        return None if expected in (ANY, NO_STREAM) else wrong_version(part.stream, expected, -1)
+    if stream.state == TOMBSTONED:
+        return tombstoned(part.stream)
+    if stream.state == DELETED:
+        if expected == EXISTS:
+            return deleted(part.stream)
+        if expected in (ANY, NO_STREAM, stream.last):
+            return None
+    if expected in (ANY, EXISTS):
+        if part.events and stream.last_id == part.events[-1][1]:
+            return _find_duplicate(tx, part, stream, stream.last - len(part.events) + 1)
+        return None
+    if expected == stream.last:
+        return None
+    starts = {expected + 1}
+    if expected == NO_STREAM:  # its first events, the first visible ones, or the last ones
+        starts = {0, stream.first, stream.last - len(part.events) + 1}
+    for start in sorted(starts):
+        if part.events and (duplicate := _find_duplicate(tx, part, stream, start)):
+            return duplicate
+    return wrong_version(part.stream, expected, stream.last)
+
+
+def _check_first_version(
+    tx: Tx, part: StreamAppend, stream: Stream | None
+) -> Refused | list[Result] | None:
+    """Like `_check_expected`, for a part that must start at the version after `expected`."""
+    if stream is None or stream.unused:
+        return None
+    if stream.state == DELETED and part.expected != stream.last:  # NO_STREAM would revive it
+        return wrong_version(part.stream, part.expected, stream.last)
+    return _check_expected(tx, part, stream)
+
+
+def _set_first_versions(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]) -> None:
+    """Let new streams begin after `expected`, as if a scavenge had removed the earlier events."""
+    for part in parts:
+        if part.stream in begins:
+            stream = tx.stream(part.stream) or tx.add_stream(part.stream)
+            if stream.last < part.expected:
+                stream.last = part.expected
+                stream.first = stream.swept = part.expected + 1
+                tx.touch(part.stream, stream)
+
+
+def _check_later_parts(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]) -> Refused | None:
+    """Check each part against the version that its stream has after the parts before it."""
+    last_versions: dict[str, int] = {}
+    for part in parts:
+        name, last = part.stream, last_versions.get(part.stream)
+        if last is not None:
+            if part.expected not in (ANY, EXISTS, last):
+                return wrong_version(name, part.expected, last)
+        elif name in begins:
+            last = part.expected
+        else:
+            outcome = _check_expected(tx, replace(part, events=[]), tx.stream(name))
+            if isinstance(outcome, Refused):
+                return outcome
+            last = _last_version(tx, name)
+        if part.events:
+            last_versions[name] = last + len(part.events)
+    return None
+
+
+def _find_duplicate(tx: Tx, part: StreamAppend, stream: Stream, start: int) -> list[Result] | None:
+    """The result of the append that stored identical events, starting at version `start`.
+
+    Equal ids are not enough: an id may come from a business key and be given to several events.
+    """
+    count = len(part.events)
+    if start < 0 or start + count - 1 > stream.last:
+        return None
+    tx.flush()
+    rows = tx.all("stored_ids", stream.id, start, start + count - 1)
+    if [row[1] for row in rows] != [event[1] for event in part.events]:
+        return None
+    stored = tx.all("stored_content", stream.id, start, start + count - 1)
+    if any(_content(event) != row[1:] for event, row in zip(part.events, stored, strict=True)):
+        return None
+    return [(stream.id, count, rows[-1][0], rows[-1][2])]
+
+
+def _content(event: Record) -> tuple[object, ...]:
+    """The columns of `stored_content` for an event, without the version."""
+    kind, _, time, content_type, data, metadata, tags = event
+    return kind, time, content_type, data, metadata, encode_tags(tags)
+
+
+def _check_conflicts(tx: Tx, command: AppendEvents) -> Refused | None:
+    """The last checks: the tracked position, the condition, the quotas of the store."""
+    refusal = None
+    if command.tracking:
+        refusal = _check_tracking(tx, *command.tracking)
+    if command.condition and refusal is None:
+        refusal = _check_condition(tx, command.condition)
+    if tx.has_quotas and refusal is None:
+        refusal = _check_quotas(tx, command)
+    return refusal
+
+
+def _check_tracking(tx: Tx, source: str, position: int) -> Refused | None:
+    rows = tx.all("tracked", source)
+    if rows and position <= rows[0][0]:
+        return refuse("tracking_conflict", source=source, position=position, recorded=rows[0][0])
+    return None
+
+
+def _check_condition(tx: Tx, condition: Condition) -> Refused | None:
+    position = matching_position(tx, condition)
+    if isinstance(position, Refused) or position is None:
+        return position
+    return refuse("condition_failed", position=position)
+
+
+def _check_quotas(tx: Tx, command: AppendEvents) -> Refused | None:
+    settings, state = tx.settings, tx.state
+    if settings.max_events is not None:
+        total = state.events + sum(len(part.events) for part in command.appends)
+        if total > settings.max_events:
+            return over_limit("max_events", settings.max_events, total)
+    if settings.max_bytes is not None:
+        total = state.bytes + sum(part.size for part in command.appends)
+        if total > settings.max_bytes:
+            return over_limit("max_bytes", settings.max_bytes, total)
+    if settings.max_streams is not None:
+        new = len({p.stream for p in command.appends if p.events and tx.stream(p.stream) is None})
+        if new and state.streams + new > settings.max_streams:
+            return over_limit("max_streams", settings.max_streams, state.streams + new)
+    return None
+
+
+def _write(tx: Tx, part: StreamAppend) -> Result:
+    stream = tx.streams.get(part.stream)
+    if not part.events:
+        return (-1, 0, -1, -1) if stream is None else _empty_result(stream)
+    if stream is None:
+        stream = tx.add_stream(part.stream)
+    state = tx.state
+    version, position, created = stream.last, state.position, tx.now
+    first_version, first_position = version + 1, position + 1
+    id_, events, types = stream.id, tx.new_events, tx.types
+    last_kind, type_id = "", 0
+    for kind, event_id, time, content_type, data, metadata, tags in part.events:
+        version += 1
+        position += 1
+        if kind != last_kind:
+            last_kind, type_id = kind, types.get(kind) or tx.type_id(kind)
+        encoded_tags = b""
+        if tags:
+            encoded_tags = encode_tags(tags)
+            for tag in tags:
+                tag_id = tx.tag_id(tag)
+                tx.new_event_tags += (tag_id, position)
+                tx.newest[tag_id] = position
+        events += (
+            position,
+            id_,
+            version,
+            type_id,
+            event_id,
+            created,
+            time,
+            content_type,
+            data,
+            metadata,
+            encoded_tags,
+            None,
+            None,
+        )
+    count = len(part.events)
+    events[-2] = stored_digest(part.digest, id_, first_version, first_position, created, count)
+    if tx.settings.indexed_payload:
+        _index_payload(tx, part.events, first_position)
+    state.position = stream.last_position = position
+    state.events += count
+    state.bytes += part.size
+    stream.last = version
+    stream.last_id = part.events[-1][1]
+    max_count = tx.settings.max_count if stream.max_count is None else stream.max_count
+    if max_count is not None or stream.state == DELETED:
+        _update_visibility(tx, part.stream, stream, max_count)
+    return id_, count, version, position
+
+
+def _empty_result(stream: Stream) -> Result:
+    visible = stream.state == ACTIVE
+    return stream.id, 0, stream.last if visible else -1, stream.last_position if visible else -1
+
+
+def _update_visibility(tx: Tx, name: str, stream: Stream, max_count: int | None) -> None:
+    """Update the visible range after an append: revive a deleted stream and apply `max_count`."""
+    changed = stream.state == DELETED
+    stream.state = ACTIVE
+    if max_count is not None and stream.last + 1 - max_count > stream.first:
+        stream.first = stream.last + 1 - max_count
+        changed = True
+    if changed:
+        tx.touch(name, stream)
+
+
+def payload_rows(paths: tuple[str, ...], data: bytes, position: int) -> list[tuple[str, str, int]]:
+    """The index rows of an event's JSON data. Deeply nested data is never indexed."""
+    if data.count(b"[") + data.count(b"{") > _NESTED_MAX and deeper_than(data, _NESTED_MAX):
+        return []
+    try:
+        document = decode_json(data, "data")
+    except InvalidEvent:
+        return []  # the writer declared it as JSON, but it is not: no path has a value
+    values = ((path, payload_value(document, path)) for path in paths)
+    return [(path, value, position) for path, value in values if value is not None]
+
+
+def _index_payload(tx: Tx, events: list[Record], position: int) -> None:
+    for offset, event in enumerate(events):
+        if event[3] is None or is_json(event[3]):
+            paths = tx.settings.indexed_payload
+            for row in payload_rows(paths, event[4], position + offset):
+                tx.new_payloads += row

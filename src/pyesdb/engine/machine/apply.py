@@ -1,0 +1,221 @@
+"""`apply`: one entry of the log, command by command. The only place where commands are matched.
+
+Invariants: a refusal changes nothing. An outcome depends only on the file and the entry.
+"""
+
+from collections.abc import Sequence
+from hashlib import blake2b
+from struct import Struct as Layout
+from typing import assert_never
+
+from pyesdb.engine.machine import (
+    control,
+    deduplication,
+    deliveries,
+    event_keys,
+    forgetting,
+    periods,
+    redacting,
+    scavenge,
+    snapshots,
+    streams,
+    subscribing,
+    tidy,
+)
+from pyesdb.engine.machine.append import append, append_one
+from pyesdb.engine.machine.refusals import refuse
+from pyesdb.engine.machine.state import PASSING_LIMITS_SINCE
+from pyesdb.engine.machine.transaction import FEW, Tx
+from pyesdb.model import commands as c
+from pyesdb.model.outcomes import Appended, Done, Outcome, Refused, encode_outcome
+
+_SEALING = (c.Seal, c.Adopt, c.RaiseMachine, c.Close)
+"""The commands that a sealed store accepts."""
+_REQUIRED = (*_SEALING, c.Configure)
+"""The commands that the catalog requires. Duplicates are recognised by revision instead of by id,
+so another command with the same id cannot block them.
+"""
+_CONTROL = (*_REQUIRED, c.Barrier, c.Tidy)
+"""The commands that a frozen store accepts."""
+_ENTRY = Layout(">qq")
+
+
+def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
+    """Apply an entry inside the open transaction of `tx`. The caller commits and publishes.
+
+    `entry.seq` must follow the last one. The outcomes are in the order of the commands.
+    """
+    tx.begin(entry.seq, entry.time)
+    position = tx.state.position
+    prefetch(tx, entry.commands)
+    newest = tx.newest_record  # ids start with their time, so a new id is usually larger
+    old_ids = [command.id for command in entry.commands if command.id <= newest]
+    records = deduplication.load(tx, old_ids, recent=tx.may_carry(old_ids)) if old_ids else {}
+    few_new = not records and len(entry.commands) <= FEW
+    outcomes: list[Outcome] = []
+    parts: list[bytes] = []
+    for command in entry.commands:
+        decision = None
+        if tx.plain and isinstance(command, c.AppendEvents):
+            decision = append_one(tx, command, records)
+        if decision is None:
+            decision = _recall_or_decide(tx, command, records)
+        outcome, encoded = decision
+        outcomes.append(outcome)
+        parts += (command.id, command.digest, encoded)
+    previous_count = tx.state.commands
+    tx.state.commands += len(entry.commands)
+    if (
+        previous_count // deduplication.PRUNE_EVERY
+        != tx.state.commands // deduplication.PRUNE_EVERY
+    ):
+        deduplication.prune(tx)
+    if event_keys.CURSOR in tx.meta:
+        event_keys.prune_keys(tx, position)
+    tx.state.chain = chained(tx.state.chain, entry.seq, tx.now, parts)
+    tx.finish(new_appends=few_new and all(isinstance(result, Appended) for result in outcomes))
+    return outcomes
+
+
+def chained(chain: bytes, seq: int, time: int, parts: list[bytes]) -> bytes:
+    """The chain after an entry. It is equal on every replica that applied the same entries.
+
+    `parts` are the id, digest and encoded outcome of each command.
+    """
+    return blake2b(b"".join((chain, _ENTRY.pack(seq, time), *parts)), digest_size=16).digest()
+
+
+def _recall_or_decide(
+    tx: Tx, command: c.Command, records: deduplication.Known
+) -> tuple[Outcome, bytes]:
+    """Return the recorded or new outcome of a command, and its encoding."""
+    if command.id in records and not isinstance(command, _REQUIRED):
+        outcome = deduplication.recall(records, command)
+        if isinstance(outcome, Refused) and outcome.code == "command_mismatch":
+            outcome = event_keys.recall_events(tx, records, command) or outcome
+        if outcome is not None:
+            return outcome, encode_outcome(outcome)
+    return _decide_and_record(tx, command, records)
+
+
+def _decide_and_record(
+    tx: Tx, command: c.Command, records: deduplication.Known
+) -> tuple[Outcome, bytes]:
+    if tx.now > command.expires:
+        expired = refuse("deadline_exceeded")
+        return expired, encode_outcome(expired)
+    outcome = _check_writable(tx, command) if tx.sealed or tx.frozen else None
+    if outcome is None:
+        outcome = decide(tx, command)
+    if (
+        isinstance(outcome, Refused)
+        and outcome.code == "limit_exceeded"
+        and tx.meta["machine"] >= PASSING_LIMITS_SINCE
+    ):
+        outcome = refuse(outcome.code, **outcome.fields, expires=command.expires)
+    return outcome, deduplication.add(tx, records, command, outcome)
+
+
+def _check_writable(tx: Tx, command: c.Command) -> Outcome | None:
+    if tx.sealed and not isinstance(command, _SEALING):
+        return refuse("store_removed", expires=command.expires)
+    if tx.frozen and not isinstance(command, _CONTROL):
+        repetition = event_keys.as_repetition(tx, command)
+        return repetition or refuse("store_frozen", expires=command.expires)
+    return None
+
+
+def decide(tx: Tx, command: c.Command) -> Outcome:  # noqa: C901, PLR0911, PLR0912 (one closed match)
+    """Decide on a command that has no recorded outcome. A refusal has written nothing."""
+    match command:
+        case c.AppendEvents():
+            if command.keys:
+                return event_keys.append_once(tx, command, command.keys)
+            return append(tx, command)
+        case c.DeleteStream():
+            return streams.delete(tx, command)
+        case c.TruncateStream():
+            return streams.truncate(tx, command)
+        case c.SetStreamMetadata():
+            return streams.set_metadata(tx, command)
+        case c.Expire():
+            return streams.expire(tx, command)
+        case c.Scavenge():
+            return scavenge.step(tx, command)
+        case c.Forget():
+            return forgetting.forget(tx, command)
+        case c.Redact():
+            return redacting.redact(tx, command)
+        case c.Cleaned():
+            return forgetting.cleaned(tx, command)
+        case c.RecordSnapshot():
+            return snapshots.record(tx, command)
+        case c.DeleteSnapshot():
+            return snapshots.delete(tx, command)
+        case c.Configure():
+            return control.configure(tx, command)
+        case c.Seal():
+            return control.seal(tx, command)
+        case c.Adopt():
+            return control.adopt(tx, command)
+        case c.RaiseMachine():
+            return control.raise_machine(tx, command)
+        case c.Barrier():
+            return Done()
+        case c.SaveSubscription():
+            return subscribing.save(tx, command)
+        case c.UpdateSubscription():
+            return subscribing.update(tx, command)
+        case c.RemoveSubscription():
+            return subscribing.remove(tx, command)
+        case c.ResetSubscription():
+            return subscribing.reset(tx, command)
+        case c.Claim():
+            return deliveries.claim(tx, command)
+        case c.Settle():
+            return deliveries.settle(tx, command)
+        case c.Gone():
+            return deliveries.gone(tx, command)
+        case c.Tick():
+            return deliveries.tick(tx, command)
+        case c.Unpark():
+            return deliveries.unpark(tx, command)
+        case c.Tidy():
+            return tidy.tidy(tx)
+        case c.Close():
+            return periods.close(tx, command)
+        case c.RecordLog():
+            return periods.record_log(tx, command)
+        case _:
+            assert_never(command)
+
+
+def prefetch(tx: Tx, commands: Sequence[c.Command]) -> None:
+    """Read the rows of all streams, types and tags of an entry, in one statement each."""
+    names: dict[str, None] = {}
+    types: set[str] = set()
+    tags: set[str] = set()
+    for command in commands:
+        if isinstance(command, c.AppendEvents):
+            for part in command.appends:
+                if part.stream not in tx.streams:
+                    names[part.stream] = None
+                for event in part.events:
+                    types.add(event[0])
+                    if event[6]:
+                        tags.update(event[6])
+            for clause in command.condition.clauses if command.condition else ():
+                types.update(clause.types or ())
+                tags.update(clause.tags)
+                names.update(dict.fromkeys(clause.streams or ()))
+        elif isinstance(
+            command,
+            (c.DeleteStream, c.TruncateStream, c.SetStreamMetadata, c.RecordSnapshot),
+        ):
+            names[command.stream] = None
+    if names:
+        tx.load_streams(names)
+    if not types <= tx.types.keys():
+        tx.load_types(types)
+    if tags:
+        tx.load_tags(tags)

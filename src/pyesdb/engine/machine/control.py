@@ -1,0 +1,120 @@
+"""Settings, seals, identity and versions: commands that change the rules for later commands."""
+
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from pyesdb.engine.machine import tidy
+from pyesdb.engine.machine.state import MACHINE_VERSION, REVISIONS_SINCE, Settings
+from pyesdb.engine.machine.transaction import Tx, newer_machine
+from pyesdb.model.commands import Adopt, Configure, RaiseMachine, Seal
+from pyesdb.model.error_text import UPGRADE
+from pyesdb.model.errors import NewerFormat
+from pyesdb.model.outcomes import Done
+
+PREVIOUS = "lives"
+"""The key of `previous_incarnations` in the table `meta`."""
+SEALING = "sealing"
+"""The key of the revision of the last `Seal`."""
+
+
+def configure(tx: Tx, command: Configure) -> Done:
+    """Apply settings of a higher revision. An older revision changes nothing.
+
+    Raises NewerFormat for settings that only a later release knows.
+    """
+    if command.revision > tx.meta.get("revision", 0):
+        _apply_settings(tx, command)
+    return Done(tx.meta["revision"])
+
+
+def _apply_settings(tx: Tx, command: Configure | Adopt) -> None:
+    """Replace the settings, and the revision and the freeze that belong to them."""
+    settings = _parse_settings(command.settings)
+    previous_paths = tx.settings.indexed_payload
+    _set_meta_rows(tx, _settings_rows(command.revision, settings, frozen=command.frozen))
+    if previous_paths != settings.indexed_payload:
+        tidy.index(tx, previous_paths, settings.indexed_payload)
+
+
+def _parse_settings(settings: Mapping[str, Any]) -> Settings:
+    try:
+        return msgspec.convert(settings, Settings)
+    except msgspec.ValidationError as error:
+        raise NewerFormat(f"settings of a later release: {error}" + UPGRADE) from None
+
+
+def _settings_rows(revision: int, settings: Settings, *, frozen: bool) -> dict[str, int | bytes]:
+    encoded = msgspec.msgpack.encode(settings)
+    return {"settings": encoded, "revision": revision, "frozen": int(frozen)}
+
+
+def first_rows(
+    revision: int,
+    settings: Mapping[str, Any],
+    frozen: bool,  # noqa: FBT001  (as in `Configure`)
+) -> dict[str, int | bytes]:
+    """The settings of a new store, as rows of the table `meta` in a file without entries."""
+    return _settings_rows(revision, _parse_settings(settings), frozen=frozen)
+
+
+def _set_meta_rows(tx: Tx, rows: Mapping[str, Any]) -> None:
+    for key, value in rows.items():
+        tx.set_meta(key, value)
+
+
+def seal(tx: Tx, command: Seal) -> Done:
+    """Seal or unseal the store. An older revision changes nothing."""
+    if command.revision > tx.meta.get(SEALING, 0):
+        tx.set_meta(SEALING, command.revision)
+        tx.set_meta("sealed", int(command.sealed))
+    return Done()
+
+
+def adopt(tx: Tx, command: Adopt) -> Done:
+    """Give a copied file the identity and the settings of another store.
+
+    Its source may have been sealed. Revisions restart. A repetition changes nothing.
+    """
+    if store_in(tx.meta) == (command.identity.get("database"), command.identity["incarnation"]):
+        return Done()
+    tx.set_meta(PREVIOUS, _format_previous(tx.meta, command.identity))
+    _set_meta_rows(tx, {**command.identity, "sealed": 0, SEALING: 0})
+    _apply_settings(tx, command)
+    return Done()
+
+
+def store_in(meta: Mapping[str, Any]) -> tuple[object, object]:
+    """The database and the incarnation that the table `meta` of a file records."""
+    return meta.get("database"), meta.get("incarnation")
+
+
+def previous_incarnations(meta: Mapping[str, Any]) -> tuple[int, ...]:
+    """Previous incarnations of a restored store, whose history this one continues."""
+    return tuple(map(int, str(meta.get(PREVIOUS, "")).split()))
+
+
+def _format_previous(meta: Mapping[str, Any], identity: Mapping[str, int | str]) -> str:
+    if any(meta.get(key) != identity.get(key) for key in ("database", "store")):
+        return ""
+    old_and_new = meta["incarnation"], identity["incarnation"]
+    return " ".join(
+        map(str, sorted({*previous_incarnations(meta), old_and_new[0]} - {old_and_new[1]}))
+    )
+
+
+def raise_machine(tx: Tx, command: RaiseMachine) -> Done:
+    """Switch to newer rules from the next command on, never to older ones; raises NewerFormat."""
+    if command.version > MACHINE_VERSION:
+        raise newer_machine(command.version)
+    if command.version > tx.meta["machine"]:
+        if tx.meta["machine"] < REVISIONS_SINCE <= command.version:
+            tx.flush()
+            tx.run("create_revisions")
+            tx.run("first_revisions")
+        tx.set_meta("machine", command.version)
+        if tx.defers:
+            tx.run("index_deliveries")  # a file of an older release lacks some of these indexes
+        tx.migrate()
+    return Done(tx.meta["machine"])

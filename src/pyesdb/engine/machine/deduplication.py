@@ -1,0 +1,90 @@
+"""Recorded outcomes: a repeated command gets its first outcome and stores nothing.
+
+A success binds the command's id for the whole window. A refusal binds only id and content: a caller
+may try the same id with other content, while a late copy still gets its refusal. A refusal by a
+freeze, a removal or a limit binds the expiry, too: a new call with the same id is decided again.
+"""
+
+from collections.abc import Sequence
+
+from pyesdb.engine.machine.refusals import refuse
+from pyesdb.engine.machine.transaction import Tx
+from pyesdb.model.commands import Command
+from pyesdb.model.outcomes import Appended, Outcome, Refused, decode_outcome, encode_outcome
+
+Known = dict[bytes, list[tuple[bytes, bytes]]]
+"""Command id -> (content digest, encoded outcome), as far as recorded."""
+
+_TRANSIENT_CODES = ("store_frozen", "store_removed")
+PRUNE_EVERY = 1000
+"""The number of commands between two runs of `prune`."""
+_PRUNE_ROWS = 2000
+_END = b"\xff" * 17, b""
+"""Sorts after the id and digest of every record."""
+
+
+def load(tx: Tx, ids: Sequence[bytes], *, recent: bool = True) -> Known:
+    """Read the recorded outcomes of commands. `recent`: also scan the recent events for them."""
+    records: Known = {}
+    for id_, digest, outcome in tx.find("records" if recent else "indexed_records", ids):
+        records.setdefault(id_, []).append((digest, outcome))
+    return records
+
+
+def recall(known: Known, command: Command) -> Outcome | None:
+    """The recorded outcome of a command, or None if it is new."""
+    rows = known.get(command.id)
+    if not rows:
+        return None
+    refusal: Outcome | None = None
+    for digest, encoded in rows:
+        outcome = decode_outcome(encoded)
+        if not isinstance(outcome, Refused):
+            if digest != command.digest:
+                return refuse("command_mismatch")
+            if isinstance(outcome, Appended):
+                return Appended(outcome.results, outcome.many, duplicate=True)
+            return outcome
+        if digest == command.digest and _applies_to(outcome, command):
+            refusal = outcome
+    return refusal
+
+
+def _applies_to(refusal: Refused, command: Command) -> bool:
+    """Whether a recorded refusal applies to a command with the same id and content.
+
+    A refusal that records an expiry answers only copies of the refused call, not a new call.
+    """
+    is_transient = refusal.code in _TRANSIENT_CODES or "expires" in refusal.fields
+    return not is_transient or refusal.fields.get("expires") == command.expires
+
+
+def add(tx: Tx, known: Known, command: Command, outcome: Outcome) -> bytes:
+    """Record the outcome of a new command. Returns it encoded."""
+    encoded = encode_outcome(outcome)
+    id_ = command.id
+    tx.new_records += (id_, command.digest, tx.now, encoded)
+    if id_ > tx.newest_record:
+        tx.newest_record = id_
+    if id_ in known:
+        known[id_].append((command.digest, encoded))
+    else:
+        known[id_] = [(command.digest, encoded)]
+    return encoded
+
+
+def prune(tx: Tx) -> None:
+    """Examine the next 2000 records in order of id, and delete the old ones.
+
+    This needs no index on time, and causes no long pause.
+    """
+    cursor = tx.meta.get("prune_after", b"")
+    last = tx.all("later_record", cursor, _PRUNE_ROWS - 1)
+    oldest = tx.now - tx.settings.dedup_window
+    bounds = cursor, *(last[0] if last else _END), oldest
+    tx.run("drop_old_records", *bounds)
+    if tx.has_recent:
+        tx.run("drop_old_recent_records", *bounds)
+    cursor = last[0][0] if last else b""
+    tx.run("set_meta", "prune_after", cursor)
+    tx.meta["prune_after"] = cursor

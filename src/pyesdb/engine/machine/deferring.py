@@ -1,0 +1,38 @@
+"""Deferred events: a consumer asks to get an event again at a later time.
+
+A DEFERRED delivery is outside the queue of its stream. When its time has come, a claim makes it
+OVERDUE, and `Subscription.set_heads` puts it into the queue after the events that were there first.
+
+Invariants: a deferred event blocks no other event. The work of a command does not grow with the
+number of deferred events.
+"""
+
+from pyesdb.engine.machine.state import ACTIVE
+from pyesdb.engine.machine.subscriptions import WAKE_ROWS, Subscription
+from pyesdb.model.durations import LAST_US
+
+REASON = "deferred"
+"""The `last_reason` of a deferred event, until one of its attempts fails."""
+
+
+def defer(found: Subscription, position: int, stream: int, until: int) -> None:
+    """Defer an event in flight without counting its attempt. Drop it if its stream is deleted."""
+    tx = found.tx
+    tx.flush()  # this entry may have deleted the stream
+    if tx.all("stream_state", stream)[0][0] == ACTIVE:
+        until = max(tx.now, min(until, LAST_US))  # it is shown as a time, and as lag since then
+        tx.run("defer_delivery", until, REASON, found.id, position)
+    else:
+        tx.find("drop_owed", [position], found.id)
+
+
+def wake(found: Subscription) -> None:
+    """Queue the next deferred events whose time has come."""
+    tx = found.tx
+    rows = tx.all("deferred_until", found.id, tx.now, WAKE_ROWS) if tx.defers else ()
+    positions = [position for position, _ in rows]
+    if found.kept.in_order:
+        tx.find("set_overdue", positions, found.cursor, found.id)
+        found.set_heads(stream for _, stream in rows)
+    else:
+        tx.find("set_due", positions, found.id)

@@ -1,0 +1,426 @@
+"""Deliveries of persistent subscriptions: which consumer has which event. Only the log decides.
+
+A consumer claims events that it selected itself. Only committed claims are delivered, so a delivery
+that kills its consumer has been counted. With order "stream", an event goes only to the consumer
+that holds earlier events of its stream, and never overtakes a waiting event.
+
+An event whose consumer was lost is redelivered alone, so that the attempts of a poison event are
+not counted for others.
+
+Invariants: every event up to the cursor is either acknowledged or has a row here. The work of a
+command does not grow with the number of parked or waiting events.
+"""
+
+from itertools import pairwise
+from typing import Any
+
+from pyesdb.engine.machine.deferring import defer, wake
+from pyesdb.engine.machine.refusals import over_limit, refuse
+from pyesdb.engine.machine.subscriptions import (
+    DUE,
+    IN_FLIGHT,
+    OVERDUE,
+    PARKED,
+    WAITING,
+    Subscription,
+    earliest,
+    named,
+    numbered,
+)
+from pyesdb.engine.machine.tidy import dropping, untidy, work
+from pyesdb.engine.machine.transaction import Tx
+from pyesdb.model import commands as c
+from pyesdb.model import limits
+from pyesdb.model.outcomes import Done, Refused
+
+LOST = "the consumer was lost"
+LATE = "not acknowledged in time"
+NO_CONSUMER = b""
+DONE = 0
+"""Attempt of an event in flight whose earlier delivery was acknowledged late."""
+_COLUMNS = 8
+_SEVERAL_CONSUMERS = b"several"
+
+
+class Deliveries:
+    """The deliveries of a subscription during one command. `held`: events in flight by position."""
+
+    def __init__(self, found: Subscription) -> None:
+        self.found = found
+        self.tx: Tx = found.tx
+        self.rules = found.kept
+        self.set_heads = found.set_heads
+        self.held: dict[int, tuple[int, bytes, int]] = {
+            position: (stream, consumer, attempt)
+            for position, stream, consumer, attempt in self.tx.all("deliveries_in_flight", found.id)
+        }
+
+    def many(self, name: str, positions: list[int], *first: Any) -> None:
+        """Run a statement for many positions of this subscription."""
+        if positions:
+            self.tx.find(name, positions, *first, self.found.id)
+
+    @property
+    def queued(self) -> int:
+        """The state of an event that is tried again, before `set_heads` runs for its stream."""
+        return WAITING if self.rules.in_order else DUE
+
+    # -- settling and releasing
+
+    def settle(self, consumer: bytes, acks: tuple[int, ...], nacks: tuple[c.Nack, ...]) -> int:
+        """Apply acks and nacks of a consumer. Returns how many of the events it held."""
+        held_acks = [p for p in acks if p in self.held and self.held[p][1] == consumer]
+        if held_acks:
+            self.tx.find("drop_owed", held_acks, self.found.id)
+        acked_positions = set(held_acks)
+        acknowledged = [self.held.pop(position)[0] for position in sorted(acked_positions)]
+        settled_count = len(acked_positions)
+        if settled_count < len(acks):
+            self.settle_late(consumer, [p for p in acks if p not in acked_positions])
+        streams: list[int] = []
+        for nack in sorted(nacks, key=lambda nack: -nack.position):  # no nack affects the next
+            delivery = self.held.get(nack.position)
+            if delivery is None or delivery[1] != consumer:
+                continue
+            del self.held[nack.position]
+            settled_count += 1
+            streams.append(delivery[0])
+            self._nack(nack, delivery)
+        self.set_heads(streams)
+        if acknowledged:
+            self.found.acknowledged(acknowledged)
+        return settled_count
+
+    def settle_late(self, consumer: bytes, acks: list[int]) -> None:
+        """Apply acks of events whose lease had ended, parked or not.
+
+        If another consumer holds such an event now, the event is marked `DONE`. It stays in flight,
+        and blocks its stream, until that consumer settles or loses it. An ack of a consumer that
+        never held the event is ignored: another consumer holds it for the first time. A deferred
+        event stays deferred, because a later delivery has asked for that.
+        """
+        done: list[int] = []
+        streams: list[int] = []
+        for position, stream, state, holder, attempt in self.tx.find(
+            "owed_at", acks, self.found.id
+        ):
+            if state == IN_FLIGHT:
+                if attempt > 1:
+                    self.tx.run("set_attempt", DONE, self.found.id, position)
+                    self.held[position] = stream, holder, DONE
+            elif state < OVERDUE and (attempt > 1 or holder == consumer or state == PARKED):
+                done.append(position)
+                streams.append(stream)
+        self.many("drop_owed", done)
+        self.set_heads(streams)
+
+    def _nack(self, nack: c.Nack, delivery: tuple[int, bytes, int]) -> None:
+        stream, _, attempt = delivery
+        if nack.action == "skip" or attempt == DONE:
+            self.tx.find("drop_owed", [nack.position], self.found.id)
+            return
+        if nack.action == "defer":
+            defer(self.found, nack.position, stream, nack.due)
+            return
+        if nack.action == "return":
+            self.tx.find("give_back", [nack.position], self.queued, self.found.id)
+            if nack.due:  # it was tried, and must not be tried again at once
+                due = self.tx.now + nack.due
+                row = self.queued, due, nack.reason, self.found.id, nack.position
+                self.tx.run("set_delivery", *row)
+        elif nack.action == "park" or attempt > self.rules.max_retries:
+            self._park(nack.position, nack.reason)
+            if not self.rules.parks_streams:
+                return
+        else:
+            due = self.tx.now + nack.due
+            row = self.queued, due, nack.reason, self.found.id, nack.position
+            self.tx.run("set_delivery", *row)
+        self.requeue_following({stream: nack.position})
+
+    def _park(self, position: int, reason: str) -> None:
+        self.tx.run("set_delivery", PARKED, self.tx.now, reason, self.found.id, position)
+
+    def requeue_following(self, firsts: dict[int, int]) -> None:
+        """Requeue each stream's in-flight events past a position, without counting an attempt."""
+        if not self.rules.in_order:
+            return
+        requeued = [
+            position
+            for position, (stream, _, _) in self.held.items()
+            if position > firsts.get(stream, position)
+        ]
+        done = [position for position in requeued if self.held[position][2] == DONE]
+        self.many("drop_owed", done)
+        self.many("give_back", [p for p in requeued if p not in done], WAITING)
+        for position in requeued:
+            del self.held[position]
+
+    def release(self, rows: list[tuple[int, int, int]], reason: str | None, *, alone: bool) -> None:
+        """Requeue the events of a consumer that left. If it was lost (`reason`), attempts count.
+
+        A consumer that was lost with several events may not have started all of them. So these are
+        not parked before each was tried once more, alone.
+        """
+        done = [position for position, _, attempt in rows if attempt == DONE]
+        self.many("drop_owed", done)
+        for position in done:
+            self.held.pop(position, None)
+        streams = {stream for _, stream, _ in rows}
+        rows = [row for row in rows if row[2] != DONE]
+        if reason is None:
+            self.many("give_back", [row[0] for row in rows], self.queued)
+        else:
+            max_retries = self.rules.max_retries + (not alone)
+            poison = [position for position, _, attempt in rows if attempt > max_retries]
+            retries = [position for position, _, attempt in rows if attempt <= max_retries]
+            self.many("give_up_lost", retries, self.queued, reason)
+            for position in poison:
+                self._park(position, reason)
+        first_positions: dict[int, int] = {}
+        for position, stream, _ in rows:
+            self.held.pop(position, None)
+            first_positions[stream] = min(position, first_positions.get(stream, position))
+        self.requeue_following(first_positions)
+        self.set_heads(streams)
+
+
+class ClaimHandler(Deliveries):
+    """A claim: due events first, then new ones."""
+
+    def __init__(self, found: Subscription, command: c.Claim) -> None:
+        super().__init__(found)
+        self.command = command
+        self.consumer = command.consumer
+        self.counted = self.settle(command.consumer, command.acks, command.nacks)
+        self.free = max(0, min(self.rules.window - len(self.held), command.limit))
+        self.holders: dict[int, bytes] = {}
+        for stream, consumer, _ in self.held.values() if self.rules.in_order else ():
+            if self.holders.setdefault(stream, consumer) != consumer:
+                self.holders[stream] = _SEVERAL_CONSUMERS
+        self.again: list[list[Any]] = []
+        self.alone = False
+        """Whether the next due event must be delivered alone, but the consumer holds others."""
+
+    def may_receive(self, stream: int) -> bool:
+        """Whether no other consumer holds events of a stream."""
+        return self.holders.get(stream, self.consumer) == self.consumer
+
+    def due(self) -> bool:
+        """Deliver due events. Returns whether new ones may be delivered, too."""
+        limit = self.free + len(self.held)
+        rows = self.tx.all("due_deliveries", self.found.id, self.tx.now, limit)
+        rows = [row for row in rows if self.may_receive(row[1])]
+        lost = [row for row in rows if row[4] != NO_CONSUMER]
+        if lost and not self.command.together:
+            if any(consumer == self.consumer for _, consumer, _ in self.held.values()):
+                self.alone = True
+            else:
+                self._redeliver([min(lost)])
+            return False
+        self._redeliver(rows)
+        return True
+
+    def _redeliver(self, rows: list[tuple[Any, ...]]) -> None:
+        """Redeliver queued events. Their attempts count from now on."""
+        rows = rows[: self.free]
+        self._redeliver_rows(rows)
+        if self.rules.in_order:
+            alone = rows[0][4] != NO_CONSUMER if rows else False
+            for row in rows:
+                self.holders[row[1]] = self.consumer
+                if not alone or self.command.together:
+                    self._deliver_following(row[1])
+            self.set_heads(row[1] for row in rows)
+
+    def _redeliver_rows(self, rows: list[tuple[Any, ...]]) -> None:
+        lease = self.tx.now + self.rules.ack_timeout
+        self.many("give_again", [row[0] for row in rows], self.consumer, lease)
+        self.again += [[position, attempt + 1, reason] for position, _, attempt, reason, *_ in rows]
+        self.free -= len(rows)
+
+    def _deliver_following(self, stream: int) -> None:
+        """Deliver the events that wait for the one just delivered, up to the first obstacle."""
+        if not self.free:
+            return
+        barrier = earliest(*self.found.queue(stream)[2:])
+        run: list[tuple[Any, ...]] = []
+        for row in self.tx.all("waiting_run", self.found.id, stream, self.free):
+            position, _, _, _, lost_by, due = row
+            blocked = barrier is not None and position > barrier
+            if (
+                blocked
+                or (lost_by != NO_CONSUMER and not self.command.together)
+                or due > self.tx.now
+            ):
+                break
+            run.append(row)
+        self._redeliver_rows(run)
+
+    def new(self) -> tuple[int, list[int]]:
+        """Deliver new events. Returns the number of accepted positions, and those not delivered."""
+        command, id_ = self.command, self.found.id
+        positions = [p for p in command.positions if self.found.cursor < p <= command.scanned_to]
+        streams: dict[int, int] = dict(self.tx.find("event_streams", positions))  # type: ignore[arg-type]
+        blocked: set[int] = set()
+        if self.rules.in_order:
+            statement = "streams_behind" if self.rules.parks_streams else "streams_queued"
+            stream_ids = sorted(set(streams.values()))
+            blocked = {row[0] for row in self.tx.find(statement, stream_ids, id_)}
+        lease = self.tx.now + self.rules.ack_timeout
+        rows: list[Any] = []
+        waiting: list[int] = []
+        taken_count = 0
+        for position in command.positions:
+            stream = streams.get(position)
+            if stream is None:  # before the cursor, or reclaimed
+                waiting.append(position)
+            elif stream in blocked:
+                rows += (id_, position, stream, WAITING, NO_CONSUMER, 0, 0, "")
+                waiting.append(position)
+            elif not self.may_receive(stream):
+                rows += (id_, position, stream, DUE, NO_CONSUMER, 0, 0, "")
+                waiting.append(position)
+                blocked.add(stream)
+            elif self.free:
+                rows += (id_, position, stream, IN_FLIGHT, self.consumer, lease, 1, "")
+                self.free -= 1
+            else:
+                break
+            taken_count += 1
+        if rows:
+            self.tx.insert("add_deliveries", _COLUMNS, rows)
+        return taken_count, waiting
+
+    def cursor(self, taken: int) -> int:
+        """The new cursor after `taken` selected events were accepted."""
+        command = self.command
+        reached = command.scanned_to
+        if taken < len(command.positions):
+            reached = min(reached, command.positions[taken - 1]) if taken else 0
+        return max(self.found.cursor, min(reached, self.tx.state.position))
+
+
+def claim(tx: Tx, command: c.Claim) -> Done | Refused:
+    """Settle events of the consumer, then deliver to it: due events first, then new ones.
+
+    New events are accepted only if the consumer selected them from the current cursor.
+
+    The outcome has the epoch, the cursor, the number of settled events, [position, attempt, reason]
+    of each redelivery, the number of accepted positions, which of these were not delivered, and
+    whether the next due event must be delivered alone. It omits the delivered positions, because it
+    is stored for `dedup_window`.
+    """
+    positions = command.positions
+    if refusal := _check_claim_size(positions):
+        return refusal
+    if any(later <= earlier for earlier, later in pairwise(positions)):
+        return refuse("request_error")
+    subscription = numbered(tx, command.subscription)
+    if isinstance(subscription, Refused):
+        return subscription
+    epoch = subscription.kept.epoch
+    if command.epoch != epoch:
+        return Done([epoch, subscription.cursor, 0, [], 0, [], False])
+    tx.flush()
+    handler = ClaimHandler(subscription, command)
+    if untidy(tx, subscription.id):  # each claim runs a step, so retries advance the work
+        work(tx)
+        return Done([epoch, subscription.cursor, handler.counted, [], 0, [], False])
+    wake(subscription)
+    taken, waiting = 0, list[int]()
+    cursor = subscription.cursor
+    if handler.due() and command.cursor == cursor:
+        taken, waiting = handler.new()
+        cursor = handler.cursor(taken)
+        if cursor != subscription.cursor:
+            tx.run("set_cursor", cursor, subscription.id)
+    redeliveries = sorted(handler.again)
+    return Done([epoch, cursor, handler.counted, redeliveries, taken, waiting, handler.alone])
+
+
+def _check_claim_size(positions: tuple[int, ...]) -> Refused | None:
+    limit = limits.CLAIM_EVENTS_MAX
+    return over_limit("claim_events", limit, len(positions)) if len(positions) > limit else None
+
+
+def settle(tx: Tx, command: c.Settle) -> Done | Refused:
+    """Apply acks and nacks of a consumer. The outcome is the number of settled events."""
+    subscription = numbered(tx, command.subscription)
+    if isinstance(subscription, Refused):
+        return subscription
+    if command.epoch != subscription.kept.epoch:
+        return Done(0)
+    if not command.nacks:
+        dropped = tx.find("drop_acked", command.acks, subscription.id, command.consumer)
+        subscription.acknowledged(stream for _, stream in dropped)
+        if len(dropped) < len(command.acks):
+            held = {position for position, _ in dropped}
+            late = [position for position in command.acks if position not in held]
+            Deliveries(subscription).settle_late(command.consumer, late)
+        return Done(len(dropped))
+    return Done(Deliveries(subscription).settle(command.consumer, command.acks, command.nacks))
+
+
+def gone(tx: Tx, command: c.Gone) -> Done | Refused:
+    """Release the events of a consumer that left. Their attempts count unless it left cleanly."""
+    subscription = numbered(tx, command.subscription)
+    if isinstance(subscription, Refused):
+        return subscription
+    deliveries = Deliveries(subscription)
+    rows = [
+        (position, stream, attempt)
+        for position, (stream, consumer, attempt) in deliveries.held.items()
+        if consumer == command.consumer
+    ]
+    deliveries.release(rows, None if command.well else LOST, alone=len(rows) == 1)
+    return Done(len(rows))
+
+
+def tick(tx: Tx, command: c.Tick) -> Done | Refused:
+    """Release events with expired leases. They are due again, and their attempts count."""
+    subscription = numbered(tx, command.subscription)
+    if isinstance(subscription, Refused):
+        return subscription
+    expired = tx.all("late_deliveries", subscription.id, tx.now)
+    if expired:
+        deliveries = Deliveries(subscription)
+        held_counts: dict[bytes, int] = {}
+        for _, consumer, _ in deliveries.held.values():
+            held_counts[consumer] = held_counts.get(consumer, 0) + 1
+        for alone in (True, False):
+            rows = [
+                (position, stream, attempt)
+                for position, stream, consumer, attempt in expired
+                if (held_counts[consumer] == 1) is alone and position in deliveries.held
+            ]
+            deliveries.release(rows, LATE, alone=alone)
+    return Done(len(expired))
+
+
+def unpark(tx: Tx, command: c.Unpark) -> Done | Refused:
+    """Deliver parked events again, from attempt 1, or drop them.
+
+    The outcome is the number of events, and the position to continue after (None at the end).
+    """
+    subscription = named(tx, command.name)
+    if isinstance(subscription, Refused):
+        return subscription
+    if dropping(tx, subscription.id):
+        return Done([0, None])
+    if command.positions is None:
+        limit = min(command.limit, limits.CLAIM_EVENTS_MAX)
+        rows = tx.all("parked_deliveries", subscription.id, command.after, limit)
+        next_after = rows[-1][0] if len(rows) == limit else None
+    else:
+        if refusal := _check_claim_size(command.positions):
+            return refusal
+        rows, next_after = tx.find("parked_at", command.positions, subscription.id), None
+    deliveries = Deliveries(subscription)
+    positions = [row[0] for row in rows]
+    if command.replay:
+        deliveries.many("replay_deliveries", positions, deliveries.queued)
+    else:
+        deliveries.many("drop_owed", positions)
+    deliveries.set_heads(row[1] for row in rows)
+    return Done([len(rows), next_after])

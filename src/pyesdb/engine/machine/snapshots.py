@@ -1,0 +1,52 @@
+"""Snapshots: stored by stream, source and version. A snapshot is deleted with its stream."""
+
+from pyesdb.engine.machine.refusals import refuse
+from pyesdb.engine.machine.streams import usable
+from pyesdb.engine.machine.transaction import Tx
+from pyesdb.model.commands import DeleteSnapshot, RecordSnapshot
+from pyesdb.model.outcomes import Done, Refused
+
+
+def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
+    """Store a snapshot. An identical one changes nothing, other content is a conflict."""
+    stream = usable(tx, command.stream)
+    if isinstance(stream, Refused):
+        return stream
+    if command.version > stream.last:
+        return refuse(
+            "request_error", stream=command.stream, version=command.version, last=stream.last
+        )
+    key = (command.stream, command.source, command.version)
+    content = (command.content_type, command.data, command.metadata)
+    rows = tx.all("snapshot", *key)
+    if rows:
+        if rows[0][:3] == content:
+            return Done(rows[0][3])
+        return refuse("snapshot_conflict", **_key_fields(command))
+    tx.run(
+        "add_snapshot",
+        command.source,
+        command.stream,
+        command.version,
+        tx.now,
+        *content,
+    )
+    if tx.settings.snapshots_keep:
+        keep = tx.settings.snapshots_keep - 1
+        tx.run("trim_snapshots", command.stream, command.source, keep)
+    return Done(tx.now)
+
+
+def delete(tx: Tx, command: DeleteSnapshot) -> Done | Refused:
+    """Delete one snapshot, or all of a source and stream."""
+    if command.version is None:
+        rows = tx.all("drop_snapshots", command.stream, command.source)
+    else:
+        rows = tx.all("drop_snapshot", command.stream, command.source, command.version)
+    if not rows:
+        return refuse("snapshot_not_found", **_key_fields(command))
+    return Done(len(rows))
+
+
+def _key_fields(command: RecordSnapshot | DeleteSnapshot) -> dict[str, str | int | None]:
+    return {"stream": command.stream, "source": command.source, "version": command.version}

@@ -1,0 +1,183 @@
+"""Deletion, truncation and retention of streams. Visibility is stored, not computed by reads."""
+
+from msgspec import UNSET
+
+from pyesdb.engine.machine.refusals import (
+    deleted,
+    not_found,
+    over_limit,
+    refuse,
+    tombstoned,
+    wrong_version,
+)
+from pyesdb.engine.machine.state import ACTIVE, DELETED, REVISIONS_SINCE, TOMBSTONED, Stream
+from pyesdb.engine.machine.tidy import drop_deferred
+from pyesdb.engine.machine.transaction import Tx
+from pyesdb.model.commands import (
+    DeleteStream,
+    Expire,
+    SetStreamMetadata,
+    TruncateStream,
+    needs_version_3,
+)
+from pyesdb.model.outcomes import Done, Refused
+from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
+
+
+def delete(tx: Tx, command: DeleteStream) -> Done | Refused:
+    """Hide all events. Versions continue if the stream is revived; a tombstone prevents that."""
+    stream = tx.stream(command.stream)
+    if stream is None or stream.unused:
+        if command.expected >= 0:
+            return wrong_version(command.stream, command.expected, -1)
+        if not (command.tombstone and command.missing_ok) or command.expected == EXISTS:
+            return not_found(command.stream)
+        stream = stream or _add_unused(tx, command.stream)
+        if isinstance(stream, Refused):
+            return stream
+    if stream.state == TOMBSTONED:
+        return tombstoned(command.stream)
+    if stream.state == DELETED and not command.tombstone:
+        return deleted(command.stream)
+    if refusal := _check_delete_version(command, stream):
+        return refusal
+    stream.state = TOMBSTONED if command.tombstone else DELETED
+    stream.first = stream.last + 1
+    tx.touch(command.stream, stream)
+    tx.run("drop_stream_snapshots", command.stream)  # a revived stream must not load its old state
+    drop_deferred(tx, stream.id)
+    _increment_revision(tx, stream)
+    return Done()
+
+
+def _add_unused(tx: Tx, name: str) -> Stream | Refused:
+    """Add a stream without events. Like a deleted stream, it becomes active with an append.
+
+    It has the state DELETED, because older clients and the SQL views would not know a new state.
+    """
+    limit = tx.settings.max_streams
+    if limit is not None and tx.state.streams >= limit:
+        return over_limit("max_streams", limit, tx.state.streams + 1)
+    stream = tx.add_stream(name)
+    stream.state = DELETED
+    return stream
+
+
+def _increment_revision(tx: Tx, stream: Stream) -> int | None:
+    """Count a change of a stream's metadata, and return the new revision.
+
+    Revisions have their own table, because a file of machine version 2 cannot have the column.
+    """
+    if tx.meta["machine"] < REVISIONS_SINCE:
+        return None
+    return tx.all("raise_revision", stream.id)[0][0]
+
+
+def _check_delete_version(command: DeleteStream, stream: Stream) -> Refused | None:
+    expected = command.expected
+    if expected == ANY or expected == stream.last:
+        return None
+    if expected == EXISTS:
+        return None if stream.state == ACTIVE else deleted(command.stream)
+    if expected == NO_STREAM and stream.state == DELETED:
+        return None
+    return wrong_version(command.stream, expected, stream.last)
+
+
+def usable(tx: Tx, name: str) -> Stream | Refused:
+    """Return an active stream, or the reason why the stream is not active."""
+    stream = tx.stream(name)
+    if stream is None or stream.unused:
+        return not_found(name)
+    if stream.state == TOMBSTONED:
+        return tombstoned(name)
+    if stream.state == DELETED:
+        return deleted(name)
+    return stream
+
+
+def truncate(tx: Tx, command: TruncateStream) -> Done | Refused:
+    """Hide the existing events below a version. Future events are never hidden."""
+    stream = usable(tx, command.stream)
+    if isinstance(stream, Refused):
+        return stream
+    if min(command.before, stream.last + 1) > stream.first:
+        stream.first = min(command.before, stream.last + 1)
+        tx.touch(command.stream, stream)
+        _increment_revision(tx, stream)
+    return Done()
+
+
+def _metadata_target(tx: Tx, command: SetStreamMetadata) -> Stream | Refused:
+    """Return the stream whose metadata may be changed. A missing one is added after all checks."""
+    name, stream = command.stream, tx.stream(command.stream)
+    lookup = usable(tx, name)
+    if isinstance(lookup, Refused) and (
+        lookup.code == "stream_tombstoned" or not command.missing_ok
+    ):
+        return lookup
+    if command.revision is not UNSET:
+        rows = tx.all("stream_revision", stream.id) if stream else None
+        actual = rows[0][0] if rows else 0
+        if actual != command.revision:
+            revisions = {"expected_revision": command.revision, "actual_revision": actual}
+            return refuse("wrong_expected_revision", stream=name, **revisions)
+    return stream or _add_unused(tx, name)
+
+
+def set_metadata(tx: Tx, command: SetStreamMetadata) -> Done | Refused:
+    """Change retention and custom metadata. max_count takes effect at once.
+
+    The outcome is the new revision, unless the command is one that machine version 2 knows.
+    """
+    stream = _metadata_target(tx, command)
+    if isinstance(stream, Refused):
+        return stream
+    stream.first = max(stream.first, min(command.before or 0, stream.last + 1))
+    changes = command.changes
+    if "max_age" in changes:
+        stream.max_age = changes["max_age"]  # type: ignore[assignment]
+    if "max_count" in changes:
+        stream.max_count = changes["max_count"]  # type: ignore[assignment]
+        if stream.max_count is not None:
+            stream.first = max(stream.first, stream.last + 1 - stream.max_count)
+    tx.touch(command.stream, stream)
+    tx.flush()
+    if "custom" in changes:
+        tx.run("set_stream_custom", changes["custom"], stream.id)
+    revision = _increment_revision(tx, stream)
+    return Done(revision if needs_version_3(command) else None)
+
+
+def expire(tx: Tx, command: Expire) -> Done:
+    """Hide events whose `created` is older than max_age, for the next streams in order of id.
+
+    The outcome is the id to continue after, or None at the end. The cut-off is the earlier of the
+    proposer's clock and the log's clock, so one wrong clock cannot hide events too early.
+    """
+    default = tx.settings.max_age
+    tx.flush()
+    statement = "aged_streams" if default is None else "all_streams"
+    rows = tx.all(statement, command.after, command.limit)
+    tx.load_streams([name for _, name in rows])
+    now = min(command.now, tx.now)
+    for _, name in rows:
+        stream = tx.stream(name)
+        age = stream and (stream.max_age if stream.max_age is not None else default)
+        if stream and age is not None and stream.state == ACTIVE:
+            _hide_before(tx, name, stream, now - age)
+    return Done(rows[-1][0] if len(rows) == command.limit else None)
+
+
+def _hide_before(tx: Tx, name: str, stream: Stream, created: int) -> None:
+    low, high = stream.first, stream.last + 1
+    while low < high:  # `created` never decreases along a stream
+        middle = (low + high) // 2
+        rows = tx.all("event_created", stream.id, middle)
+        if rows and rows[0][0] < created:
+            low = rows[0][1] + 1
+        else:
+            high = middle
+    if low > stream.first:
+        stream.first = low
+        tx.touch(name, stream)

@@ -1,0 +1,108 @@
+"""Commands that create, change, reset and remove persistent subscriptions."""
+
+from typing import Any
+
+import msgspec
+
+from pyesdb.engine.machine import tidy
+from pyesdb.engine.machine.refusals import refuse
+from pyesdb.engine.machine.subscriptions import (
+    DUE,
+    WAITING,
+    Kept,
+    Subscription,
+    decode_clauses,
+    named,
+)
+from pyesdb.engine.machine.transaction import Tx
+from pyesdb.model import commands as c
+from pyesdb.model.error_text import UPGRADE
+from pyesdb.model.errors import NewerFormat
+from pyesdb.model.outcomes import Done, Refused
+from pyesdb.model.subscriptions import Rules
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+def _parse_rules(settings: dict[str, Any]) -> Rules | Refused:
+    """Parse a subscription's settings. Raises NewerFormat for settings of a later release."""
+    try:
+        rules = msgspec.convert(settings, Rules)
+    except msgspec.ValidationError as error:
+        raise NewerFormat(f"settings of a subscription: {error}" + UPGRADE) from None
+    if rules.order == "none" and rules.on_poison == "park_stream":
+        return refuse("invalid_config")
+    return rules
+
+
+def save(tx: Tx, command: c.SaveSubscription) -> Done | Refused:
+    """Create a subscription. An identical one changes nothing."""
+    rules = _parse_rules(command.settings)
+    if isinstance(rules, Refused):
+        return rules
+    subscription = named(tx, command.name)
+    if isinstance(subscription, Subscription):
+        if command.exclusive:
+            return refuse("subscription_already_exists", name=command.name, exclusive=True)
+        is_same = set(decode_clauses(subscription.clauses)) == set(command.clauses)
+        # A program that does not know custom metadata must still start after some was added.
+        is_same = is_same and command.custom in (msgspec.UNSET, subscription.kept.custom)
+        if command.exist_ok or (is_same and subscription.kept.rules == rules):
+            return Done(subscription.id)
+        return refuse("subscription_already_exists", name=command.name)
+    number = max(tx.meta.get("last_subscription", 0), tx.all("last_subscription")[0][0]) + 1
+    after = tx.state.position if command.after == c.AT_END else command.after
+    settings = Kept(**_fields(rules), custom=command.custom)
+    row = number, command.name, _encode(command.clauses), _encode(settings)
+    tx.run("index_deliveries")  # an older file does not have these indexes
+    tx.set_meta("last_subscription", number)
+    tx.run("add_subscription", *row, after, tx.now)
+    return Done(number)
+
+
+def _fields(rules: Rules) -> dict[str, Any]:
+    return {name: getattr(rules, name) for name in Rules.__struct_fields__}
+
+
+def update(tx: Tx, command: c.UpdateSubscription) -> Done | Refused:
+    """Change settings, effective immediately, also for events in flight."""
+    subscription = named(tx, command.name)
+    if isinstance(subscription, Refused):
+        return subscription
+    previous = subscription.kept
+    rules = _parse_rules(_fields(previous.rules) | command.changes)
+    if isinstance(rules, Refused):
+        return rules
+    custom = previous.custom if command.custom is msgspec.UNSET else command.custom or msgspec.UNSET
+    if rules == previous.rules and custom == previous.custom:
+        return Done(subscription.id)
+    subscription.keep(Kept(**_fields(rules), epoch=previous.epoch, custom=custom))
+    if rules.ack_timeout != previous.ack_timeout:
+        tx.run("shift_leases", rules.ack_timeout - previous.ack_timeout, subscription.id)
+    if rules.in_order != previous.in_order:
+        tidy.order(tx, subscription.id, WAITING if rules.in_order else DUE)
+    elif rules.parks_streams != previous.parks_streams:
+        tidy.order(tx, subscription.id, None)
+    return Done(subscription.id)
+
+
+def remove(tx: Tx, command: c.RemoveSubscription) -> Done | Refused:
+    """Delete a subscription."""
+    subscription = named(tx, command.name)
+    if isinstance(subscription, Refused):
+        return subscription
+    tx.run("drop_subscription", subscription.id)
+    tidy.drop_deliveries(tx, subscription.id)
+    return Done(subscription.id)
+
+
+def reset(tx: Tx, command: c.ResetSubscription) -> Done | Refused:
+    """Start again after a position."""
+    subscription = named(tx, command.name)
+    if isinstance(subscription, Refused):
+        return subscription
+    after = tx.state.position if command.after == c.AT_END else command.after
+    tidy.drop_deliveries(tx, subscription.id)
+    tx.run("set_cursor", after, subscription.id)
+    subscription.keep(msgspec.structs.replace(subscription.kept, epoch=subscription.kept.epoch + 1))
+    return Done(subscription.id)

@@ -1,0 +1,123 @@
+"""Persistent subscriptions: selector, settings and cursor.
+
+A command identifies a subscription by its number, which is never reused, and by its epoch, which
+each reset raises. So acks of a claim from before a reset, or from an older subscription of the same
+name, have no effect. Undelivered and unacknowledged events are in `machine.deliveries`.
+"""
+
+from collections.abc import Callable, Iterable
+from functools import cache
+from typing import Any
+
+import msgspec
+
+from pyesdb.engine.machine.refusals import refuse
+from pyesdb.engine.machine.transaction import Tx
+from pyesdb.model.outcomes import Refused
+from pyesdb.model.selectors import Clause
+from pyesdb.model.subscriptions import Kept
+
+DUE, IN_FLIGHT, PARKED, WAITING, OVERDUE, DEFERRED = range(6)
+WAKE_ROWS = 256
+"""How many deferred events one step puts into their queues."""
+
+_clauses_decoder = msgspec.msgpack.Decoder(tuple[Clause, ...])
+_rules_decoder = msgspec.msgpack.Decoder(Kept)
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class Subscription:
+    """The row of a subscription."""
+
+    def __init__(self, tx: Tx, row: tuple[Any, ...]) -> None:
+        self.tx = tx
+        self.id: int = row[0]
+        self.clauses: bytes = row[1]
+        self.kept = decode_rules(row[2])
+        self.cursor: int = row[3]
+
+    def keep(self, kept: Kept) -> None:
+        """Store new settings or a new epoch."""
+        self.kept = kept
+        self.tx.run("set_subscription", _encode(kept), self.id)
+
+    def queue(self, stream: int) -> tuple[int | None, int | None, int | None, int | None]:
+        """Return four positions of a stream's queue, each None if there is no such event.
+
+        They are the first DUE event, the first WAITING event, the first parked event that blocks
+        the stream, and the turn of the first OVERDUE event: the cursor when its time had come.
+        """
+        due, parked, waiting, turn = self.tx.all("stream_queue", self.id, stream)[0]
+        return due, waiting, parked if self.kept.parks_streams else None, turn
+
+    def set_heads(self, streams: Iterable[int]) -> None:
+        """Make the first queued event of each stream due, unless it must wait.
+
+        Invariant after every command: of the DUE and WAITING events of a stream the first is DUE
+        and the others are WAITING. All are WAITING after a parked event, and past the turn of an
+        OVERDUE event. An event is OVERDUE only while its stream has an event that is in flight,
+        parked, or queued up to its turn.
+        """
+        if not self.kept.in_order:
+            return
+
+        @cache
+        def busy_streams() -> set[int]:
+            return {row[1] for row in self.tx.all("deliveries_in_flight", self.id)}
+
+        for stream in sorted(set(streams)):
+            self._set_head(stream, busy_streams)
+
+    def _set_head(self, stream: int, busy_streams: Callable[[], set[int]]) -> None:
+        due, waiting, parked, turn = self.queue(stream)
+        first = earliest(due, waiting)
+        has_turn = turn is not None and (first is None or first > turn)
+        if has_turn and parked is None and stream not in busy_streams():
+            rows = self.tx.all("overdue_deliveries", self.id, stream, WAKE_ROWS)
+            self.tx.find("queue_overdue", [row[0] for row in rows], WAITING, self.id)
+            due, waiting, parked, turn = self.queue(stream)
+            first = earliest(due, waiting)
+        if first is None:
+            return
+        barrier = earliest(parked, turn)
+        is_blocked = barrier is not None and barrier < first
+        if due is not None and (is_blocked or due != first):
+            self.tx.run("set_delivery_state", WAITING, self.id, due)
+        if not is_blocked and waiting == first:
+            self.tx.run("set_delivery_state", DUE, self.id, first)
+
+    def acknowledged(self, streams: Iterable[int]) -> None:
+        """Queue the OVERDUE events that waited only for acknowledged events of these streams."""
+        if self.tx.defers and self.tx.all("any_overdue", self.id):
+            self.set_heads(streams)
+
+
+def earliest(one: int | None, other: int | None) -> int | None:
+    """The lower of two positions that may be None."""
+    return other if one is None or (other is not None and other < one) else one
+
+
+def decode_clauses(encoded: bytes) -> tuple[Clause, ...]:
+    """Decode the selector of a subscription. Raises msgspec.MsgspecError."""
+    return _clauses_decoder.decode(encoded)
+
+
+def decode_rules(encoded: bytes) -> Kept:
+    """Decode the settings of a subscription. Raises msgspec.MsgspecError."""
+    return _rules_decoder.decode(encoded)
+
+
+def named(tx: Tx, name: str) -> Subscription | Refused:
+    """Find a subscription by name."""
+    rows = tx.all("subscription", name)
+    if rows:
+        return Subscription(tx, rows[0])
+    return refuse("subscription_not_found", name=name)
+
+
+def numbered(tx: Tx, number: int) -> Subscription | Refused:
+    """Find a subscription by number."""
+    rows = tx.all("subscription_at", number)
+    if rows:
+        return Subscription(tx, rows[0])
+    return refuse("subscription_removed")

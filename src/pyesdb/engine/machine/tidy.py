@@ -1,0 +1,252 @@
+"""Splits large work that an entry causes into small steps, so that no entry takes long.
+
+An entry that would index all events, or change all deliveries of a subscription, records a task as
+a row of the table `meta`, and does the first step itself. So small work is done at once. `Tidy`
+entries do the rest.
+
+    tidy index <path>            index the values of a path, or drop its index
+    tidy deliveries <number>     delete the deliveries of a subscription that was removed or reset
+    tidy order <number>          queue the deliveries of a subscription by its new settings
+    tidy deferred <stream>       delete the deferred events of a stream that was deleted
+
+Invariants: an index is used only when it has no pending task. A subscription delivers nothing while
+it has a pending task, or while deferred events of a deleted stream remain.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import msgspec
+
+from pyesdb.engine.machine.append import payload_rows
+from pyesdb.engine.machine.state import Settings
+from pyesdb.engine.machine.subscriptions import DUE, OVERDUE, WAITING, Subscription, numbered
+from pyesdb.engine.machine.transaction import TIDY, Tx
+from pyesdb.model.encoding import is_json
+from pyesdb.model.outcomes import Done, Refused
+
+STEP = 1024
+"""The budget of one entry, in rows deleted or KiB read. It takes a few milliseconds."""
+_EVENT_COST = 4
+"""The cost of indexing one event or reordering one stream's queue, in the units of STEP."""
+_EVENTS = 64
+"""Events in memory at once. Each may have a megabyte."""
+_INDEX, _DROP, _ORDER = f"{TIDY}index ", f"{TIDY}deliveries ", f"{TIDY}order "
+_DEFERRED = f"{TIDY}deferred "
+
+
+class IndexWork(msgspec.Struct, array_like=True):
+    """First delete the old rows of a path, then index the events up to `until`, if it is wanted."""
+
+    wanted: bool
+    old: bool
+    after: int = 0
+    until: int = 0
+
+
+class OrderWork(msgspec.Struct, array_like=True):
+    """First give queued deliveries another state, then make the first of each stream due."""
+
+    state: int | None
+    after: int = 0
+    stream: int = 0
+
+
+_encode = msgspec.msgpack.encode
+_index_work = msgspec.msgpack.Decoder(IndexWork).decode
+_order_work = msgspec.msgpack.Decoder(OrderWork).decode
+
+
+def tidy(tx: Tx) -> Done:
+    """Run the next step. The outcome is the number of pending tasks."""
+    work(tx)
+    return Done(len(tx.todo))
+
+
+def work(tx: Tx) -> None:
+    """Run pending tasks until the budget of one entry is spent."""
+    tx.flush()
+    budget = STEP
+    for key in tx.todo:
+        while budget > 0 and key in tx.meta:
+            budget -= max(1, _step_of(key)(tx, key, budget))
+
+
+def _step_of(key: str) -> Callable[[Tx, str, int], int]:
+    if key.startswith(_DEFERRED):
+        return _drop_deferred_step
+    return (
+        _index_step
+        if key.startswith(_INDEX)
+        else _drop_deliveries_step
+        if key.startswith(_DROP)
+        else _order_step
+    )
+
+
+# -- the index of payload values
+
+
+def index(tx: Tx, before: tuple[str, ...], paths: tuple[str, ...]) -> None:
+    """Start to build the indexes of added paths, and to drop the indexes of removed paths."""
+    for path in sorted({*before} ^ {*paths}):
+        has_old_rows = path in before or _INDEX + path in tx.meta
+        task = IndexWork(path in paths, has_old_rows, until=tx.state.position)
+        tx.set_meta(_INDEX + path, _encode(task))
+    work(tx)
+
+
+def indexed(meta: Mapping[str, Any]) -> tuple[str, ...]:
+    """The paths whose index is complete."""
+    raw = meta.get("settings")
+    paths = msgspec.msgpack.decode(raw, type=Settings).indexed_payload if raw else ()
+    return tuple([path for path in paths if _INDEX + path not in meta])
+
+
+def unfinished_indexes(meta: Mapping[str, Any]) -> set[str]:
+    """The paths whose index is being built or dropped."""
+    return {key.removeprefix(_INDEX) for key in meta if key.startswith(_INDEX)}
+
+
+def _index_step(tx: Tx, key: str, budget: int) -> int:
+    path, task = key.removeprefix(_INDEX), _index_work(tx.meta[key])
+    if task.old:
+        rows = tx.all("payloads_of_path", path, budget)
+        for value, position in rows:
+            tx.run("drop_event_payload", path, value, position)
+        if len(rows) < budget:  # this has also deleted the rows of newer appends
+            task.old, task.until = False, tx.state.position
+        cost = len(rows)
+    else:
+        cost = _index_events(tx, path, task, budget)
+    if task.old or (task.wanted and task.after < task.until):
+        tx.set_meta(key, _encode(task))
+    else:
+        tx.drop_meta(key)
+    return cost
+
+
+def _index_events(tx: Tx, path: str, task: IndexWork, budget: int) -> int:
+    """Index the next events, and return the cost."""
+    cost = 0
+    while cost < budget and task.after < task.until:
+        rows = tx.all("events_to_index", task.after, task.until, _EVENTS)
+        for task.after, data, content_type in rows:
+            if content_type is None or is_json(content_type):
+                for row in payload_rows((path,), data, task.after):
+                    tx.new_payloads += row
+            cost += _EVENT_COST + (len(data) >> 10)
+            if cost >= budget:
+                break
+        else:
+            if len(rows) < _EVENTS:
+                task.after = task.until
+        tx.flush()
+    return cost
+
+
+# -- deliveries
+
+
+def drop_deliveries(tx: Tx, number: int) -> None:
+    """Start to delete a subscription's deliveries. In-flight deliveries are deleted at once."""
+    tx.run("drop_in_flight", number)
+    if f"{_ORDER}{number}" in tx.meta:
+        tx.drop_meta(f"{_ORDER}{number}")
+    tx.set_meta(f"{_DROP}{number}", 1)
+    work(tx)
+
+
+def order(tx: Tx, number: int, state: int | None) -> None:
+    """Start to reorder a subscription. Queued deliveries get `state`, unless it is None."""
+    pending = tx.meta.get(f"{_ORDER}{number}")
+    if dropping(tx, number):
+        return
+    if state is None and pending is not None:
+        state = _order_work(pending).state
+    tx.set_meta(f"{_ORDER}{number}", _encode(OrderWork(state)))
+    work(tx)
+
+
+def drop_deferred(tx: Tx, stream: int) -> None:
+    """Start to drop the deferred events of a deleted stream in all subscriptions."""
+    if tx.defers and tx.all("deferred_of_stream", stream, 1):
+        tx.set_meta(f"{_DEFERRED}{stream}", 1)
+        work(tx)
+
+
+def dropping(tx: Tx, number: int) -> bool:
+    """Whether deliveries from before a reset remain."""
+    return f"{_DROP}{number}" in tx.meta
+
+
+def untidy(tx: Tx, number: int) -> bool:
+    """Whether a pending task blocks a subscription's deliveries."""
+    own_keys = f"{_DROP}{number}", f"{_ORDER}{number}"
+    return any(key in own_keys or key.startswith(_DEFERRED) for key in tx.todo)
+
+
+def _drop_deliveries_step(tx: Tx, key: str, budget: int) -> int:
+    number = int(key.removeprefix(_DROP))
+    rows = tx.all("next_deliveries", number, 0, budget)
+    if rows:
+        tx.find("drop_owed", [row[0] for row in rows], number)
+    if len(rows) < budget:
+        tx.drop_meta(key)
+    return len(rows)
+
+
+def _drop_deferred_step(tx: Tx, key: str, budget: int) -> int:
+    stream = int(key.removeprefix(_DEFERRED))
+    rows = tx.all("deferred_of_stream", stream, budget)
+    for number in sorted({number for number, _ in rows}):
+        tx.find("drop_owed", [position for owner, position in rows if owner == number], number)
+        subscription = numbered(tx, number)
+        if isinstance(
+            subscription, Subscription
+        ):  # later events may have waited for an overdue one
+            subscription.set_heads([stream])
+    if len(rows) < budget:
+        tx.drop_meta(key)
+    return len(rows)
+
+
+def _order_step(tx: Tx, key: str, budget: int) -> int:
+    subscription, task = numbered(tx, int(key.removeprefix(_ORDER))), _order_work(tx.meta[key])
+    if isinstance(subscription, Refused):  # it was removed
+        tx.drop_meta(key)
+        return 1
+    if task.state is None:
+        cost = _set_heads(subscription, task, budget)
+        finished = cost < budget
+    else:
+        cost = _set_states(subscription, task, task.state, budget)
+        finished = cost < budget and not subscription.kept.in_order
+    if finished:
+        tx.drop_meta(key)
+    else:
+        tx.set_meta(key, _encode(task))
+    return cost
+
+
+def _set_states(subscription: Subscription, task: OrderWork, state: int, budget: int) -> int:
+    rows = subscription.tx.all("next_deliveries", subscription.id, task.after, budget)
+    queued = [position for position, previous in rows if previous in (DUE, WAITING)]
+    subscription.tx.find("set_states", queued, state, subscription.id)
+    if state == DUE:
+        overdue = [position for position, previous in rows if previous == OVERDUE]
+        subscription.tx.find("queue_overdue", overdue, DUE, subscription.id)
+    if len(rows) < budget:
+        task.state = None
+    else:
+        task.after = rows[-1][0]
+    return len(rows)
+
+
+def _set_heads(subscription: Subscription, task: OrderWork, budget: int) -> int:
+    count = max(1, budget // _EVENT_COST)
+    streams = subscription.tx.all("queued_streams", subscription.id, task.stream, count)
+    subscription.set_heads(stream for (stream,) in streams)
+    if streams:
+        task.stream = streams[-1][0]
+    return budget if len(streams) == count else _EVENT_COST * len(streams)

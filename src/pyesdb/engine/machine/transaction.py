@@ -1,0 +1,432 @@
+"""`Tx`: the store's SQLite transaction, used like an in-process data structure.
+
+New rows are buffered and written in few multi-row statements. Streams, names and the state are
+cached between entries and change with the commands. A rollback clears the cache and reads the file
+again. So only committed data stays in the cache for longer than an entry.
+
+From format 3 on, events are usually written as *recent*: they enter small indexes of streams
+and tags instead of the large ones, so a commit changes few pages. An *index run* moves them to the
+large indexes. Statements find both kinds through views (sqlite/formats.sql), so no outcome depends
+on which events are recent.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+import apsw
+import msgspec
+
+from pyesdb.engine.machine.erased import KEY, erased_name
+from pyesdb.engine.machine.state import (
+    DEFERS_SINCE,
+    MACHINE_VERSION,
+    Settings,
+    Stream,
+    encode_state,
+    newest_state,
+)
+from pyesdb.engine.sqlite import formats
+from pyesdb.engine.sqlite.statements import ROWS, rows, statement
+from pyesdb.model.errors import NewerFormat
+
+CACHE_MAX = 100_000
+PARAMETERS_MAX = 1 << 20
+TIDY = "tidy "
+"""The prefix of the keys of pending tasks in `meta` (`machine.tidy`)."""
+EVENT_COLUMNS = 13
+_BARE = ((10, b""), (9, b""), (7, None), (6, None))
+"""The columns of an event without tags, metadata, content type and time, from right to left."""
+RUN = 1024
+"""An index run is due at each multiple of this position. It is small, because an entry waits for
+the run, and because a search for a recorded outcome may scan all recent events."""
+FEW = 4
+"""Up to this many events are recent whatever their streams, and carry their entry's records."""
+_RECENT_BYTES = 1024
+"""Larger events are indexed at once, because an index run writes each event again."""
+_RECENT_TAGS = 8
+"""Events with more tags are indexed at once, so that an index run stays short."""
+_BUFFERED = (
+    ("add_streams", 7),
+    ("add_types", 2),
+    ("add_tags", 2),
+    ("add_event_payloads", 3),
+)
+"""The statements for the other buffered rows, with their numbers of columns."""
+
+
+def newer_machine(version: int) -> NewerFormat:
+    """The error for a store that follows rules of a later release."""
+    return NewerFormat(
+        f"the store follows machine version {version}, this pyesdb knows {MACHINE_VERSION}: "
+        "upgrade pyesdb"
+    )
+
+
+class Tx:
+    """One store's file as the machine sees it. `new_...`: buffered rows, flat in one list each."""
+
+    def __init__(self, connection: apsw.Connection) -> None:
+        self._connection = connection
+        self._execute = connection.cursor().execute
+        self.streams: dict[str, Stream] = {}
+        self.types: dict[str, int] = {}
+        self.tags: dict[str, int] = {}
+        self.newest: dict[int, int] = {}
+        """For each cached tag, the position of its newest event, buffered ones included; 0: none.
+
+        Outcomes depend on it, so it must be exact (`forget_newest`).
+        """
+        self.parameters_max = PARAMETERS_MAX
+        """A statement with more bytes is not cached, because it would keep a copy of them."""
+        self.now = 0
+        self.has_recent = True
+        """Whether the file has the format with recent events."""
+        self.reload()
+
+    # -- statements
+
+    def all(self, name: str, *args: Any) -> list[tuple[Any, ...]]:
+        """All rows of a named statement. Buffered rows are not written first."""
+        return self._execute(statement(name), args).fetchall()
+
+    def run(self, name: str, *args: Any) -> None:
+        """Execute a named statement at once."""
+        size = sum([len(value) for value in args if value.__class__ is bytes])
+        self._execute(statement(name), args, can_cache=size <= self.parameters_max).fetchall()
+
+    def find(self, name: str, keys: Sequence[Any], *first: Any) -> list[tuple[Any, ...]]:
+        """All rows of a statement that ends in `IN (?)`, for any number of keys.
+
+        `first`: the arguments before the keys.
+        """
+        results: list[tuple[Any, ...]] = []
+        for start in range(0, len(keys), ROWS):
+            part = keys[start : start + ROWS]
+            results += self._execute(rows(name, len(part)), (*first, *part)).fetchall()
+        return results
+
+    def insert(self, name: str, columns: int, values: list[Any]) -> None:
+        """Insert buffered rows, which are flat in one list, and empty the list."""
+        step = columns * ROWS
+        statements = len(values) // step or 1
+        is_small = self.state.bytes - self._flushed_bytes <= self.parameters_max * statements
+        if len(values) <= step and is_small:
+            self._execute(rows(name, len(values) // columns), values)
+        else:
+            for start in range(0, len(values), step):
+                part = values[start : start + step]
+                self._execute(rows(name, len(part) // columns), part, can_cache=is_small)
+        values.clear()
+
+    # -- lifecycle
+
+    def reload(self) -> None:
+        """Clear the cache and read the file, after an error or a write of another process."""
+        self.streams.clear()
+        self.types.clear()
+        self.tags.clear()
+        self.newest.clear()
+        self.meta: dict[str, Any] = dict(self.all("meta"))
+        if self.meta["machine"] > MACHINE_VERSION:
+            raise newer_machine(self.meta["machine"])
+        self._read_settings()
+        self.state = newest_state(self.all)
+        had_recent, self.has_recent = self.has_recent, self._format != formats.FIRST_FORMAT
+        if not (had_recent and self.has_recent):
+            formats.adapt(self._connection)
+        self._carried: set[bytes] | None = None if self.has_recent else set()
+        """The ids of the records that recent events carry. None: unknown until the next run."""
+        self._flushed_bytes = self.state.bytes
+        self._cache_misses = self._start_position = 0
+        """How many streams this entry has read or created, and the position before it."""
+        self.ids = list(self.all("dictionary_ids")[0])
+        self.newest_record: bytes = self.all("newest_record")[0][0] or b""
+        self._clear_buffers()
+
+    @property
+    def _format(self) -> int:
+        return self.meta.get("format", formats.FIRST_FORMAT)
+
+    @property
+    def defers(self) -> bool:
+        """Whether the store may have deferred events, and so has their index."""
+        return self.meta["machine"] >= DEFERS_SINCE
+
+    def _read_settings(self) -> None:
+        raw = self.meta.get("settings")
+        self.settings = msgspec.msgpack.decode(raw, type=Settings) if raw else Settings()
+        self.todo = sorted(key for key in self.meta if key.startswith(TIDY))
+        limits = self.settings.max_events, self.settings.max_bytes, self.settings.max_streams
+        self.has_quotas = any(limit is not None for limit in limits)
+        self.frozen = bool(self.meta.get("frozen", 0))
+        self.sealed = bool(self.meta.get("sealed", 0))
+        self.plain = not (
+            self.sealed
+            or self.frozen
+            or self.has_quotas
+            or self.settings.indexed_payload
+            or self.settings.max_count is not None
+        )
+        """True if appends may use the fast path: no quota, freeze or similar rule applies."""
+
+    def _clear_buffers(self) -> None:
+        """Create the buffers for rows of an entry."""
+        self.new_streams: list[Any] = []
+        self.new_types: list[Any] = []
+        self.new_tags: list[Any] = []
+        self.new_events: list[Any] = []
+        self.new_event_tags: list[Any] = []
+        self.new_payloads: list[Any] = []
+        self.new_records: list[Any] = []
+        self.dirty: dict[str, Stream] = {}
+        self._buffers = (
+            self.new_streams,
+            self.new_types,
+            self.new_tags,
+            self.new_payloads,
+        )
+
+    def publish(self) -> None:
+        """After COMMIT: clear the cache if it has become too large."""
+        if len(self.streams) + len(self.types) + len(self.tags) > CACHE_MAX:
+            self.clear_names()
+
+    @property
+    def cached_names(self) -> int:
+        """The size of the cache. Four ids of records take about as much memory as a name."""
+        return len(self.streams) + len(self.types) + len(self.tags) + len(self._carried or ()) // 4
+
+    def clear_names(self) -> None:
+        """Between entries: forget the cached streams, types and tags."""
+        for names in (self.streams, self.types, self.tags, self.newest):
+            names.clear()
+
+    def limit_cache(self, names_max: int) -> None:
+        """Between entries: clear the cache if it is larger than this many names."""
+        if self.cached_names > names_max:
+            self.clear_names()
+            if self.cached_names > names_max // 2:
+                self._carried = None
+
+    def begin(self, seq: int, time: int) -> None:
+        """Start a new entry. The log's clock never goes back."""
+        if seq != self.state.seq + 1:
+            raise ValueError(f"entry {seq} does not follow {self.state.seq}")
+        self.state.seq = seq
+        self._cache_misses, self._start_position = 0, self.state.position
+        self.now = self.state.clock = max(time, self.state.clock)
+
+    # -- names
+
+    def load_streams(self, names: Iterable[str]) -> None:
+        """Read the rows of streams that are not cached."""
+        missing = {name: name for name in names if name not in self.streams}
+        if not missing:
+            return
+        self._cache_misses += len(missing)
+        self._load_streams(missing)
+        if KEY in self.meta:
+            erased_names = {
+                erased_name(name, self.meta) or "": name
+                for name in missing
+                if name not in self.streams
+            }
+            self._load_streams(erased_names)
+
+    def _load_streams(self, missing: dict[str, str]) -> None:
+        """Read rows by their stored names; the values are the names that the caller uses."""
+        for row in self.find("streams_by_name", list(missing)):
+            stored, id_, state, first, swept, age, count, last, last_id, position = row
+            version = swept - 1 if last is None else last
+            name = missing[stored]
+            numbers = id_, state, first, swept, age, count, version
+            self.streams[name] = Stream(*numbers, last_id or b"", position or -1, name != stored)
+
+    def stream(self, name: str) -> Stream | None:
+        """The row of a stream, or None if the stream never existed."""
+        return self.streams.get(name)
+
+    def touch(self, name: str, stream: Stream) -> None:
+        """Write the row of a stream with this entry. A revived stream gets its name back."""
+        if stream.erased:
+            self.run("rename_stream", name, stream.id)
+            stream.erased = False
+        self.dirty[name] = stream
+
+    def add_stream(self, name: str) -> Stream:
+        """Add a new stream."""
+        self.ids[0] += 1
+        self.state.streams += 1
+        stream = Stream(self.ids[0])
+        self.streams[name] = stream
+        self.new_streams += (stream.id, name, self.now, self.now, 0, 0, 0)
+        return stream
+
+    def load_types(self, names: Iterable[str]) -> None:
+        """Read the ids of types that are not cached."""
+        missing = [name for name in names if name not in self.types]
+        if missing:
+            self.types.update(self.find("types_by_name", missing))  # type: ignore[arg-type]
+
+    def load_tags(self, names: Iterable[str]) -> None:
+        """Read the ids of tags that are not cached, and the positions of their newest events."""
+        missing = [name for name in names if name not in self.tags]
+        if not missing:
+            return
+        for name, id_, newest in self.find("tags_by_name", missing):
+            self.tags[name] = id_
+            self.newest[id_] = newest or 0
+
+    def forget_newest(self, tag: str, position: int) -> None:
+        """Reload a tag's newest position if the event at that position was removed."""
+        id_ = self.tags.get(tag)
+        if id_ is not None and self.newest[id_] == position:
+            self.newest[id_] = self.all("newest_of_tag", id_)[0][0] or 0
+
+    def type_id(self, name: str) -> int:
+        """The id of a type; a new type gets one."""
+        id_ = self.types.get(name)
+        if id_ is None:
+            self.ids[1] += 1
+            id_ = self.types[name] = self.ids[1]
+            self.new_types += (id_, name)
+        return id_
+
+    def tag_id(self, name: str) -> int:
+        """The id of a tag; a new tag gets one."""
+        id_ = self.tags.get(name)
+        if id_ is None:
+            self.ids[2] += 1
+            id_ = self.tags[name] = self.ids[2]
+            self.new_tags += (id_, name)
+        return id_
+
+    # -- rows
+
+    def flush(self, *, with_records: bool = False) -> None:
+        """Write the buffered rows: before a query about events, and at the end of an entry."""
+        if self.new_events:
+            self._write_events(with_records=with_records)
+        self._flushed_bytes = self.state.bytes
+        if any(self._buffers):
+            for (name, columns), values in zip(_BUFFERED, self._buffers, strict=True):
+                if values:
+                    self.insert(name, columns, values)
+        if self.dirty:
+            for stream in self.dirty.values():
+                self.run(
+                    "set_stream",
+                    self.now,
+                    stream.state,
+                    stream.first,
+                    stream.swept,
+                    stream.max_age,
+                    stream.max_count,
+                    stream.id,
+                )
+            self.dirty.clear()
+
+    def _write_events(self, *, with_records: bool) -> None:
+        events, recent = self.new_events, self.has_recent and self._should_defer_indexing()
+        if not recent:
+            self._write_indexed_events()
+        elif with_records:
+            self._carry_records()
+            self.insert("add_recent_events_with_records", EVENT_COLUMNS + 1, events)
+        else:
+            self.insert("add_recent_events", EVENT_COLUMNS, events)
+        if self.new_event_tags:
+            self.insert("add_recent_tags" if recent else "add_event_tags", 2, self.new_event_tags)
+
+    def _write_indexed_events(self) -> None:
+        """Write the buffered events into all indexes. Many bare events need fewer parameters."""
+        events = self.new_events
+        count = len(events) // EVENT_COLUMNS
+        if count >= ROWS and all(
+            events[column::EVENT_COLUMNS].count(value) == count for column, value in _BARE
+        ):
+            for removed, (column, _) in enumerate(_BARE):
+                del events[column :: EVENT_COLUMNS - removed]
+            self.insert("add_bare_events", EVENT_COLUMNS - len(_BARE), events)
+        else:
+            self.insert("add_events", EVENT_COLUMNS, events)
+
+    def _should_defer_indexing(self) -> bool:
+        """Whether the buffered events cost less as recent events.
+
+        Many events of one stream, or of new streams, share their index pages anyway. A stream that
+        was not cached is unlikely to get another event before the run, so nothing would be saved.
+        """
+        events = self.new_events
+        count = len(events) // EVENT_COLUMNS
+        return (
+            self.state.bytes - self._flushed_bytes <= count * _RECENT_BYTES
+            and len(self.new_event_tags) <= 2 * count * _RECENT_TAGS
+            and not self._run_is_due()
+            and (
+                count <= FEW
+                or count <= 2 * (len(set(events[1::EVENT_COLUMNS])) - self._cache_misses)
+            )
+        )
+
+    def _run_is_due(self) -> bool:
+        return self._start_position // RUN != self.state.position // RUN
+
+    def _carry_records(self) -> None:
+        """Move a buffered record into each buffered event, as one more column, if any is left."""
+        events, records = self.new_events, self.new_records
+        if self._carried is not None:
+            self._carried.update(records[::4])
+        for end in range(len(events), 0, -EVENT_COLUMNS):
+            events.insert(end, records[-4] + records[-3] + records[-1] if records else None)
+            del records[-4:]
+
+    def may_carry(self, ids: Iterable[bytes]) -> bool:
+        """Whether a recent event may carry the record of a command. Only valid in a transaction."""
+        return self._carried is None or not self._carried.isdisjoint(ids)
+
+    def index_recent(self) -> None:
+        """Do an index run, so that no written event is recent."""
+        if self.has_recent:
+            self.run("index_recent")
+            self._carried = set()
+
+    def migrate(self) -> None:
+        """Migrate an older file to the format of its machine version."""
+        target = formats.format_for(self.meta["machine"])
+        if self._format < target:
+            formats.migrate(self._connection, target)
+            self.set_meta("format", target)
+            self.has_recent = True
+
+    def set_meta(self, key: str, value: Any) -> None:
+        """Change a row of `meta`, effective from the next command on."""
+        self.run("set_meta", key, value)
+        self.meta[key] = value
+        self._read_settings()
+
+    def drop_meta(self, key: str) -> None:
+        """Delete a row of `meta`."""
+        self.run("drop_meta", key)
+        del self.meta[key]
+        self._read_settings()
+
+    def finish(self, *, new_appends: bool = False) -> None:
+        """Write the remaining rows, and the state: into the last event, else into its own row.
+
+        `new_appends`: the entry has only a few successful appends that were not recorded before. No
+        such record replaces another one or is ever replaced, so recent events may carry them.
+        """
+        encoded = encode_state(self.state)
+        if self.new_events:
+            self.new_events[-1] = encoded
+            self.flush(with_records=new_appends)
+        else:
+            self.flush()
+            self.run("set_state", encoded, self.state.position)
+        if self.new_records:
+            self.insert("add_records", 4, self.new_records)
+        if self._run_is_due():
+            self.index_recent()
+        if self.state.seq % 1000 == 0:
+            self.run("add_mark", self.state.seq, self.state.chain)

@@ -1,0 +1,324 @@
+"""Online backup of a store into one file.
+
+Invariants: a file under the name of a backup is complete and durable; no file is overwritten. In a
+cluster, a backup has every event that was acknowledged before the call, or is reported as `stale`.
+"""
+
+from collections.abc import Mapping
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+import msgspec
+from msgspec.structs import replace
+
+from pyesdb.config.settings import CLUSTER_SINCE
+from pyesdb.engine.machine.control import previous_incarnations
+from pyesdb.engine.machine.forgetting import CLEAN, FORGOTTEN
+from pyesdb.engine.machine.state import newest_state
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.catalog.catalog import READY, Record
+from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.recovery import purging
+from pyesdb.engine.node.replication import StoreElsewhere
+from pyesdb.engine.sqlite import archive, backup, cipher, files, new_file, other_programs
+from pyesdb.engine.sqlite.backup import FileSnapshot, Progress
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.store.checking.repair import repaired
+from pyesdb.engine.store.leftovers import cleaned_here
+from pyesdb.engine.store.reading.answers import applied
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model.administration import BackUpStore, CompareBackup
+from pyesdb.model.checks import check_progress
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.errors import (
+    Corrupt,
+    Forked,
+    PyesdbError,
+    RequestError,
+    StoreNotFound,
+    StoreRemoved,
+    Unavailable,
+)
+from pyesdb.model.names import SYSTEM, check_store_id
+from pyesdb.model.results import BackupInfo
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
+
+CATCH_UP_S = 10.0
+"""How long a backup or a copy waits for a barrier. This is long enough for a leader election."""
+_CATALOG = Record(SYSTEM, 0, 0, READY, 0, {}, {})
+"""The catalog, which the nodes of a cluster copy from each other."""
+
+
+def backup_store(context: RequestContext, request: BackUpStore) -> BackupInfo:
+    """Write a backup of a store as it is now, while other processes may write to it.
+
+    Raises StoreNotFound, RequestError (the path exists), DiskFull, Corrupt (in the store).
+    """
+    node, store_id = context.node, check_store_id(request.store_id)
+    check_progress(on_progress := context.on_progress)
+    target = _new_path(node, request.path)
+    part = target.with_name(f"{target.name}.{uuid4().hex}.part")
+    try:
+        try:
+            info = _newer_backup(node, store_id, part)
+            info = info or _own_backup(node, store_id, part, on_progress)
+        except StoreElsewhere as error:
+            info = _fetch_backup(node, store_id, error.incarnation, part)
+        reconcile.hook("backup written")
+        new_file.put(part, target)
+    finally:
+        if not isinstance(node.ended, Forked):  # a child must not delete its parent's file
+            with typed_errors(target):
+                backup.discard(part)
+    if info.stale and not node.is_stopped_node:
+        logger.warning("the backup of store %s may lack the last events", store_id)
+    return replace(info, path=str(target))
+
+
+def _own_backup(node: Node, store_id: str, part: Path, on_progress: Progress | None) -> BackupInfo:
+    """Back up this node's replica, even if it is stale, because it may be the last one left."""
+    if node.replication is None:
+        return replace(write_backup(node, store_id, part, on_progress), stale=node.is_stopped_node)
+    replica = node.runtime(store_id)
+    is_confirmed = _catch_up(node, replica)
+    info = write_backup(node, store_id, part, on_progress)
+    manifest = archive.read_manifest(part)
+    replica.barrier_run.backed_up = manifest.seq, manifest.chain
+    return replace(info, stale=not is_confirmed or replica.ended is not None)
+
+
+def _catch_up(node: Node, replica: StoreRuntime) -> bool:
+    """Wait until a replica has every acknowledged event. Returns False if that fails."""
+    if replica.halted or _lacks_majority(node, replica.incarnation):
+        return False
+    try:
+        replica.catch_up(CATCH_UP_S)
+    except PyesdbError as error:
+        logger.info("Store %s cannot catch up for a backup: %s", replica.store_id, error)
+        return False
+    return True
+
+
+def _lacks_majority(node: Node, incarnation: int) -> bool:
+    """True during a long outage, in which a round must not wait for a timeout for each store."""
+    return node.replication is not None and node.replication.stale_since(incarnation) is not None
+
+
+def is_current(context: RequestContext, request: CompareBackup) -> bool:
+    """Whether a backup with this manifest has the store's present events, settings and key.
+
+    False if this node cannot be sure. Raises StoreNotFound, StoreFailed, RequestError.
+    """
+    node, store_id = context.node, check_store_id(request.store_id)
+    try:
+        old = msgspec.json.decode(request.manifest, type=archive.Manifest)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise RequestError(f"The manifest is invalid: {error}") from None
+    try:
+        replica = node.runtime(store_id)
+        if not _catch_up(node, replica):
+            return False
+        snapshot = snapshot_of(node, store_id)
+    except StoreElsewhere:
+        return False
+    with closing(snapshot):
+        new = _manifest(
+            node, store_id, snapshot, old.bytes, old.sha256, encrypted=bool(snapshot.key)
+        )
+        if snapshot.key and not (old.key and old.key.fits(snapshot.key)):
+            return False
+    if replica.barrier_run.is_unchanged(old.seq, old.chain, new.seq):
+        new = replace(new, seq=old.seq, chain=old.chain)
+    new = replace(new, created=old.created, key=old.key)  # each key check has its own salt
+    return msgspec.json.decode(msgspec.json.encode(new), type=archive.Manifest) == old
+
+
+def _fetch_backup(node: Node, store_id: str, incarnation: int, part: Path) -> BackupInfo:
+    """Let a node that keeps the store write the backup, so that one node can back up all stores."""
+    assert node.replication is not None
+    confirm = None if _lacks_majority(node, incarnation) else node.confirm_elsewhere
+    confirmed = confirm(store_id, incarnation, CATCH_UP_S) if confirm else None
+    node.replication.fetch(store_id, incarnation, part)
+    manifest = archive.read_manifest(part)
+    digest = archive.Digest(part)
+    identity = str(part), store_id, manifest.incarnation, manifest.position
+    is_stale = confirmed is None or manifest.seq < confirmed
+    return BackupInfo(*identity, digest.bytes, digest.sha256, is_stale)
+
+
+def _newer_backup(node: Node, store_id: str, part: Path) -> BackupInfo | None:
+    """Fetch another node's backup if this node's replica is halted and lacks the last events."""
+    replica = node.running(store_id)
+    if replica is None or not replica.halted:
+        return None
+    try:
+        info = _fetch_backup(node, store_id, replica.incarnation, part)
+    except Unavailable as error:
+        logger.info("Store %s is backed up from its halted replica: %s", store_id, error)
+        return None
+    if archive.read_manifest(part).seq >= replica.peek(applied):
+        return info
+    part.unlink()
+    return None
+
+
+def write_backup(node: Node, store_id: str, file: Path, on_progress: Progress | None) -> BackupInfo:
+    """Write a backup into an internal file, which the caller deletes after an error.
+
+    Raises StoreElsewhere if only other nodes keep the store.
+    """
+    with closing(snapshot_of(node, store_id)) as snapshot:
+        replica = node.running(store_id) if node.replication and store_id != SYSTEM else None
+        try:
+            info = _write(node, store_id, snapshot, file, on_progress)
+        except Corrupt:
+            # If the replica's checksums are valid, the damage is in the backup.
+            if replica is not None and other_programs.misfits(replica.path):
+                replica.give_up_copy("a backup cannot read all of its pages")
+            raise
+        snapshot.check()
+    return info
+
+
+def find_in_trash(node: Node, store_id: str, incarnation: int) -> tuple[Record, Path]:
+    """Return the record and the file of a store in the trash; raises StoreNotFound."""
+    record = purging.find(node, store_id, incarnation)
+    if record is None or not (path := reconcile.trash_folder(node, record) / "store.db").exists():
+        raise StoreNotFound(f"The trash has no store {store_id!r} with incarnation {incarnation}.")
+    return record, path
+
+
+def write_trash_backup(
+    node: Node, record: Record, source: Path, file: Path, on_progress: Progress | None
+) -> BackupInfo:
+    """Like `write_backup`, for what `find_in_trash` has returned."""
+    keys = node.keys.of(record.store_id)
+    with closing(FileSnapshot(source, read_only=node.strictly_read_only, keys=keys)) as snapshot:
+        info = _write(node, record.store_id, snapshot, file, on_progress, record)
+        snapshot.check()
+    return info
+
+
+def snapshot_of(node: Node, store_id: str) -> FileSnapshot:
+    """A consistent snapshot of a store's file; raises StoreNotFound, StoreFailed."""
+    runtime = node.system if store_id == SYSTEM else node.runtime(store_id)
+    runtime.ask(applied)  # checks the log too: a copy of a damaged log would hide the damage
+    runtime.check_log()
+    if not node.strictly_read_only:
+        repaired(runtime.path)  # the backup reads every page, also those no read has checked
+    snapshot = FileSnapshot(
+        runtime.path, read_only=node.strictly_read_only, keys=node.keys.of(store_id)
+    )
+    with files.closed_on_error(snapshot.connection):
+        check_identity(snapshot.identity, runtime)
+    return snapshot
+
+
+def copy_of(node: Node, moment: FileSnapshot, target: Path, on_progress: Progress | None) -> None:
+    """Copy a snapshot of a store's file, without the data that was removed from the store.
+
+    Usually a scavenge has cleaned the file; otherwise the copy is written twice.
+    """
+    backup.run_steps(moment.copy(target), on_progress)
+    meta: dict[str, Any] = moment.identity
+    reclaimed = moment.all("reclaimed")[0][0]
+    # in a cluster, CLEAN describes the file of the node that ran the scavenge
+    cleaned = cleaned_here(moment.path) if node.replication else meta.get(CLEAN, 0)
+    if reclaimed + meta.get(FORGOTTEN, 0) != cleaned:
+        backup.clean(target, moment.key)
+
+
+def check_identity(identity: Mapping[str, object], runtime: StoreRuntime) -> None:
+    """Raise StoreRemoved if an opened file belongs to another store than `runtime`."""
+    if identity.get("incarnation") != runtime.incarnation:
+        raise StoreRemoved(
+            f"store {runtime.store_id!r} was removed or replaced during the backup: try again"
+        )
+
+
+def _new_path(node: Node, path: object) -> Path:
+    """Check that a backup may be written to a path; raises RequestError."""
+    target = new_file.checked_path(path)
+    new_file.check_new(target)
+    layout, parent = node.layout, target.parent.resolve()
+    for reserved in (layout.stores, layout.locks, layout.trash, layout.drafts, layout.swap):
+        if parent.is_relative_to(reserved.resolve()):
+            raise RequestError(f"{target} is among the database's own files. Use another path")
+    return target
+
+
+def _write(
+    node: Node,
+    store_id: str,
+    snapshot: FileSnapshot,
+    part: Path,
+    on_progress: Progress | None,
+    removed: Record | None = None,
+) -> BackupInfo:
+    """Write a complete, durable backup under a temporary name."""
+    copy_of(node, snapshot, part, on_progress)
+    digest, encrypted = archive.Digest(part), archive.encrypted(part)
+    manifest = _manifest(
+        node, store_id, snapshot, digest.bytes, digest.sha256, encrypted=encrypted, removed=removed
+    )
+    archive.seal(part, manifest, digest)
+    identity = str(part), store_id, manifest.incarnation, manifest.position
+    return BackupInfo(*identity, digest.bytes, digest.sha256)
+
+
+def _manifest(
+    node: Node,
+    store_id: str,
+    snapshot: FileSnapshot,
+    size: int,
+    sha256: str,
+    *,
+    encrypted: bool,
+    removed: Record | None = None,
+) -> archive.Manifest:
+    """Describe a snapshot whose copy has this size and hash. `removed`: it is in the trash."""
+    record = removed or (_CATALOG if store_id == SYSTEM else node.catalog.get(store_id))
+    if record is None:
+        raise StoreRemoved(f"store {store_id!r} was removed")
+    template = node.catalog.template(record.template) if record.template else None
+    state = newest_state(snapshot.all)
+    from importlib.metadata import version
+
+    layers = {
+        "settings": dict(record.settings),
+        "server": dict(record.server),
+        "template_settings": dict(template.settings) if template else {},
+    }
+    cluster_settings: dict[str, Any] = {
+        setting: {name: layer.pop(setting) for name, layer in layers.items() if setting in layer}
+        for setting in CLUSTER_SINCE
+    }
+    return archive.Manifest(
+        format=archive.MANIFEST_FORMAT,
+        store_id=store_id,
+        incarnation=record.incarnation,
+        database=node.database,
+        position=state.position,
+        seq=state.seq,
+        chain=state.chain.hex(),
+        bytes=size,
+        sha256=sha256,
+        created=to_datetime(now_us()).isoformat(timespec="seconds"),
+        pyesdb=version("pyesdb"),
+        encrypted=encrypted,
+        frozen=bool(snapshot.identity.get("frozen", 0)),
+        settings=layers["settings"],
+        server=layers["server"],
+        template=record.template,
+        template_settings=layers["template_settings"],
+        key=cipher.new_check(snapshot.key) if snapshot.key else None,
+        lives=previous_incarnations(snapshot.identity),
+        **cluster_settings,
+    )
+
+
+HANDLERS = Handler(BackUpStore, backup_store), Handler(CompareBackup, is_current)

@@ -1,0 +1,118 @@
+"""Creates a store from another one: all of it, its state at a past moment, or selected events.
+
+Invariants: the source is not changed; the new store appears only when it is complete.
+"""
+
+from contextlib import closing
+from datetime import datetime
+from typing import Any
+
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.backups.backup import check_identity, copy_of, snapshot_of
+from pyesdb.engine.node.catalog.catalog import missing
+from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
+from pyesdb.engine.node.lifecycle.stores import check_free, create_from_draft, keeping_default
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.recovery import drafts
+from pyesdb.engine.node.recovery.drafts import Draft
+from pyesdb.engine.sqlite import backup, cipher, files
+from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.store.checking.repair import repaired
+from pyesdb.engine.store.offline import extract, fork
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading import answers
+from pyesdb.engine.store.reading.read import OneConnection
+from pyesdb.model.administration import CopyStore
+from pyesdb.model.checks import check_int
+from pyesdb.model.durations import to_us
+from pyesdb.model.events import Origin
+from pyesdb.model.keys import Key
+from pyesdb.model.names import check_store_id
+from pyesdb.model.selectors import Selector
+
+AsOf = int | datetime | None
+
+
+def copy_store(context: RequestContext, request: CopyStore) -> None:
+    """Create a store `target` from `source`, with its settings. When this returns, it is durable.
+
+    It replaces the store `default` if that is unused.
+    Raises StoreNotFound, StoreAlreadyExists, LimitExceeded, InvalidSelector, RequestError.
+    """
+    node, source, target = context.node, check_store_id(request.source), request.target
+    select, as_of = request.select, request.as_of
+    if isinstance(as_of, datetime):
+        to_us(as_of, "as_of")
+    elif as_of is not None:
+        check_int(as_of, "as_of")
+    check_free(node, target, context.default)
+    with keeping_default(context), drafts.new_draft(node) as draft:
+        reconcile.hook("draft made")
+        if select is None:
+            key = _clone(node, source, draft, as_of)
+        else:
+            key = _split(node, source, target, draft, select, as_of)
+        encrypted = drafts.encrypt(node, draft, target, key)
+        draft.sync()
+        reconcile.hook("draft filled")
+        data = _settings(node, source, draft) | encrypted
+        create_from_draft(context, target, data)
+
+
+def _settings(node: Node, source: str, draft: Draft) -> dict[str, Any]:
+    """The source's own settings and template; a copy of a frozen store is not frozen."""
+    record = node.catalog.get(source)
+    if record is None:
+        raise missing(source, record)
+    data = {"settings": record.settings, "server": record.server, "draft": draft.name}
+    return data if record.template is None else data | {"template": record.template}
+
+
+def _clone(node: Node, source: str, draft: Draft, as_of: AsOf) -> Key | None:
+    """Copy the file under the same key, and remove the events after `as_of`."""
+    with closing(snapshot_of(node, source)) as snapshot:
+        key = snapshot.key
+        copy_of(node, snapshot, draft.file, None)
+    if key is not None:
+        cipher.write_check(draft.file, cipher.new_check(key))
+    keys: Keys = lambda: [key] if key else []  # noqa: E731
+    if as_of is not None:
+        fork.cut(draft.file, _position(draft, as_of, keys), keys)
+    backup.back_to_wal(draft.file, keys)
+    return key
+
+
+def _position(draft: Draft, as_of: int | datetime, keys: Keys) -> int:
+    with (
+        closing(Reader(draft.file, read_only=False, keys=keys)) as reader,
+        typed_errors(draft.file),
+    ):
+        return answers.position_until(reader, as_of) or 0
+
+
+def _split(
+    node: Node, source: str, target: str, draft: Draft, select: Selector, as_of: AsOf
+) -> Key | None:
+    """Write the selected events into a new file, under the key of the new id."""
+    runtime = node.runtime(source)
+    key = node.keys.for_new(target)
+    if key is None and cipher.read_check(runtime.path) is not None:
+        raise drafts.without_key(target)
+    identity = {"database": node.database, "store": source, "incarnation": 0}
+    files.create(draft.file, identity, key)
+    runtime.ask(answers.applied)  # checks the log too, or commits after damage would be left out
+    repaired(runtime.path)
+    with (
+        closing(Reader(runtime.path, read_only=False, keys=node.keys.of(source))) as reader,
+        typed_errors(runtime.path),
+        reader.transaction(),
+    ):
+        check_identity(files.identity_of(reader.connection), runtime)
+        until = answers.position_until(reader, as_of)
+        snapshot = OneConnection(reader, Origin(source, runtime.incarnation))
+        extract.copy_selected(snapshot, select, until, draft.file, lambda: [key] if key else [])
+    return key
+
+
+HANDLERS = (Handler(CopyStore, copy_store),)

@@ -1,0 +1,94 @@
+"""Changes the key of a store that is in use, or encrypts a plain one.
+
+Under the store's lock the file is rewritten into a new directory, which then replaces the old one.
+Writers wait meanwhile, readers continue; connections notice the replacement and open the new file.
+
+Invariants: after a crash at any moment an offered key opens the file; no entry is committed between
+the copy and the replacement.
+"""
+
+import time
+from functools import partial
+
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.full_disk import append_event
+from pyesdb.engine.node.locking import while_quiet
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.sqlite import cipher, rekeying, replace_directory
+from pyesdb.engine.sqlite.cipher import KeyCheck
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.store.checking.repair import repaired
+from pyesdb.engine.store.reading.answers import applied
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model.errors import (
+    Internal,
+    InvalidConfig,
+    RequestError,
+    StoreNotFound,
+    WrongExpectedVersion,
+)
+from pyesdb.model.keys import Key
+from pyesdb.model.names import SYSTEM, check_store_id
+
+
+def rekey_store(node: Node, store_id: str, timeout_s: float) -> bool:
+    """Rewrite a store's file under the first key that its source offers.
+
+    Returns False if the store has that key already. Raises StoreNotFound, InvalidConfig (no key is
+    offered), AccessDenied (no offered key opens the file), Unavailable (the store is busy).
+    """
+    node.writable()
+    if store_id == SYSTEM:
+        raise RequestError(f"the catalog, {SYSTEM}, keeps the key that it was created with")
+    runtime = node.runtime(check_store_id(store_id))
+    offered = node.keys.offered(store_id)
+    if not offered:
+        raise InvalidConfig(
+            f"no key is configured for store {store_id!r}: configure the new key first, followed "
+            "by the old one, and keep both until this call has returned"
+        )
+    check = cipher.read_check(runtime.path)
+    if check is not None and check.fits(offered[0]):
+        return False
+    deadline = time.monotonic() + timeout_s
+    action = partial(_replace_file, node, runtime, check, offered[0])
+    replaced = while_quiet(node, runtime, deadline, action)
+    if replaced:
+        _record_rekey(node, store_id, runtime.incarnation)
+    return replaced
+
+
+def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key: Key) -> bool:
+    """Replace the file while no process writes; returns False if another call changed the key."""
+    record = node.catalog.get(runtime.store_id)
+    if record is None or not record.ready or record.incarnation != runtime.incarnation:
+        raise StoreNotFound(f"store {runtime.store_id!r} was removed during the call")
+    if cipher.read_check(runtime.path) != check:
+        return False
+    runtime.ask(applied)  # checks the log too, or commits after damage would be left out
+    folder = runtime.path.parent
+    with typed_errors(folder):
+        new_path = replace_directory.begin(folder) / runtime.path.name
+        keys = node.keys.of(runtime.store_id)
+        repaired(runtime.path)
+        rekeying.rewrite(runtime.path, keys, new_path, key)
+        # Verify that the new file has the same history and that the offered keys open it.
+        if rekeying.summary(runtime.path, keys) != rekeying.summary(new_path, keys):
+            raise Internal(f"{new_path} differs from its source: please report this")
+        reconcile.hook("rekeyed")
+        replace_directory.replace(folder, reconcile.hook)
+    runtime.readers.renew()
+    return True
+
+
+def _record_rekey(node: Node, store_id: str, incarnation: int) -> None:
+    """Record the change for the audit. The key check beside the file stays authoritative."""
+    while True:
+        record = node.catalog.get(store_id)
+        if record is None or record.incarnation != incarnation or not record.ready:
+            return None
+        try:
+            return append_event(node, record, c.REKEYED, {"incarnation": incarnation})
+        except WrongExpectedVersion:
+            continue

@@ -1,0 +1,130 @@
+"""Creates a store from a backup, which is verified in a draft first.
+
+Invariants: the store's content is what was backed up; no store is overwritten.
+"""
+
+from pathlib import Path
+from typing import Any
+
+from pyesdb.config import settings as table
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.catalog import incarnations
+from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
+from pyesdb.engine.node.lifecycle.settings import unsupported_settings
+from pyesdb.engine.node.lifecycle.stores import check_free, create_from_draft, keeping_default
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.recovery import drafts, unpacking
+from pyesdb.engine.sqlite import archive, backup, cipher
+from pyesdb.engine.sqlite.archive import Manifest
+from pyesdb.engine.sqlite.backup import Progress
+from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.new_file import checked_path
+from pyesdb.model.administration import RestoreBackup
+from pyesdb.model.checks import check_progress
+from pyesdb.model.errors import RequestError
+from pyesdb.model.keys import Key
+from pyesdb.model.names import check_store_id
+from pyesdb.runtime.telemetry.log import logger
+
+
+def restore_backup(context: RequestContext, request: RestoreBackup) -> str:
+    """Create a store from a backup, with a new incarnation; returns its id.
+
+    It replaces the store `default` if that is unused. Raises RequestError, Corrupt, NewerFormat
+    (the file), StoreAlreadyExists, LimitExceeded.
+    """
+    node, on_progress, as_ = context.node, context.on_progress, request.as_
+    check_progress(on_progress)
+    source = checked_path(request.path)
+    manifest = archive.read_manifest(source)
+    store_id = check_store_id(manifest.store_id if as_ is None else as_)
+    check_free(node, store_id, context.default)
+    data = _settings(node, manifest)
+    key = _backup_key(node, manifest, store_id, source)
+    keys: Keys = lambda: [key] if key else []  # noqa: E731
+    progress = _two_phase_progress(manifest, on_progress)
+    with keeping_default(context), drafts.new_draft(node) as draft:
+        reconcile.hook("draft made")
+        backup.run_steps(archive.extract(source, manifest, draft.file), progress)
+        if key is not None:
+            cipher.write_check(draft.file, cipher.new_check(key))
+        backup.back_to_wal(draft.file, keys)
+        reconcile.hook("draft filled")
+        cluster_version = node.machine() if node.replication else None
+        unpacking.prove(source, manifest, draft.file, keys, progress, cluster_version)
+        data |= drafts.encrypt(node, draft, store_id, key)
+        draft.sync()
+        reconcile.hook("draft proved")
+        data["draft"] = draft.name
+        incarnations.avoid(node.catalog, node.system, manifest.incarnation)
+        create_from_draft(context, store_id, data)
+    return store_id
+
+
+def _backup_key(node: Node, manifest: Manifest, store_id: str, source: Path) -> Key | None:
+    """The key of an encrypted backup, looked up under its own id and the new one."""
+    if manifest.key is None:
+        return None
+    if node.replication is not None:
+        raise RequestError(
+            f"the backup of store {manifest.store_id!r} is encrypted, and a cluster cannot have "
+            "encrypted stores yet. Nothing was restored. Restore it into a directory or a single "
+            "server that has its key. To get its events into the cluster unencrypted, export them "
+            "from the restored store and import them into the cluster"
+        )
+    return cipher.key_for(manifest.key, node.keys.of(store_id, manifest.store_id), source)
+
+
+def _two_phase_progress(manifest: Manifest, on_progress: Progress | None) -> Progress | None:
+    """Report progress over both phases, reading and verifying, so the total is twice the size."""
+    if on_progress is None:
+        return None
+    return lambda done, _: on_progress(done, 2 * manifest.bytes)
+
+
+def _settings(node: Node, manifest: Manifest) -> dict[str, Any]:
+    """The store's settings. If its template is unknown here, its values become the store's own."""
+    own, server, inherited = _layers(node, manifest)
+    data: dict[str, Any] = {"server": server}
+    if manifest.frozen:
+        data["frozen"] = True
+    if manifest.template is not None:
+        template = node.catalog.template(manifest.template)
+        if manifest.database == node.database and template is not None:
+            data["template"] = manifest.template
+        else:
+            own = inherited | own
+    if node.temporary:  # ":memory:" is deleted at exit, so it needs no fsync
+        own.pop("durability", None)
+        data["server"] = {**server, "durability": "os"}
+    return data | {"settings": table.checked(own)}
+
+
+def _layers(node: Node, manifest: Manifest) -> list[dict[str, Any]]:
+    """The settings of the store, the server and the template that this database supports.
+
+    Even a cluster with too few nodes accepts `replicas`, because a backup must be restorable.
+    """
+    layers: list[dict[str, Any]] = []
+    dropped: set[str] = set()
+    for name in "settings", "server", "template_settings":
+        layer = dict(getattr(manifest, name))
+        for setting in table.CLUSTER_SINCE:
+            # a node that does not know the setting leaves it among the others
+            value = layer.pop(setting, getattr(manifest, setting).get(name))
+            if value is not None and setting not in unsupported_settings(node):
+                layer |= table.checked({setting: value})
+            elif value is not None:
+                dropped.add(setting)
+        layers.append(layer)
+    for setting in sorted(dropped):
+        logger.warning(
+            "store %s is restored without its setting %s, which needs %s",
+            manifest.store_id,
+            setting,
+            "a cluster" if node.replication is None else "`pyesdb cluster upgrade`",
+        )
+    return layers
+
+
+HANDLERS = (Handler(RestoreBackup, restore_backup, lambda _, __, event: event.store_id),)

@@ -1,0 +1,683 @@
+"""The catalog: events of `$system` folded to records. There is no other state.
+
+Stream `$store-<id>`:
+
+    StoreCreated -> StoreReady | StoreCreateFailed
+    StoreUpdated, StoreFrozen, StoreThawed, StoreRekeyed   of an existing store
+    StoreRemoved -> StoreRecovered | StoreErased    by incarnation: the trash may have several
+
+Stream `$template-<name>`: TemplateSaved, TemplateRemoved. Each event is appended with the expected
+version of its stream, so of concurrent changes only one succeeds. The incarnation of a store is the
+position of its StoreCreated; its revision is the position of the newest event that changed its
+settings.
+
+Streams `$token-<name>` have the access tokens of a server (`tokens`), `$node-<name>` the nodes of
+a cluster that are drained, and `$zone-<name>` their zones (`nodes`). `model.console_records`
+describes the streams `$action-<id>` and `$session-<name>`.
+"""
+
+from collections.abc import Callable, Collection, Generator, Iterable, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from itertools import takewhile
+from typing import Any, TypeVar
+
+import msgspec
+
+from pyesdb.engine.node.catalog import first_event
+from pyesdb.engine.node.catalog.actor import actor
+from pyesdb.engine.node.catalog.nodes import PREFIX as NODE_PREFIX
+from pyesdb.engine.node.catalog.nodes import ZONE_PREFIX, NodeRecord, ZoneRecord
+from pyesdb.engine.node.catalog.nodes import following as following_node
+from pyesdb.engine.node.catalog.tokens import ACCESS_STREAM, TokenRecord, following
+from pyesdb.engine.node.catalog.tokens import PREFIX as TOKEN_PREFIX
+from pyesdb.engine.node.directory import REBUILD
+from pyesdb.engine.node.replication import PlacementRules
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading.poll import events_at
+from pyesdb.engine.store.reading.read import build
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.engine.store.writing.applier import Control
+from pyesdb.model.commands import Condition, append_events, stream_append
+from pyesdb.model.console_records import SESSION_PREFIX, Logouts
+from pyesdb.model.durations import to_datetime, to_us
+from pyesdb.model.error_text import RECORDED, advice, message_of, named, private
+from pyesdb.model.errors import Corrupt, OutcomeUnknown, StoreNotFound, WrongExpectedVersion
+from pyesdb.model.events import NewEvent, RecordedEvent, new_events
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.limits import POSITION_MAX
+from pyesdb.model.mutexes import new_lock
+from pyesdb.model.outcomes import Appended
+
+T = TypeVar("T")
+CREATED, READY, CREATE_FAILED = "StoreCreated", "StoreReady", "StoreCreateFailed"
+UPDATED, FROZEN, THAWED = "StoreUpdated", "StoreFrozen", "StoreThawed"
+REKEYED = "StoreRekeyed"
+REMOVED, RECOVERED, ERASED = "StoreRemoved", "StoreRecovered", "StoreErased"
+TEMPLATE_SAVED, TEMPLATE_REMOVED = "TemplateSaved", "TemplateRemoved"
+PREFIX = "$store-"
+TEMPLATE_PREFIX = "$template-"
+Change = tuple[str, int, str, dict[str, Any]]
+"""An event to append: stream, expected version, type, data."""
+
+_PAGE = 1000
+TEXT_SETTINGS = ("description", "tags")
+"""Settings that are free text of the tenant, and are erased with its store."""
+_QUOTED = tuple(f'"{name}"'.encode() for name in TEXT_SETTINGS)
+
+LEFT = "left"
+"""The `last` of a record whose store was recovered from the trash under another id."""
+
+
+class Record(msgspec.Struct, frozen=True):
+    """The state of one incarnation of a store."""
+
+    store_id: str
+    incarnation: int
+    version: int
+    """The last version of the id's stream in `$system`."""
+    last: str
+    """The type of its last life cycle event (not StoreUpdated, StoreFrozen, StoreThawed)."""
+    created: int
+    settings: dict[str, Any]
+    server: dict[str, Any]
+    template: str | None = None
+    draft: str = ""
+    """The directory with its initial content, created before StoreCreated."""
+    begins: Control | None = None
+    """The initial settings and freeze state of its file. None in events of the first release."""
+    revision: int = 1
+    """The position of its newest change; the store's file may have an older one."""
+    frozen: bool = False
+    encrypted: bool = False
+    """Whether it was created with a key. The key check beside its file shows the current state."""
+    reason: str = ""
+    removed: int = 0
+    removal: int = 0
+    """The position of its StoreRemoved. It orders the trash, independent of the clock."""
+    trash_until: int = 0
+    purge: bool = False
+    recovered: int = 0
+    """The position of its newest StoreRecovered."""
+    trashed_as: str = ""
+    """The id it had in the trash, if it was recovered under another one."""
+    kept_by_cluster: bool = False
+    """True if it was erased in a cluster, whose nodes may still have some of its bytes."""
+    machine: int | None = None
+    """The machine version that its empty file begins with. None: `files.MACHINE`."""
+
+    @property
+    def exists(self) -> bool:
+        """Whether the store is running or being created."""
+        return self.last in (CREATED, READY, RECOVERED)
+
+    @property
+    def ready(self) -> bool:
+        """Whether its creation is complete."""
+        return self.last in (READY, RECOVERED)
+
+    @property
+    def in_trash(self) -> bool:
+        """Whether it can be recovered."""
+        return self.last == REMOVED and not self.purge
+
+    def gone(self) -> str:
+        """Why the store does not exist, as the text of an error."""
+        store = f"store {self.store_id!r}"
+        if self.in_trash:
+            until = to_datetime(self.trash_until).isoformat(timespec="seconds")
+            text = f"{store} was removed; its data is in the trash until {until}"
+            return text + advice(" (recover_store)", "recover_store")
+        if self.last == CREATE_FAILED:
+            return f"{store} could not be created: " + named(RECORDED, self.reason)
+        if self.last == LEFT:
+            new_id = private(f"as {self.reason!r}", "under another id", store=self.reason)
+            return f"{store} was removed, and recovered " + new_id
+        create = advice(": create_store() creates a new one", "recreate_store")
+        if self.kept_by_cluster:
+            return f"{store} was removed permanently, but may not be erased from all nodes" + create
+        return f"{store} was removed and erased" + create
+
+
+class Template(msgspec.Struct, frozen=True):
+    """Settings that stores share. A removed template still applies to the stores that have it."""
+
+    name: str
+    version: int
+    revision: int
+    settings: dict[str, Any]
+    removed: bool
+
+
+R = TypeVar("R", Template, TokenRecord, NodeRecord)
+
+
+def store_stream(store_id: str) -> str:
+    """The stream in `$system` of the stores with an id."""
+    return PREFIX + store_id
+
+
+def template_stream(name: str) -> str:
+    """The stream of a template in `$system`."""
+    return TEMPLATE_PREFIX + name
+
+
+def with_texts(data: dict[str, Any]) -> list[dict[str, Any]]:
+    """The settings in an event's data that have a description or tags."""
+    holders: list[dict[str, Any]] = [data, data.get("record") or {}]
+    candidates: list[dict[str, Any]] = [holder.get("settings") or {} for holder in holders]
+    return [
+        settings for settings in candidates if any(settings.get(name) for name in TEXT_SETTINGS)
+    ]
+
+
+class Fold:
+    """The records that result from a sequence of events."""
+
+    def __init__(self) -> None:
+        self.records: dict[str, Record] = {}
+        """By id: the existing store, else the last one that existed."""
+        self.trash: dict[int, Record] = {}
+        """By incarnation: stores in the trash that are older than the record of their id."""
+        self.erased: set[int] = set()
+        self.purged: set[int] = set()
+        """The erased incarnations for which a caller gave `purge=True`. The others expired."""
+        self.departed: set[tuple[str, int]] = set()
+        """Id and incarnation of each store that was erased, or recovered under another id."""
+        self.templates: dict[str, Template] = {}
+        self.tokens: dict[str, TokenRecord] = {}
+        self.logouts = Logouts()
+        self.guarded = False
+        """True if the database has ever had an access token."""
+        self.nodes: dict[str, NodeRecord] = {}
+        self.zones: dict[str, ZoneRecord] = {}
+        self.texts: dict[int, int] = {}
+        """Events with a description or tags: their position, and the store's incarnation."""
+        self.described: set[int] = set()
+        """The incarnations that have had a description or tags."""
+        self.last_text_erasure = 0
+        """The position of the last StoreErased of an incarnation in `described`."""
+        self.existing = 0
+        self.streamless: set[int] = set()
+        """The incarnations of a cluster that were created without a stream for their log."""
+        self.ids: dict[int, str] = {}
+        """The newest id of each incarnation."""
+        self.changes: dict[str, int] = {}
+        """By id, in ascending order: the position at which its record or placement last changed."""
+        self._rules: PlacementRules | None = None
+        self._raft_groups: dict[int, str] = {}
+        """By incarnation. It is updated in place, so a new store does not rebuild the rules."""
+
+    def add(self, event: RecordedEvent) -> None:
+        """Apply an event of `$system`."""
+        self._add(event)
+        for store_id in self._affected_ids(event):
+            self.changes.pop(store_id, None)
+            self.changes[store_id] = event.position
+            record = self.records[store_id]
+            if event.type not in (CREATED, READY) or self._setting(record, "replicas"):
+                self._rules = None
+            if record.exists:
+                self._note_raft_group(record)
+        if event.stream.startswith((TEMPLATE_PREFIX, NODE_PREFIX, ZONE_PREFIX)):
+            self._rules = None
+
+    def _affected_ids(self, event: RecordedEvent) -> Iterable[str]:
+        """The ids of the stores that an event may have changed or moved."""
+        if event.stream.startswith(PREFIX):
+            return self.records.keys() & {event.stream.removeprefix(PREFIX)}
+        if event.stream.startswith(TEMPLATE_PREFIX):
+            name = event.stream.removeprefix(TEMPLATE_PREFIX)
+            return [id_ for id_, record in self.records.items() if record.template == name]
+        return self.records if event.stream.startswith((NODE_PREFIX, ZONE_PREFIX)) else ()
+
+    def _add(self, event: RecordedEvent) -> None:
+        if event.stream.startswith(PREFIX):
+            store_id = event.stream.removeprefix(PREFIX)
+            before = self.records.get(store_id)
+            record = self._next_record(store_id, before, event)
+            if record is not None:
+                self.records[store_id] = record
+                if record.exists:
+                    self.ids[record.incarnation] = store_id
+                self._note_texts(record, event)
+                self.existing += record.exists - (before is not None and before.exists)
+        elif event.stream.startswith(TEMPLATE_PREFIX):
+            name = event.stream.removeprefix(TEMPLATE_PREFIX)
+            self.templates[name] = _template(name, self.templates.get(name), event)
+        elif event.stream.startswith(TOKEN_PREFIX):
+            self.guarded = True
+            name = event.stream.removeprefix(TOKEN_PREFIX)
+            token = following(self.tokens.get(name), event)
+            if token is not None:
+                self.tokens[name] = token
+        elif event.stream == ACCESS_STREAM:
+            self.guarded = True
+        elif event.stream.startswith(NODE_PREFIX):
+            self.nodes[event.stream.removeprefix(NODE_PREFIX)] = following_node(event)
+        elif event.stream.startswith(ZONE_PREFIX):
+            name = event.stream.removeprefix(ZONE_PREFIX)
+            self.zones[name] = ZoneRecord(event.version, event.json()["zone"])
+        elif event.stream.startswith(SESSION_PREFIX):
+            data = event.json()
+            name = event.stream.removeprefix(SESSION_PREFIX)
+            self.logouts.add(name, data["id"], data["until"], to_us(event.created))
+
+    def _note_texts(self, record: Record, event: RecordedEvent) -> None:
+        if any(name in event.data for name in _QUOTED) and with_texts(event.json()):
+            self.texts[event.position] = record.incarnation
+        if event.position in self.texts or event.data.endswith(b" "):  # redaction pads with spaces
+            self.described.add(record.incarnation)
+
+    def placement(self) -> PlacementRules:
+        """The rules that place the stores of a cluster on its nodes."""
+        self._rules = self._rules or self._placement()
+        return self._rules
+
+    def _placement(self) -> PlacementRules:
+        records = (*self.records.values(), *self.trash.values())
+        having_logs = [record for record in records if record.exists or record.in_trash]
+        return PlacementRules(
+            frozenset([name for name, node in self.nodes.items() if node.drained]),
+            {
+                name: zone_record.zone
+                for name, zone_record in self.zones.items()
+                if zone_record.zone
+            },
+            {
+                record.incarnation: count
+                for record in having_logs
+                if (count := self._setting(record, "replicas"))
+            },
+            self._raft_groups,
+        )
+
+    def _note_raft_group(self, record: Record) -> None:
+        if raft_group := self._setting(record, "raft_group"):
+            self._raft_groups[record.incarnation] = raft_group
+        else:
+            self._raft_groups.pop(record.incarnation, None)
+
+    def _setting(self, record: Record, name: str) -> Any:
+        """A setting of a store, from the highest layer that has it; None if no layer has it."""
+        template = self.templates.get(record.template or "")
+        layers = record.settings, template.settings if template else {}, record.server
+        return next((layer[name] for layer in layers if name in layer), None)
+
+    def _next_record(
+        self, store_id: str, record: Record | None, event: RecordedEvent
+    ) -> Record | None:
+        data = event.json()
+        if event.type == CREATED or (event.type == RECOVERED and "record" in data):
+            if record is not None and record.in_trash:
+                self.trash[record.incarnation] = record
+            if data.get("streamless"):
+                self.streamless.add(event.position)
+            return _first_record(store_id, event, data)
+        if record is None:
+            return None
+        if event.type in (RECOVERED, ERASED):
+            return self._leave_trash(record, event, data)
+        return msgspec.structs.replace(record, **_changes(record, event, data))
+
+    def _leave_trash(self, record: Record, event: RecordedEvent, data: Any) -> Record:
+        """Apply StoreRecovered or StoreErased, which may concern an older incarnation of the id."""
+        incarnation = data["incarnation"]
+        change: dict[str, Any] = {"last": event.type}
+        if event.type == ERASED:
+            change["kept_by_cluster"] = data.get("kept_by_cluster", False)
+            self.erased.add(incarnation)
+            if incarnation in self.described:
+                self.last_text_erasure = event.position
+            # Earlier releases record a purge only in StoreRemoved.
+            if data.get("purged") or (record.purge and record.incarnation == incarnation):
+                self.purged.add(incarnation)
+            self.departed.add((record.store_id, incarnation))
+        elif "as" in data:
+            self.departed.add((record.store_id, incarnation))
+            change = {"last": LEFT, "reason": data["as"]}
+        else:
+            change["revision"] = change["recovered"] = event.position
+        if incarnation == record.incarnation:
+            return msgspec.structs.replace(record, version=event.version, **change)
+        older = self.trash.pop(incarnation, None)
+        if event.type == RECOVERED and "as" not in data and older is not None:
+            if record.in_trash:
+                self.trash[record.incarnation] = record
+            return msgspec.structs.replace(older, version=event.version, **change)
+        return msgspec.structs.replace(record, version=event.version)
+
+
+def _first_record(store_id: str, event: RecordedEvent, data: Any) -> Record:
+    """The record of a store that is new under its id."""
+    created = event.type == CREATED
+    fields = data if created else data["record"]
+    return Record(
+        store_id=store_id,
+        incarnation=event.position if created else data["incarnation"],
+        version=event.version,
+        last=event.type,
+        created=event._created if created else fields["created"],  # pyright: ignore[reportPrivateUsage]
+        settings=fields["settings"],
+        server=fields["server"],
+        template=fields.get("template"),
+        draft=fields.get("draft", ""),
+        begins=Control(*fields["begins"]) if "begins" in fields else None,
+        machine=fields.get("machine"),
+        revision=1 if created else event.position,
+        frozen=fields.get("frozen", False),
+        encrypted=fields.get("encrypted", False),
+        recovered=0 if created else event.position,
+        trashed_as=data.get("from", ""),
+    )
+
+
+def _changes(record: Record, event: RecordedEvent, data: Any) -> dict[str, Any]:
+    kind = event.type
+    if kind == UPDATED:
+        merged: dict[str, Any] = record.settings | data["settings"]
+        settings = {name: value for name, value in merged.items() if value is not None}
+        changes = {"version": event.version, "revision": event.position, "settings": settings}
+        return changes | {"template": data["template"]} if "template" in data else changes
+    if kind in (FROZEN, THAWED):
+        frozen = kind == FROZEN
+        return {"version": event.version, "revision": event.position, "frozen": frozen}
+    if kind == REKEYED:
+        return {"version": event.version, "encrypted": True}
+    changes: dict[str, Any] = {"version": event.version, "last": kind}
+    if kind == CREATE_FAILED:
+        changes["reason"] = data["reason"]
+    elif kind == REMOVED:
+        changes["removed"] = event._created  # pyright: ignore[reportPrivateUsage]
+        changes["removal"] = event.position
+        changes["trash_until"] = data["trash_until"]
+        changes["purge"] = data["purge"]
+        changes["trashed_as"] = ""
+    return changes
+
+
+def _template(name: str, previous: Template | None, event: RecordedEvent) -> Template:
+    if event.type == TEMPLATE_REMOVED and previous is not None:
+        return msgspec.structs.replace(previous, version=event.version, removed=True)
+    return Template(name, event.version, event.position, event.json()["settings"], removed=False)
+
+
+def missing(store_id: str, record: Record | None) -> StoreNotFound:
+    """The error for a store that does not exist."""
+    if record is not None:
+        return StoreNotFound(record.gone())
+    create = f": create_store({store_id!r}) creates it, list_stores() shows the existing stores"
+    return StoreNotFound(f"there is no store {store_id!r}" + advice(create, "create_store"))
+
+
+def append_to_catalog(
+    system: StoreRuntime, stream: str, version: int, kind: str, data: dict[str, Any]
+) -> int:
+    """Append an event to a stream of `$system` after `version`; returns its position.
+
+    Raises WrongExpectedVersion (another process was faster).
+    """
+    return append_together(system, [(stream, version, kind, data)])
+
+
+def append_change(
+    system: StoreRuntime,
+    stream: str,
+    read: Callable[[], R | None],
+    change: Callable[[R | None], tuple[str, dict[str, Any]] | None],
+) -> str:
+    """Append the event that `change` returns for a record; return its type, or "" if none.
+
+    If another process was faster, the record is read again.
+    """
+    while event := change(record := read()):
+        with suppress(WrongExpectedVersion):
+            append_to_catalog(system, stream, -1 if record is None else record.version, *event)
+            return event[0]
+    return ""
+
+
+def append_together(
+    system: StoreRuntime,
+    changes: Sequence[Change],
+    condition: Condition | None = None,
+) -> int:
+    """Append events to one stream or several, all or nothing.
+
+    Returns the position of the last event of the first stream. Raises WrongExpectedVersion.
+    """
+    streams: dict[str, list[Change]] = {}
+    for change in changes:
+        streams.setdefault(change[0], []).append(change)
+    parts = [
+        stream_append(stream, group[0][1], new_events([_event(change) for change in group]))
+        for stream, group in streams.items()
+    ]
+    command = append_events(uuid7_bytes(), parts, condition, many=len(parts) > 1)
+    try:
+        with readable(), first_event.appending():
+            outcome = system.submit(command, 15.0)
+    except OutcomeUnknown as error:  # callers have no command id to repeat the append with
+        raise OutcomeUnknown(
+            f"it is unknown whether the catalog recorded {changes[0][2]} of {changes[0][0]!r}"
+            + advice(
+                ": repair the disk, check with list_stores() or audit(), and call again if it did "
+                "not",
+                "check_outcome",
+            ),
+            command_id=error.command_id,
+        ) from error
+    return outcome.results[0][3] if isinstance(outcome, Appended) else 0
+
+
+@contextmanager
+def readable() -> Generator[None]:
+    """Replace the advice in an error about a damaged catalog, which differs from a store's."""
+    try:
+        yield
+    except Corrupt as error:
+        what, _ = message_of(error).split_advice()
+        raise Corrupt(f"the catalog is damaged ({what})" + advice(f": {REBUILD}")) from error
+
+
+def _event(change: Change) -> NewEvent:
+    return NewEvent(change[2], change[3], metadata=actor())
+
+
+class Catalog:
+    """The state of `$system`, brought up to date at each call.
+
+    `place_by` receives the placement rules before any caller sees the records they apply to.
+    """
+
+    def __init__(
+        self, system: StoreRuntime, place_by: Callable[[PlacementRules], None] | None = None
+    ) -> None:
+        self._system = system
+        self._place_by = place_by
+        self._mutex = new_lock()
+        self._fold = Fold()
+        self._seen = 0
+        self.streamless: Collection[int] = self._fold.streamless
+        """See `Fold`. It is complete for every record that was returned."""
+        self.logouts = self._fold.logouts
+        """The console's ended sessions, as far as the catalog was read."""
+
+    def records(self) -> dict[str, Record]:
+        """All records by store id, including everything committed before this call."""
+        return self._read(lambda fold: dict(fold.records))
+
+    def get(self, store_id: str) -> Record | None:
+        """The record of a store id; None if there never was one."""
+        return self._read(lambda fold: fold.records.get(store_id))
+
+    def changed_after(self, position: int) -> tuple[list[Record], int]:
+        """The stores that may have changed or moved after a position, and the newest position."""
+        with self._mutex:
+            self._update()
+            changes = self._fold.changes
+            ids = takewhile(lambda id_: changes[id_] > position, reversed(changes))
+            return [self._fold.records[id_] for id_ in ids][::-1], self._seen
+
+    def id_of(self, incarnation: int) -> str:
+        """The newest id of an incarnation, as far as the catalog was read; "" if it is unknown."""
+        return self._fold.ids.get(incarnation, "")
+
+    def former_ids(self, record: Record) -> list[str]:
+        """The ids that a store has lost, through a recovery under another id or an erasure."""
+        with self._mutex:
+            self._update()
+            ids = {
+                id_ for id_, incarnation in self._fold.departed if incarnation == record.incarnation
+            }
+        if record.trashed_as:  # a rebuilt catalog has only this
+            ids.add(record.trashed_as)
+        return sorted(ids)
+
+    def is_ready(self, incarnation: int) -> bool:
+        """Whether an incarnation is a running store, as far as the catalog was read."""
+        record = self._fold.records.get(self.id_of(incarnation))
+        return record is not None and record.ready and record.incarnation == incarnation
+
+    def current(self, record: Record) -> tuple[Record, Template | None]:
+        """The newest record of a store and its template, read atomically."""
+        with self._mutex:
+            self._update()
+            latest = self._fold.records.get(record.store_id, record)
+            if latest.incarnation != record.incarnation:
+                latest = record
+            return latest, self._fold.templates.get(latest.template or "")
+
+    def trash(self, store_id: str | None = None) -> list[Record]:
+        """The stores that can be recovered, of one id or of all, the oldest removal first.
+
+        Each record has the present version of its id's stream.
+        """
+        with self._mutex:
+            self._update()
+            records = self._fold.records
+            ids = records if store_id is None else [store_id] if store_id in records else []
+            trashed = [records[id_] for id_ in ids if records[id_].in_trash]
+            trashed += [
+                msgspec.structs.replace(older, version=records[older.store_id].version)
+                for older in self._fold.trash.values()
+                if store_id in (None, older.store_id)
+            ]
+        return sorted(trashed, key=lambda record: record.removal)
+
+    def erased(self, incarnation: int) -> bool:
+        """Whether an incarnation was erased."""
+        return self._read(lambda fold: incarnation in fold.erased)
+
+    def erased_among(self, incarnations: Iterable[int]) -> list[int]:
+        """Select the incarnations that were erased, with one read of the catalog."""
+        return self._read(lambda fold: [number for number in incarnations if number in fold.erased])
+
+    def purged_by_id(self) -> dict[str, tuple[int, ...]]:
+        """The incarnations that were erased on request, under each id that they have had."""
+        purged: dict[str, tuple[int, ...]] = {}
+        with self._mutex:
+            self._update()
+            for store_id, incarnation in sorted(self._fold.departed):
+                if incarnation in self._fold.purged:
+                    purged[store_id] = (*purged.get(store_id, ()), incarnation)
+        return purged
+
+    def erased_under(self, store_id: str) -> dict[int, bool]:
+        """The erased incarnations that have had an id, and whether each had descriptive texts."""
+        return self._read(
+            lambda fold: {
+                incarnation: incarnation in fold.described
+                for id_, incarnation in fold.departed
+                if id_ == store_id and incarnation in fold.erased
+            }
+        )
+
+    def last_text_erasure(self) -> int:
+        """The position at which a store with a description or tags was last erased; 0: never."""
+        return self._read(lambda fold: fold.last_text_erasure)
+
+    def texts_of_erased(self) -> list[RecordedEvent]:
+        """Events that may have descriptions or tags of erased stores."""
+        with self._mutex:
+            self._update()
+            fold = self._fold
+            positions = [
+                position
+                for position, incarnation in fold.texts.items()
+                if incarnation in fold.erased
+            ]
+        if not positions:
+            return []
+        return self._system.ask(partial(events_at, source=self._system, positions=positions))
+
+    def mark_redacted(self, positions: Iterable[int]) -> None:
+        """Mark events as redacted."""
+        with self._mutex:
+            for position in positions:
+                self._fold.texts.pop(position, None)
+
+    def template(self, name: str) -> Template | None:
+        """A template, removed or not; None if there never was one."""
+        return self._read(lambda fold: fold.templates.get(name))
+
+    def templates(self) -> list[Template]:
+        """The existing templates."""
+        return self._read(
+            lambda fold: [template for template in fold.templates.values() if not template.removed]
+        )
+
+    def token(self, name: str) -> TokenRecord | None:
+        """An access token, removed or not; None if there never was one."""
+        return self._read(lambda fold: fold.tokens.get(name))
+
+    def tokens(self) -> list[TokenRecord]:
+        """The existing access tokens."""
+        return self._read(
+            lambda fold: [token for token in fold.tokens.values() if not token.removed]
+        )
+
+    def is_guarded(self) -> bool:
+        """True if the database has ever had an access token."""
+        return self._read(lambda fold: fold.guarded)
+
+    def nodes(self) -> dict[str, NodeRecord]:
+        """The nodes of a cluster that are or were drained."""
+        return self._read(lambda fold: dict(fold.nodes))
+
+    def zone(self, name: str) -> ZoneRecord:
+        """The zone of a node of a cluster."""
+        return self._read(lambda fold: fold.zones.get(name, ZoneRecord()))
+
+    def placement(self) -> PlacementRules:
+        """The rules that place the stores of a cluster on its nodes."""
+        return self._read(lambda fold: fold.placement())
+
+    def count(self) -> tuple[int, int]:
+        """The number of stores, and the position in `$system` that it is valid for."""
+        return self._read(lambda fold: (fold.existing, self._seen))
+
+    def _read(self, query: Callable[[Fold], T]) -> T:
+        """Run a query on the newest state."""
+        with self._mutex:
+            self._update()
+            return query(self._fold)
+
+    def _update(self) -> None:
+        # In a cluster no other process writes, so the read can be skipped. That matters because
+        # each change of a period queries the catalog several times.
+        more = self._place_by is None or not self._system.applier.ends_at(self._seen)
+        while more:
+            with readable():
+                events = self._system.ask(self._read_next_page)
+            for event in events:
+                self._fold.add(event)
+                self._seen = event.position
+            if events and self._place_by is not None:
+                self._place_by(self._fold.placement())
+            more = len(events) == _PAGE
+
+    def _read_next_page(self, reader: Reader) -> list[RecordedEvent]:
+        """Read the next events of `$system`. This costs one statement if there are none."""
+        rows = reader.all("all_forwards", self._seen, POSITION_MAX, _PAGE)
+        return build(reader, self._system, rows) if rows else []

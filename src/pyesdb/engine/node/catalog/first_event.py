@@ -1,0 +1,55 @@
+"""A check before the first event that a request of a client appends to the catalog.
+
+A catalog change is retried if it loses a race. The winner may be the same request, which its client
+has sent to a second node. Every append expects a version that was read before this check, so the
+other node's event is either seen by the check, or fails the append.
+"""
+
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from contextvars import ContextVar
+
+from pyesdb.engine.node.catalog.actor import set_to, without_request
+from pyesdb.model.errors import ConflictError, NotFound, RequestError
+
+_check: ContextVar[Callable[[], None] | None] = ContextVar("pyesdb_first_event", default=None)
+
+
+@contextmanager
+def checked_by(check: Callable[[], None]) -> Generator[None]:
+    """Call `check` before each attempt of this block to append, until one has succeeded.
+
+    Until then it is also called for a refusal, whose reason may be the other node's event.
+    """
+    with set_to(_check, check):
+        try:
+            yield
+        except (ConflictError, NotFound, RequestError):
+            if _check.get() is not None:
+                check()
+            raise
+
+
+def is_pending() -> bool:
+    """True inside `checked_by` until an append has succeeded."""
+    return _check.get() is not None
+
+
+@contextmanager
+def apart() -> Generator[None]:
+    """Wrap appends that complete earlier changes, which any call may do as a side effect.
+
+    These events do not carry the request's id, because they do not prove that it was executed.
+    """
+    with set_to(_check, None), without_request():
+        yield
+
+
+@contextmanager
+def appending() -> Generator[None]:
+    """Wrap an append to the catalog, and run the pending check first."""
+    check = _check.get()
+    if check is not None:
+        check()
+    yield
+    _check.set(None)

@@ -1,0 +1,37 @@
+"""Keeps the incarnations of different databases apart.
+
+An incarnation is a position in the catalog, and cursors and tokens name their history by it alone.
+So the positions of every new catalog begin at a random number.
+"""
+
+from secrets import randbelow
+
+from pyesdb.engine.node.catalog import first_event
+from pyesdb.engine.node.catalog.catalog import Catalog, append_to_catalog
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model.versions import ANY
+
+LIMIT = 2**53
+"""Incarnations appear in JSON, and many parsers round larger integers."""
+_GAP = 1_000_000
+"""The minimum distance from a known position, because a damaged catalog may have had later ones."""
+_SHARE = 16
+"""A catalog begins in the first sixteenth of the free range, which leaves room for rebuilds."""
+_NEAR = 4
+"""More than the number of events that a restore appends up to its StoreCreated."""
+_SKIPPED_STREAM, _SKIPPED = "$catalog-positions", "PositionSkipped"
+
+
+def random_beginning(after: int = 0) -> int:
+    """The position after which a new catalog begins. `after`: the highest one used before."""
+    return after + _GAP + randbelow((LIMIT - after) // _SHARE)
+
+
+def avoid(catalog: Catalog, system: StoreRuntime, incarnation: int) -> None:
+    """Make sure that the next new store does not get the incarnation of a backup.
+
+    This matters for the catalogs of earlier releases, which all begin at position 1.
+    """
+    with first_event.apart():
+        while 0 < incarnation - catalog.count()[1] <= _NEAR:
+            append_to_catalog(system, _SKIPPED_STREAM, ANY, _SKIPPED, {})

@@ -1,0 +1,148 @@
+"""What all operations on the stores of a directory share: paths, catalog, keys, locks, settings.
+
+`node.node` adds how stores are opened, reconciled with the catalog, and closed.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+from weakref import WeakValueDictionary
+
+from msgspec.structs import replace
+
+from pyesdb.config import settings as table
+from pyesdb.engine.node.catalog.catalog import Catalog, Record, Template
+from pyesdb.engine.node.directory import Layout
+from pyesdb.engine.node.keyring import Keyring
+from pyesdb.engine.node.periods.periods import Periods
+from pyesdb.engine.node.replication import Replication
+from pyesdb.engine.node.upkeep.file_states import FileStates
+from pyesdb.engine.node.upkeep.open_stores import OpenStores
+from pyesdb.engine.sqlite.locks import LockFile
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.engine.store.writing.applier import Control
+from pyesdb.model.config import Origin, StoreConfig
+from pyesdb.model.errors import PyesdbError, StoreRemoved
+from pyesdb.model.mutexes import new_rlock
+from pyesdb.runtime.concurrency.periodic import PeriodicTasks
+from pyesdb.runtime.concurrency.weak import alive
+
+
+class Context(ABC):
+    """One directory in this process. `system` and `catalog` exist once `$system` is open."""
+
+    system: StoreRuntime
+    catalog: Catalog
+    duties: PeriodicTasks
+
+    def __init__(
+        self, base: Path, database: str, keys: Keyring, *, read_only: bool, exclusive: bool
+    ) -> None:
+        self.base = base
+        self.database = database
+        self.layout = Layout(base)
+        self.keys = keys
+        self.read_only = read_only
+        self.exclusive = exclusive
+        self.replication: Replication | None = None
+        """None if the stores are not replicated."""
+        self.periods: Periods | None = None
+        """Set with `replication`, once the catalog is open."""
+        self.file_states = FileStates(base)
+        self.on_missing_file: Callable[[Record], None] = lambda _: None
+        """Called for a store whose file is not here. A cluster node then fetches its replica."""
+        self.noticed: set[StoreRuntime] = set()
+        """The replicas with a new entry or an error that the reconciler has not examined yet."""
+        self.leaving: set[int] = set()
+        """The incarnations whose replicas this node may be about to delete."""
+        self.opened = OpenStores(read_only=read_only)
+        self._mutex = new_rlock()
+        self._runtimes: WeakValueDictionary[str, StoreRuntime] = WeakValueDictionary()
+        """The stores that have a handle or open files."""
+        self._lock_files: dict[str, LockFile] = {}
+
+    @abstractmethod
+    def runtime(self, store_id: str, wait_s: float | None = None) -> StoreRuntime:
+        """The running store of an id."""
+
+    @abstractmethod
+    def seal_shared(self, record: Record, deadline: float) -> None:
+        """Seal a removed store on all nodes, through its log; returns when it is sealed here."""
+
+    def running(self, store_id: str) -> StoreRuntime | None:
+        """The store of an id that has a handle or open files, if it has not ended."""
+        runtime = self._runtimes.get(store_id)
+        return runtime if runtime is not None and runtime.ended is None else None
+
+    def runtimes(self) -> list[StoreRuntime]:
+        """The stores that have a handle or open files, without `$system`."""
+        with self._mutex:
+            return alive(self._runtimes)
+
+    def close_removed(self, record: Record, error: PyesdbError | None = None) -> None:
+        """Close the files of a store that is being removed, or for another reason (`error`).
+
+        A newer store may have its id already, and stays open.
+        """
+        store_id = record.store_id
+        with self._mutex:
+            runtime = self._runtimes.get(store_id)
+            if runtime is None or runtime.incarnation != record.incarnation:
+                return
+            del self._runtimes[store_id]
+        runtime.close(error or StoreRemoved(f"store {store_id!r} was removed"))
+        self.opened.discard(runtime)
+
+    def lock_file(self, store_id: str) -> LockFile:
+        """The lock file of a store: one object per path and process."""
+        with self._mutex:
+            if store_id not in self._lock_files:
+                self._lock_files[store_id] = LockFile(self.layout.lock(store_id))
+            return self._lock_files[store_id]
+
+    def config_of(self, record: Record) -> StoreConfig:
+        """The effective settings of a store."""
+        return self._merge_layers(
+            record, self.catalog.template(record.template) if record.template else None
+        )
+
+    def wanted(self, record: Record) -> tuple[StoreConfig, Control]:
+        """Return a store's settings, and the settings and freeze state that its log must record.
+
+        Both are read at one moment, so a revision never carries older settings. A change of the
+        store's template counts as a change of the store.
+        """
+        record, template = self.catalog.current(record)
+        config = self._merge_layers(record, template)
+        revision = max(record.revision, template.revision if template else 0)
+        return config, Control(revision, table.for_machine(config), record.frozen)
+
+    def begins(self, store_id: str, data: dict[str, Any]) -> Control:
+        """The settings and the freeze that the file of a new store begins with.
+
+        `data` is the data of its StoreCreated, so every node creates the same file. Limits that are
+        not set are omitted.
+        """
+        template = self.catalog.template(data["template"]) if "template" in data else None
+        inherited = template.settings if template else {}
+        config = table.effective(self.base, store_id, data["server"], inherited, data["settings"])
+        revision = template.revision if template else 1
+        limits = {
+            key: value for key, value in table.for_machine(config).items() if value is not None
+        }
+        return Control(revision, limits, data.get("frozen", False))
+
+    def _merge_layers(self, record: Record, template: Template | None) -> StoreConfig:
+        settings = template.settings if template else {}
+        server = record.server
+        if self.periods and self.periods.raft_group != "auto":
+            server = server | {"raft_group": self.periods.raft_group}
+        layers = [server, settings, record.settings]
+        replicas = self.replication.default_replicas if self.replication else 1
+        config = table.effective(self.base, record.store_id, *layers, replicas=replicas)
+        if self.replication is None or config.durability == "fsync":
+            return config
+        # "os" came from a backup or a directory, but a replicated log is always synced.
+        origins: dict[str, Origin] = {**config.origins, "durability": "default"}
+        return replace(config, durability="fsync", origins=origins)

@@ -1,0 +1,316 @@
+"""The directory of a database: its layout, its marker file and its lock.
+
+pyesdb.json          marker: format and the database's id
+locks/<id>.lock      one per store, never moved; locks/$database.lock for the directory
+stores/<id>/store.db one directory per store
+trash/<id>.<incarnation>/
+drafts/<name>/       stores that are being restored or copied (node.recovery.drafts)
+swap/<id>.new, .old  stores whose key is being changed (sqlite.replace_directory)
+"""
+
+import errno
+import os
+import socket
+import time
+from functools import lru_cache
+from pathlib import Path
+from uuid import uuid4
+
+import msgspec
+
+from pyesdb.engine.node.strict_path import StrictPath
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.advice import NODE_FILE
+from pyesdb.engine.sqlite.errors import translate, typed_errors
+from pyesdb.engine.sqlite.flushing import write_synced
+from pyesdb.engine.sqlite.locks import LockFile, command_of
+from pyesdb.model.error_text import UPGRADE, advice
+from pyesdb.model.errors import (
+    AccessDenied,
+    Corrupt,
+    DatabaseLocked,
+    DatabaseNotFound,
+    InvalidTarget,
+    NewerFormat,
+    NotADatabase,
+)
+from pyesdb.model.system_entries import is_system_entry
+
+FORMAT = 4
+"""The format of a directory. The machine version of its stores is at most this number."""
+CLUSTERED = 102
+"""The format of the directory of a cluster's node. Programs that open directories, also older ones,
+refuse it: their writes would bypass the replicated logs.
+
+It does not change with `FORMAT`, so that a node can return to the previous release. After `pyesdb
+cluster upgrade`, the catalog's machine version keeps that release out."""
+CLUSTER_FILES = NODE_FILE, "log"
+"""What a cluster keeps in the directory of its node, besides the stores."""
+REBUILD = (
+    "close the database in all processes, then rebuild the catalog from the stores in the "
+    "directory (`pyesdb doctor --rebuild-catalog`)"
+)
+"""What to do when the catalog is lost or damaged."""
+MARKER = "pyesdb.json"
+PATIENCE_S = 15.0
+"""How long an open waits for a process that upgrades the directory."""
+POLL_S = 0.005
+
+
+class Marker(msgspec.Struct):
+    """The content of pyesdb.json."""
+
+    format: int
+    database: str
+
+
+class Holder(msgspec.Struct):
+    """The process that holds a database exclusively."""
+
+    pid: int
+    host: str
+    command: str
+    upgrading: bool = False
+    """True if it holds the lock only for an upgrade, and shares it afterwards."""
+
+
+def this_process(*, upgrading: bool = False) -> Holder:
+    """Describe this process for other processes that find the database locked."""
+    pid = os.getpid()
+    return Holder(pid, socket.gethostname(), command_of(pid), upgrading)
+
+
+class Layout:
+    """Paths of one database directory."""
+
+    def __init__(self, base: Path) -> None:
+        self.base = base = StrictPath(base)
+        self.stores = base / "stores"
+        self.locks = base / "locks"
+        self.trash = base / "trash"
+        self.drafts = base / "drafts"
+        self.swap = base / "swap"
+
+    def folder(self, store_id: str) -> Path:
+        """The directory of a store."""
+        return _child_path(self.stores, store_id)
+
+    def file(self, store_id: str) -> Path:
+        """The file of a store."""
+        return _child_path(self.folder(store_id), "store.db")
+
+    def lock(self, name: str) -> Path:
+        """The lock file of a store, or of "$database"."""
+        return self.locks / f"{name}.lock"
+
+    def draft(self, name: str) -> Path:
+        """The directory in which a store with initial content is built."""
+        return self.drafts / name
+
+    def trashed(self, store_id: str, incarnation: int) -> Path:
+        """The directory of a removed store in the trash."""
+        return self.trash / f"{store_id}.{incarnation}"
+
+
+@lru_cache(maxsize=1024)  # building a path takes longer than looking it up
+def _child_path(folder: Path, name: str) -> Path:
+    return folder / name
+
+
+def prepare(base: Path, *, create: bool, clustered: bool = False) -> Marker:
+    """Read the marker of a database; create the database if it is missing and `create` is set.
+
+    `clustered`: for the node of a cluster, which is the only one that may use its directory.
+    """
+    try:
+        marker = known(base)
+        if marker is None:
+            if not create:
+                raise DatabaseNotFound(
+                    f"there is no pyesdb database in {base}"
+                    + advice(": check the path, or open with create=True", "create_database")
+                )
+            marker = _create_database(base, Marker(FORMAT, str(uuid4())))
+    except PermissionError as error:
+        raise AccessDenied(
+            f"{base} cannot be used: {error}" + advice("; check its owner and mode")
+        ) from error
+    except (NotADirectoryError, FileExistsError) as error:
+        raise InvalidTarget(f"{base} is not a directory. Specify a directory") from error
+    except OSError as error:
+        if error.errno == errno.ENAMETOOLONG:
+            raise InvalidTarget(f"the path {str(base)!r:.80}... is too long: shorten it") from None
+        raise translate(error, base) from error
+    if marker.format == CLUSTERED and not clustered:
+        raise AccessDenied(
+            f"{base} belongs to a node of a cluster ({MARKER}): use its server, pyesdb://HOST, and "
+            "`pyesdb store backup` for a copy that can be restored anywhere"
+        )
+    return marker
+
+
+def join(base: Path, database: str) -> None:
+    """Create the directory of a cluster node, with the cluster's database id.
+
+    Raises InvalidTarget if another database is there.
+    """
+    marker = known(base) or _create_database(base, Marker(CLUSTERED, database))
+    if marker != Marker(CLUSTERED, database):
+        raise InvalidTarget(
+            f"{base} holds a database that does not belong to this cluster. Start a new node with "
+            "an empty directory"
+        )
+
+
+def format_of(base: Path) -> int:
+    """The format of an existing database."""
+    marker = known(base)
+    return FORMAT if marker is None else marker.format
+
+
+def set_format(base: Path, database: str, form: int = FORMAT) -> None:
+    """Durably replace the marker with one of the current format, or of `CLUSTERED`."""
+    draft = base / ".pyesdb.upgrade"
+    write_synced(draft, msgspec.json.encode(Marker(form, database)), os.O_TRUNC)
+    os.replace(draft, base / MARKER)
+    files.sync(base)
+
+
+def known(base: Path) -> Marker | None:
+    """The marker of an existing database."""
+    base = StrictPath(base)
+    if base.exists() and not base.is_dir():
+        raise InvalidTarget(f"{base} is a file. Specify a directory")
+    content = _marker_bytes(base)
+    if content is None:
+        if not base.exists() or all(map(_may_precede_marker, os.listdir(base))):
+            return None
+        content = _marker_bytes(base)  # another process may have created the database meanwhile
+    if content is None:
+        raise NotADatabase(
+            f"{base} holds other files and no pyesdb database"
+            + advice(": choose an empty directory")
+        )
+    try:
+        marker = msgspec.json.decode(content, type=Marker)
+    except msgspec.MsgspecError as error:
+        raise Corrupt(
+            f"{base / MARKER} is damaged ({error})" + advice(": restore it from a backup")
+        ) from error
+    if marker.format > FORMAT and marker.format != CLUSTERED:
+        raise NewerFormat(
+            f"{base} has format {marker.format} ({MARKER}), but this pyesdb supports format "
+            f"{FORMAT}" + UPGRADE
+        )
+    return marker
+
+
+def _may_precede_marker(name: str) -> bool:
+    """Whether a file may be in the directory of a database before its marker is."""
+    return name.startswith(".pyesdb") or name in CLUSTER_FILES or is_system_entry(name)
+
+
+def _marker_bytes(base: Path) -> bytes | None:
+    try:
+        return (base / MARKER).read_bytes()
+    except FileNotFoundError:
+        return None
+
+
+def is_database(base: Path) -> bool:
+    """Whether the directory has the marker of a database, even if nothing else is left of it."""
+    return os.path.exists(base / MARKER)  # also False without permission: `prepare` reports that
+
+
+def _make_directory(base: Path) -> None:
+    """Create a directory and its missing parents, and make each of them durable."""
+    missing = [base]
+    while not missing[-1].parent.exists():
+        missing.append(missing[-1].parent)
+    base.parent.mkdir(parents=True, exist_ok=True)
+    base.mkdir(exist_ok=True, mode=0o700)
+    for folder in reversed(missing):
+        files.sync(folder.parent)
+
+
+def _create_database(base: Path, marker: Marker) -> Marker:
+    _make_directory(base)
+    draft = base / f".pyesdb.{os.getpid()}.{uuid4().hex}"
+    write_synced(draft, msgspec.json.encode(marker))
+    try:
+        os.link(draft, base / MARKER)  # the first of several processes wins
+    except FileExistsError:
+        pass
+    finally:
+        draft.unlink()
+    files.sync(base)
+    stored_marker = known(base)
+    return marker if stored_marker is None else stored_marker
+
+
+def make_folders(layout: Layout) -> None:
+    """Create the subdirectories of a database."""
+    with typed_errors(layout.base):
+        for folder in (layout.locks, layout.stores, layout.trash, layout.drafts):
+            if not folder.exists():
+                folder.mkdir(mode=0o700, exist_ok=True)
+                files.sync(layout.base)
+
+
+def lock_database(layout: Layout, *, exclusive: bool, writable: bool) -> LockFile | None:
+    """Lock the database, shared or exclusively; raises DatabaseLocked, which names the holder."""
+    path = layout.lock("$database")
+    if not writable and not path.exists():
+        return None
+    with typed_errors(path):
+        lock = LockFile(path, writable=writable)
+
+        def try_lock() -> bool:
+            return lock.try_acquire(lock) if exclusive else lock.try_shared()
+
+        if try_lock() or (wait_for_upgrade(lock) and try_lock()):
+            if exclusive:
+                lock.write(msgspec.json.encode(this_process()))
+            return lock
+        error = locked_by(layout.base, lock)
+        lock.close()
+    raise error
+
+
+def wait_for_upgrade(lock: LockFile) -> bool:
+    """Wait while another process upgrades the directory, which takes less than a second.
+
+    Returns False if the lock is held for longer than that: by an open with exclusive=True.
+    """
+    deadline = time.monotonic() + PATIENCE_S
+    while (pid := lock.exclusive_holder()) is not None:
+        try:
+            holder = msgspec.json.decode(lock.read(), type=Holder)
+        except (msgspec.MsgspecError, UnicodeDecodeError):
+            holder = None
+        # a process that has just taken the lock has not written its name yet
+        is_named = holder is not None and pid in (0, holder.pid)
+        if (is_named and holder and not holder.upgrading) or time.monotonic() >= deadline:
+            return False
+        time.sleep(POLL_S)
+    return True
+
+
+def locked_by(base: Path, lock: LockFile) -> DatabaseLocked:
+    """The error that names the process that holds the database."""
+    pid = lock.holder() if lock.writable else None
+    holder = Holder(pid or 0, socket.gethostname(), command_of(pid) if pid else "unknown")
+    try:
+        recorded_holder = msgspec.json.decode(lock.read(), type=Holder)
+        if pid in (None, recorded_holder.pid):
+            holder = recorded_holder
+    except (msgspec.MsgspecError, UnicodeDecodeError):
+        pass
+    return DatabaseLocked(
+        f"{base} is in use by process {holder.pid} on {holder.host} ({holder.command}), and one of "
+        "the two processes needs exclusive access: stop it, or open without exclusive=True in both "
+        "processes",
+        pid=holder.pid,
+        host=holder.host,
+        command=holder.command,
+    )

@@ -1,0 +1,210 @@
+"""Statistics of all stores, for monitoring.
+
+Invariants: sampling does not count as use, and leaves no store open that was closed. A store is
+read only when it has changed, so an idle store costs two calls of `stat`.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from msgspec.structs import replace
+
+from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
+from pyesdb.engine.node.lifecycle.listing import Visible, everything, status_of
+from pyesdb.engine.node.replicas.files import reading_file
+from pyesdb.engine.node.upkeep.stamps import content_stamp
+from pyesdb.engine.sqlite.files import identity_of
+from pyesdb.engine.store.reading import answers
+from pyesdb.engine.store.reading.browsing.deliveries import subscription_state
+from pyesdb.model.administration import ListFigures
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.errors import PyesdbError
+from pyesdb.model.monitoring import ListSamples, StoreSample, SubscriptionSample
+from pyesdb.model.mutexes import new_lock
+from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
+
+if TYPE_CHECKING:
+    from pyesdb.engine.node.catalog.catalog import Record
+    from pyesdb.engine.node.node import Node
+    from pyesdb.engine.store.reader import Reader
+
+BUDGET_S = 5.0
+"""Time limit of one call for reading changed stores. The rest keep their previous statistics."""
+SUBSCRIPTIONS_MAX = 100
+"""The maximum number of subscriptions that are reported for one store."""
+
+Stamp = tuple[int, ...]
+"""Size and time of the last change, of a store's file and of its log."""
+
+
+class _Known(NamedTuple):
+    sample: StoreSample
+    record: Record
+    path: str
+    seen: Stamp = ()
+    """The stamp when the status was last checked."""
+    stamp: Stamp = ()
+    """The stamp before the store was last read."""
+    applied: int = 0
+    """The last entry that this process had applied then. The files change before a commit ends."""
+    read: float = 0.0
+
+
+class Figures:
+    """Caches the most recently read statistics of a node's stores."""
+
+    def __init__(self) -> None:
+        self._mutex = new_lock()
+        """Held while all stores are sampled, so that two callers do not read the same stores."""
+        self._cache: dict[int, _Known] = {}
+        """By incarnation."""
+
+    def handlers(self) -> tuple[Handler[Any], ...]:
+        """Return the handlers of the requests for statistics."""
+        return Handler(ListFigures, self._list_figures), Handler(ListSamples, self._list_samples)
+
+    def _list_figures(self, context: RequestContext, _: ListFigures) -> list[StoreFigures]:
+        return [sample.figures for sample in self.all(context.node, context.visible)]
+
+    def _list_samples(self, context: RequestContext, request: ListSamples) -> list[StoreSample]:
+        return self.all(context.node, first_reads_s=request.first_reads_s)
+
+    def all(
+        self, node: Node, visible: Visible = everything, first_reads_s: float | None = None
+    ) -> list[StoreSample]:
+        """Sample all visible stores on this node, in order of their ids.
+
+        A caller that samples periodically passes `first_reads_s`. It limits the time for stores
+        that were never read, and lets an unchanged store keep its status without a new check.
+        """
+        node.check()
+        with self._mutex:
+            records = [r for r in node.catalog.records().values() if r.exists and _is_here(node, r)]
+            for incarnation in set(self._cache).difference([r.incarnation for r in records]):
+                del self._cache[incarnation]
+            candidates = [
+                self._cached_sample(node, record) for record in records if visible(record.store_id)
+            ]
+            deadline = time.monotonic() + BUDGET_S
+            first_reads_left_s = BUDGET_S if first_reads_s is None else first_reads_s
+            samples: list[StoreSample] = []
+            for cached in sorted(candidates, key=_read_priority):
+                started = time.monotonic()
+                may_read = started < deadline and (cached.read > 0 or first_reads_left_s > 0)
+                is_periodic = first_reads_s is not None
+                if is_periodic and _is_current(node, cached, may_read=may_read):
+                    samples.append(cached.sample)
+                    continue
+                samples.append(self._sample(node, cached, may_read=may_read))
+                if not cached.read:
+                    first_reads_left_s -= time.monotonic() - started
+            return sorted(samples, key=lambda sample: sample.figures.store_id)
+
+    def one(self, node: Node, record: Record) -> StoreSample | None:
+        """Sample one store without waiting for `all`. Returns None if this node has no replica."""
+        cached = self._cached_sample(node, record)
+        if node.replication is not None and not os.path.exists(cached.path):
+            return None
+        return self._sample(node, cached, may_read=True)
+
+    def _cached_sample(self, node: Node, record: Record) -> _Known:
+        cached = self._cache.get(record.incarnation)
+        if cached is not None and cached.record is record:
+            return cached
+        path = str(node.layout.file(record.store_id))
+        if cached is not None:
+            return cached._replace(record=record, path=path, seen=())
+        figures = StoreFigures(record.store_id, StoreStatus.STARTING)
+        return _Known(StoreSample(record.incarnation, figures), record, path)
+
+    def _sample(self, node: Node, cached: _Known, *, may_read: bool) -> StoreSample:
+        """Check the status of a store, and read the store again if it has changed."""
+        record = cached.record
+        stamp, applied = content_stamp(cached.path), _last_applied(node, record)
+        status, reason = status_of(node, record)
+        sample = cached.sample
+        has_changed = stamp != cached.stamp or applied > cached.applied
+        if has_changed and may_read and status is not StoreStatus.STARTING:
+            try:
+                sample = _peek(node, record, status)
+                cached = cached._replace(stamp=stamp, applied=applied, read=time.monotonic())
+                if status is StoreStatus.FAILED:  # reading has fetched a missing replica
+                    status, reason = status_of(node, record)
+            except PyesdbError:  # the status says why
+                status, reason = status_of(node, record)
+        size = sum(stamp[::2])
+        figures = replace(sample.figures, store_id=record.store_id, status=status, file_bytes=size)
+        sample = replace(sample, incarnation=record.incarnation, figures=figures, reason=reason)
+        if sample == cached.sample:  # callers detect a change by identity
+            sample = cached.sample
+        self._cache[record.incarnation] = cached._replace(sample=sample, seen=stamp)
+        return sample
+
+
+def _is_here(node: Node, record: Record) -> bool:
+    """Whether this directory has a store or should have it. In a cluster it may be elsewhere."""
+    is_assigned = node.replication is None or node.replication.keeps(record.incarnation)
+    return is_assigned or node.layout.folder(record.store_id).exists()
+
+
+def _read_priority(cached: _Known) -> tuple[bool, float, int]:
+    """Sort failed stores last, and otherwise by the age of their sample and their last change."""
+    return bool(cached.sample.reason), cached.read, -max(cached.seen[1::2], default=0)
+
+
+def _is_current(node: Node, cached: _Known, *, may_read: bool) -> bool:
+    """Whether a new sample of a store would show nothing new."""
+    if cached.sample.reason or content_stamp(cached.path) != cached.seen:
+        return False
+    runtime = node.running(cached.record.store_id)
+    if runtime is not None and (runtime.failure or runtime.applier.newest > cached.applied):
+        return False
+    return cached.seen == cached.stamp or not may_read
+
+
+def _last_applied(node: Node, record: Record) -> int:
+    runtime = node.running(record.store_id)
+    return 0 if runtime is None else runtime.applier.newest
+
+
+def _peek(node: Node, record: Record, status: StoreStatus) -> StoreSample:
+    """Read a store, and close it again if only this read has opened it."""
+    path = node.layout.file(record.store_id)
+    if node.replication and node.running(record.store_id) is None and path.exists():
+        # A runtime would follow the log. It is needed only to replace a faulty replica.
+        with suppress(PyesdbError), reading_file(path) as reader:
+            if identity_of(reader.connection).get("incarnation") == record.incarnation:
+                return _read(reader, record.store_id, status)
+    with node.opened.visit(record.store_id):
+        runtime = node.runtime(record.store_id, 0.0)
+        return runtime.peek(lambda reader: _read(reader, record.store_id, status), is_brief=True)
+
+
+def _read(reader: Reader, store_id: str, status: StoreStatus) -> StoreSample:
+    stats = answers.stats(reader)
+    with reader.transaction():
+        names = reader.all("subscriptions_after", "", SUBSCRIPTIONS_MAX)
+        states = [subscription_state(reader, name) for name, _ in names]
+        last = reader.all("created_at", stats.position)
+    subscriptions = [
+        SubscriptionFigures(
+            s.name, s.lag, s.in_flight, s.parked, s.consumers, s.deferred, s.next_deferred
+        )
+        for s in [state.info for state in states]
+    ]
+    counts = stats.events, stats.streams, stats.bytes, stats.position
+    return StoreSample(
+        incarnation=0,
+        figures=StoreFigures(store_id, status, *counts, 0, tuple(subscriptions)),
+        is_read=True,
+        last_event=to_datetime(last[0][1]) if last else None,
+        subscription_count=stats.subscriptions,
+        subscriptions=tuple(
+            SubscriptionSample(s.info.position, s.waiting_since, s.last_reason, s.blocked)
+            for s in states
+        ),
+    )

@@ -1,0 +1,170 @@
+"""Lets calls that free space succeed on a full disk.
+
+A removal appends an event to the catalog, and a truncation an entry to the store's log; both need
+disk space. So a database keeps a reserve, a file that is deleted for such a call. Then the
+write-ahead logs are shortened, which hold most of the space of many small stores.
+
+Invariant: the reserve is used only for calls that free space.
+"""
+
+import os
+import sys
+import time
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing, contextmanager
+from typing import TypeVar
+
+from pyesdb.engine.node.catalog.catalog import (
+    ERASED,
+    REMOVED,
+    Record,
+    append_to_catalog,
+    store_stream,
+)
+from pyesdb.engine.node.context import Context
+from pyesdb.engine.node.directory import Layout
+from pyesdb.engine.node.locking import while_quiet
+from pyesdb.engine.sqlite import tail
+from pyesdb.engine.sqlite.compacting import Compacting
+from pyesdb.engine.sqlite.files import size_of
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model import commands as c
+from pyesdb.model.errors import DiskFull, PyesdbError
+from pyesdb.model.names import SYSTEM
+from pyesdb.runtime.telemetry.log import logger
+
+T = TypeVar("T")
+RESERVE_BYTES = 1 << 20
+RESERVE = ".pyesdb.reserve"
+_FREE_SPACE_FACTOR = 2
+"""The reserve is created when the free space is at least this multiple of its size."""
+_OTHER_LOGS_MAX = 64
+"""Before a call fails, the logs of this many other stores are emptied, the largest first."""
+_QUIET_S = 2.0
+FREEING = (c.DeleteStream, c.TruncateStream, c.SetStreamMetadata)
+"""Commands after which a scavenge can free space."""
+FREEING_EVENTS = (REMOVED, ERASED)
+"""Events of the catalog that free space."""
+
+
+def _ensure_reserve(layout: Layout, *, refill: bool = False) -> None:
+    """Create the reserve if the disk has room for two; `refill`: use whatever room there is."""
+    path = layout.base / RESERVE
+    current_size = 0
+    try:
+        current_size = path.stat().st_size if path.exists() else 0
+        if current_size >= RESERVE_BYTES:
+            return
+        free = _free_bytes(layout)
+        size = min(RESERVE_BYTES, current_size + free)
+        if size <= current_size or not (refill or free >= _FREE_SPACE_FACTOR * RESERVE_BYTES):
+            return
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            _allocate(descriptor, size)
+        finally:
+            os.close(descriptor)
+    except OSError as error:
+        logger.info("the reserve for a full disk stays at %d bytes: %s", current_size, error)
+        if not current_size:
+            path.unlink(missing_ok=True)
+
+
+@contextmanager
+def using_reserve(layout: Layout) -> Generator[None]:
+    """Release the reserve on a full disk for a call that frees space, and refill it afterwards.
+
+    Refilling at once keeps the room for the next call, even if another program fills the disk.
+    """
+    path = layout.base / RESERVE
+    had_reserve = path.exists()
+    try:
+        if had_reserve and _free_bytes(layout) < RESERVE_BYTES:
+            path.unlink(missing_ok=True)
+        yield
+    finally:
+        _ensure_reserve(layout, refill=had_reserve)
+
+
+def _free_bytes(layout: Layout) -> int:
+    disk = os.statvfs(layout.base)
+    return disk.f_bavail * disk.f_frsize
+
+
+def _allocate(descriptor: int, size: int) -> None:
+    if sys.platform.startswith("linux"):
+        os.posix_fallocate(descriptor, 0, size)
+    else:  # a file system may store zeros without allocating blocks
+        os.pwrite(descriptor, os.urandom(size), 0)
+
+
+def retry_with_room(node: Context, runtime: StoreRuntime, action: Callable[[], T]) -> T:
+    """Run an action that frees space, making room on a full disk. Raises DiskFull if that fails.
+
+    The caller is inside `using_reserve`. DiskFull says that nothing was stored, so `action` is
+    called again.
+    """
+    try:
+        return action()
+    except DiskFull as error:
+        last_error = error
+    for _ in _make_room(node, runtime):
+        try:
+            return action()
+        except DiskFull as error:
+            last_error = error
+    raise last_error
+
+
+def append_event(node: Context, record: Record, kind: str, data: dict[str, object]) -> None:
+    """Append an event to a store's stream after `record`; raises WrongExpectedVersion."""
+    change = store_stream(record.store_id), record.version, kind, data
+    if kind in FREEING_EVENTS:
+        retry_with_room(node, node.system, lambda: append_to_catalog(node.system, *change))
+    else:
+        append_to_catalog(node.system, *change)
+
+
+def _make_room(node: Context, runtime: StoreRuntime) -> Iterator[None]:
+    """Make room in several steps; the caller tries its action after each."""
+    (node.layout.base / RESERVE).unlink(missing_ok=True)
+    _shorten_log(node, node.system, Compacting.empty_log)
+    if runtime is not node.system:
+        _shorten_log(node, runtime, Compacting.empty_log)
+    yield
+    others = _largest_logs(node)
+    for store in others:
+        _shorten_log(node, store, Compacting.cut_log)
+    for store in others:
+        if _shorten_log(node, store, Compacting.empty_log):
+            yield
+
+
+def _largest_logs(node: Context) -> list[StoreRuntime]:
+    ready_ids = [id_ for id_, record in node.catalog.records().items() if record.ready]
+    ready_ids.sort(key=lambda id_: size_of(f"{node.layout.file(id_)}-wal"), reverse=True)
+    runtimes: list[StoreRuntime] = []
+    for store_id in ready_ids[:_OTHER_LOGS_MAX]:
+        try:
+            runtimes.append(node.runtime(store_id))
+        except PyesdbError:  # it is being moved, or failed: its log stays as it is
+            continue
+    return runtimes
+
+
+def _shorten_log(node: Context, store: StoreRuntime, shorten: Callable[[Compacting], bool]) -> bool:
+    """Free unused space in a store's write-ahead log. Returns False if that is not possible now."""
+    if not size_of(f"{store.path}-wal"):
+        return False
+    keys = node.keys.of(SYSTEM if store is node.system else store.store_id)
+    try:
+        with closing(Compacting(store.path, keys)) as file:
+            if store.readers.synced:  # commits after a damaged frame must be kept
+                tail.check(file.connection, store.path)
+            deadline = time.monotonic() + _QUIET_S
+            return while_quiet(node, store, deadline, lambda: shorten(file))
+    except PyesdbError as error:  # its file has no room to grow, or the store is busy
+        logger.info(
+            "the write-ahead log of store %s could not be truncated: %s", store.store_id, error
+        )
+        return False

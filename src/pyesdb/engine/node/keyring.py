@@ -1,0 +1,105 @@
+"""The encryption keys of a node's stores. Key sources are asked each time a file is opened.
+
+All handles of a directory in one process share the node and its key sources. A source that was
+given to one handle opens the stores for all handles, until that handle is closed. Equal sources are
+stored once. Invariants: no key is kept here; the source of a closed handle is dropped.
+"""
+
+from pathlib import Path
+
+from pyesdb.config.keys import KeySource
+from pyesdb.engine.sqlite import cipher
+from pyesdb.model.errors import AccessDenied, PyesdbError
+from pyesdb.model.keys import Key
+from pyesdb.model.mutexes import new_lock
+
+
+class Keyring:
+    """The key sources of one directory in this process."""
+
+    def __init__(self, source: KeySource | None) -> None:
+        self._sources: tuple[KeySource, ...] = ()
+        self._handle_counts: list[int] = []
+        """For each source, the number of handles that were opened with it."""
+        self._mutex = new_lock()
+        self._matched_checks: set[tuple[str, str]] = set()
+        """Store ids and key checks with a matching key, cached so that listings ask only once."""
+        self.add(source)
+
+    def add(self, source: KeySource | None) -> None:
+        """Add the source of a new handle; raises AccessDenied if this process cannot encrypt."""
+        if source is None:
+            return
+        cipher.require()
+        with self._mutex:
+            if source in self._sources:
+                self._handle_counts[self._sources.index(source)] += 1
+            else:
+                self._sources, self._handle_counts = (
+                    (*self._sources, source),
+                    [*self._handle_counts, 1],
+                )
+
+    def drop(self, source: KeySource | None) -> None:
+        """Drop the source of a closed handle, unless another handle has the same one."""
+        with self._mutex:
+            if source not in self._sources:
+                return
+            index = self._sources.index(source)
+            self._handle_counts[index] -= 1
+            if not self._handle_counts[index]:
+                self._sources = self._sources[:index] + self._sources[index + 1 :]
+                del self._handle_counts[index]
+                self._matched_checks.clear()
+
+    def offered(self, *store_ids: str) -> tuple[Key, ...]:
+        """The keys of a store, the current one first. A store may have had several ids."""
+        ids = dict.fromkeys(filter(None, store_ids))
+        return tuple(key for id_ in ids for source in self._sources for key in source.keys(id_))
+
+    def places(self) -> set[str]:
+        """The descriptions of the key files that may appear in messages."""
+        return {place for source in self._sources for place in source.places()}
+
+    def faults(self) -> list[str]:
+        """Why sources cannot provide keys at all; empty if they can."""
+        return [fault for source in self._sources if (fault := source.fault())]
+
+    def misses(self, store_id: str, path: Path) -> bool:
+        """Whether a store's file is unencrypted, possibly by mistake (see KeySource.misses)."""
+        check = cipher.read_check(path)
+        return check is None and any(source.misses(store_id) for source in self._sources)
+
+    def of(self, *store_ids: str) -> cipher.Keys:
+        """A function that returns the keys of a store, for a file that is opened later."""
+        return lambda: self.offered(*store_ids)
+
+    def for_new(self, store_id: str) -> Key | None:
+        """The key that a store is created with; raises AccessDenied if one is required."""
+        for source in self._sources:
+            key = source.for_new(store_id)
+            if key is not None:
+                return key
+        return None
+
+    def required_key(self, store_id: str) -> Key:
+        """The key of a store that is being created, for which StoreCreated records encryption."""
+        key = self.for_new(store_id)
+        if key is None:
+            raise AccessDenied(
+                f"store {store_id!r} must be encrypted, and no key was given for it: open the "
+                'database with config={"encryption": {...}}, then create the store again'
+            )
+        return key
+
+    def locked(self, store_id: str, path: Path) -> str:
+        """Why the present keys cannot read a store's file; "" if they can."""
+        try:
+            check = cipher.read_check(path)
+            if check is None or (store_id, check.check) in self._matched_checks:
+                return ""
+            cipher.key_for(check, self.of(store_id), path)
+        except PyesdbError as error:
+            return str(error)
+        self._matched_checks.add((store_id, check.check))
+        return ""

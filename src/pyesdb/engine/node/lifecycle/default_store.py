@@ -1,0 +1,154 @@
+"""Replaces the default store, which every open creates, as long as it is unused.
+
+Otherwise no backup of it could be restored under its own id, because a restore opens the database
+first. Under the store's lock its file is checked; then StoreRemoved and the events of the new store
+are appended to the catalog in one append; then the old store is sealed and moved to the trash, like
+every removed store.
+
+Invariant: a store that was written to is never replaced.
+"""
+
+import time
+from collections.abc import Sequence
+from contextlib import closing
+from functools import partial
+
+import msgspec
+
+from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.locking import locked, while_quiet
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.sqlite import files, replace_directory
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.store.checking.repair import repaired
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading import answers
+from pyesdb.model.errors import (
+    Corrupt,
+    PyesdbError,
+    StoreAlreadyExists,
+    StoreRemoved,
+    StoreStarting,
+    Unavailable,
+)
+from pyesdb.model.results import StoreStats
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
+
+_UNUSED = StoreStats(events=0, streams=0, bytes=0, position=0, snapshots=0, subscriptions=0)
+
+
+def taken(store_id: str, default: str) -> StoreAlreadyExists:
+    """The error for an id that is taken; it names a remedy that works for this store."""
+    if store_id == default:
+        return StoreAlreadyExists(
+            f"store {store_id!r} is the default store and has been used or set up, so it is not "
+            "replaced: use another id. PYESDB_STORE_ID can make that id the default"
+        )
+    return StoreAlreadyExists(
+        f"store {store_id!r} exists: use another id, or remove the store first"
+    )
+
+
+def used(node: Node, record: c.Record) -> bool:
+    """Whether a store has ever stored an event, a stream, a subscription or a cursor.
+
+    A freeze, a setting or a template counts as use, too. A store whose file was lost counts as
+    unused, but not one that other nodes have. Raises StoreAlreadyExists when the file is damaged.
+    """
+    path, keys = node.layout.file(record.store_id), node.keys.of(record.store_id)
+    if not path.exists() and not replace_directory.wait(path):
+        if node.replication and node.catalog.get(record.store_id) == record:
+            raise StoreStarting(
+                f"store {record.store_id!r} has just been moved off this node: try again"
+            )
+        return False
+    if record.frozen or record.settings or record.template is not None:
+        return True
+    try:
+        repaired(path)
+        with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
+            identity = files.identity_of(reader.connection)
+            return identity.get("incarnation") != record.incarnation or _has_content(reader)
+    except Unavailable:
+        if node.catalog.get(record.store_id) == record:
+            raise
+        return False  # it was replaced meanwhile, so `changes` for this record are refused
+    except Corrupt as error:
+        raise StoreAlreadyExists(
+            f"store {record.store_id!r} exists and is damaged ({error}): close the database in all "
+            f"processes, move {path.parent} to another place and keep it, then try again"
+        ) from error
+
+
+def _has_content(reader: Reader) -> bool:
+    return answers.stats(reader) != _UNUSED or bool(reader.all("any_tracked")[0][0])
+
+
+def replace(
+    node: Node, record: c.Record, changes: Sequence[c.Change], timeout_s: float
+) -> int | None:
+    """Remove an unused store, and append `changes`, which create the one that replaces it.
+
+    Returns the position of the last event of its stream; None if the store was used. Raises
+    WrongExpectedVersion if the catalog has changed; then nothing was stored.
+    """
+    deadline, keep_s = time.monotonic() + timeout_s, node.config_of(record).trash_keep
+    action = partial(_replace_unused, node, record, changes, keep_s)
+    if node.exclusive and node.layout.file(record.store_id).exists():
+        try:
+            _leave_shared_stream(node, record, deadline)
+            position = while_quiet(node, node.runtime(record.store_id), deadline, action)
+        except StoreRemoved:  # another call was faster
+            return None
+    else:
+        position = locked(node, record.store_id, deadline, action)
+    if position is not None:
+        for runtime in node.runtimes():
+            if (runtime.store_id, runtime.incarnation) == (record.store_id, record.incarnation):
+                node.close_removed(record)
+        removed(node, keep_s)
+    return position
+
+
+def _leave_shared_stream(node: Node, record: c.Record, deadline: float) -> None:
+    """End the store's period, or it would stay open in the trash and block other erasures."""
+    periods = node.periods
+    period = periods.records.of(record.incarnation).current if periods else None
+    if periods and period and is_shared(period.stream):
+        periods.end(node.runtime(record.store_id), deadline)
+
+
+def removed(node: Node, keep_s: float) -> None:
+    """Start the expiry of the trash, which must follow a removal."""
+    if not keep_s:
+        node.expire_trash()
+    node.start_duties()
+
+
+def _replace_unused(
+    node: Node, record: c.Record, changes: Sequence[c.Change], keep_s: float
+) -> int | None:
+    """The steps of `replace` that run while no process writes to the store."""
+    folder = node.layout.folder(record.store_id)
+    with typed_errors(folder):
+        # Without this, a store that is between two directories counts as lost.
+        replace_directory.finish(folder)
+    if used(node, record):  # checked again under the lock: all commits are visible now
+        return None
+    data: dict[str, object] = {
+        "incarnation": record.incarnation,
+        "purge": False,  # after a crash here another process may still write to the store
+        "trash_until": now_us() + round(keep_s * 1e6),
+    }
+    removal = c.store_stream(record.store_id), record.version, c.REMOVED, data
+    position = c.append_together(node.system, [removal, *changes])
+    reconcile.hook("noted its replacement")
+    try:
+        with typed_errors(folder):
+            reconcile.to_trash(node, msgspec.structs.replace(record, removal=position))
+    except PyesdbError as error:  # reconcile moves it before it creates the new store
+        logger.warning("store %s is not in the trash yet: %s", record.store_id, error)
+    return position

@@ -1,0 +1,38 @@
+"""How a type of request runs and resumes. Each module lists its own `HANDLERS`."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from pyesdb.engine.node.lifecycle.repeated import RequestEvent
+from pyesdb.engine.node.node import Node
+from pyesdb.model.administration import Request
+
+R = TypeVar("R", bound=Request[Any])
+
+
+class RequestContext(NamedTuple):
+    """The node on which a request runs, and the options of its caller."""
+
+    node: Node
+    default: str
+    """The id of the default store."""
+    server: Mapping[str, Any]
+    """The default settings that are written into a new store."""
+    max_stores: int | None
+    on_progress: Callable[[int, int], None] | None
+    visible: Callable[[str], bool]
+    """Whether the answer may show the store of an id."""
+
+
+@dataclass(frozen=True)
+class Handler(Generic[R]):
+    """The implementation of one type of request."""
+
+    kind: type[R]
+    run: Callable[[RequestContext, R], object]
+    """Returns the answer to a validated request."""
+    resume: Callable[[Node, R, RequestEvent], object] | None = None
+    """Replaces `run` if another attempt has written to the catalog. By default, it answers None."""
+    skips_barrier: Callable[[RequestContext, R], bool] | None = None
+    """Whether a node of a cluster can run this change without catching up with the catalog."""

@@ -1,0 +1,202 @@
+"""Lists of stores, settings, trash, templates and the audit trail. Reads the catalog only."""
+
+import os
+from collections.abc import Callable
+from copy import deepcopy
+from datetime import datetime
+from pathlib import Path
+from typing import cast
+
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.store.reading.read import AllRead
+from pyesdb.model import administration as a
+from pyesdb.model import queries as q
+from pyesdb.model.config import StoreSettings
+from pyesdb.model.console_records import ACTION_PREFIX
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.errors import PyesdbError, RequestError
+from pyesdb.model.names import SYSTEM, check_store_id
+from pyesdb.model.results import StoreInfo, StoreReport, StoreStatus, TrashedStore
+from pyesdb.model.selectors import select
+
+AUDIT_PAGE = 1000
+_REPLICA_REMEDY = (
+    "this node copies it from another node. If this lasts, run `pyesdb cluster status`"
+)
+Visible = Callable[[str], bool]
+"""Whether a list may show the store of an id."""
+
+
+def everything(_: str) -> bool:
+    """Hides no store."""
+    return True
+
+
+def existing(node: Node, store_id: str) -> c.Record:
+    """The record of an existing store; raises StoreNotFound, InvalidStoreId."""
+    check_store_id(store_id)
+    record = node.catalog.get(store_id)
+    if record is None or not record.exists:
+        raise c.missing(store_id, record)
+    return record
+
+
+def info(node: Node, store_id: str) -> StoreInfo:
+    """Id, status and settings of a store; raises StoreNotFound."""
+    node.check()
+    if store_id == SYSTEM:
+        return _system_info(node)
+    return _info(node, existing(node, store_id))
+
+
+def status_of(node: Node, record: c.Record) -> tuple[StoreStatus, str]:
+    """The status of a store and its reason; an unreadable store is reported, not raised."""
+    path = node.layout.file(record.store_id)
+    if not record.ready:
+        return StoreStatus.STARTING, "being created"
+    try:
+        with typed_errors(path):
+            if not reconcile.matches(node, record):
+                return StoreStatus.STARTING, "being recovered"
+            elsewhere = node.replication and not node.replication.keeps(record.incarnation)
+            # Any call would create the file of an empty store.
+            is_due = node.replication and replica_files.is_empty(node, record)
+            if not path.exists() and not elsewhere and not is_due:
+                remedy = _REPLICA_REMEDY if node.replication else "restore it from a backup"
+                return StoreStatus.FAILED, f"{path} is missing: {remedy}"
+            if path.exists() and not os.access(path, os.R_OK):
+                return StoreStatus.FAILED, f"{path} cannot be read: check its owner and mode"
+            if failure := node.failure(record):
+                return StoreStatus.FAILED, failure
+    except PyesdbError as error:
+        return StoreStatus.FAILED, str(error)
+    return StoreStatus.FROZEN if record.frozen else StoreStatus.RUNNING, ""
+
+
+def _info(node: Node, record: c.Record) -> StoreInfo:
+    status, reason = status_of(node, record)
+    created = to_datetime(record.created)
+    return StoreInfo(
+        store_id=record.store_id,
+        incarnation=record.incarnation,
+        status=status,
+        reason=reason,
+        config=node.config_of(record),
+        template=record.template,
+        created=created,
+        stale_since=_stale_since(node, record.store_id, record.incarnation, created),
+    )
+
+
+def _stale_since(node: Node, store_id: str, incarnation: int, created: datetime) -> datetime | None:
+    """Since when this node's replica may lack entries.
+
+    For a halted replica, this is the time of its last entry, or `created` while its file is closed.
+    A halted catalog counts, too, because the node would miss the store's next period.
+    """
+    if node.replication is None:
+        return None
+    outage = node.replication.stale_since(incarnation)
+    times = [] if outage is None else [to_datetime(outage)]
+    halted = [
+        replica for replica in (node.running(store_id), node.system) if replica and replica.halted
+    ]
+    times += [max(to_datetime(replica.applier.clock), created) for replica in halted]
+    return min(times, default=None)
+
+
+def _system_info(node: Node) -> StoreInfo:
+    read = AllRead(node.system, q.ReadAll(limit=1, system=True))
+    with c.readable():
+        first = read.open()
+    created = first[0].created if first else to_datetime(0)
+    return StoreInfo(
+        store_id=SYSTEM,
+        incarnation=0,
+        status=StoreStatus.RUNNING,
+        reason="",
+        config=node.system.config,
+        template=None,
+        created=created,
+        stale_since=_stale_since(node, SYSTEM, 0, created),
+    )
+
+
+def list_stores(context: RequestContext, request: a.ListStores) -> dict[str, StoreInfo]:
+    """The existing stores by id. If the request has tags, a store must have all of them."""
+    node, visible, prefix = context.node, context.visible, request.prefix
+    if prefix is not None and not isinstance(prefix, str):  # pyright: ignore[reportUnnecessaryIsInstance]
+        raise RequestError(f"prefix must be a str, not {type(prefix).__name__}")
+    required_tags = set(request.tags or ())
+    stores = {SYSTEM: _system_info(node)} if request.system and visible(SYSTEM) else {}
+    for store_id, record in sorted(node.catalog.records().items()):
+        if record.exists and store_id.startswith(prefix or "") and visible(store_id):
+            store_info = _info(node, record)
+            if required_tags.issubset(store_info.config.tags):
+                stores[store_id] = store_info
+    return stores
+
+
+def audit(node: Node, wanted: a.Audit) -> q.Page:
+    """The next lifecycle events: what was done, when, by which user and from which host."""
+    node.check()
+    store_id = wanted.store_id
+    selector = None
+    if store_id is not None:
+        selector = select.stream(c.store_stream(store_id)) | select.stream(ACTION_PREFIX + store_id)
+    query = q.ReadAll(after=wanted.after, before=wanted.before, select=selector, system=True)
+    read = AllRead(node.system, query, page=AUDIT_PAGE)
+    with c.readable():
+        events = read.open()
+    return q.Page(events, read.version, read.head, read.next_state())
+
+
+def trash(node: Node, visible: Visible) -> list[TrashedStore]:
+    """The stores in the trash, the oldest removal first; `bytes` is their size on disk."""
+    node.check()
+    return [
+        TrashedStore(
+            store_id=record.store_id,
+            incarnation=record.incarnation,
+            removed=to_datetime(record.removed),
+            expires=to_datetime(record.trash_until),
+            bytes=_size(node.layout.trashed(record.store_id, record.incarnation)),
+        )
+        for record in node.catalog.trash()
+        if visible(record.store_id)
+    ]
+
+
+def _size(folder: Path) -> int:
+    """The size of the files in a directory; 0 if it does not exist."""
+    try:
+        return sum(path.stat().st_size for path in folder.iterdir())
+    except OSError:
+        return 0
+
+
+def templates(node: Node) -> dict[str, StoreSettings]:
+    """The templates by name, with their settings."""
+    node.check()
+    by_name = sorted(node.catalog.templates(), key=lambda template: template.name)
+    return {template.name: cast(StoreSettings, deepcopy(template.settings)) for template in by_name}
+
+
+def _changed_stores(context: RequestContext, request: a.ChangedStores) -> StoreReport:
+    context.node.writable()  # the watch needs the stores' lock files
+    return context.node.watch.report(request, context.visible)
+
+
+HANDLERS = (
+    Handler(a.ListStores, list_stores),
+    Handler(a.ChangedStores, _changed_stores),
+    Handler(a.DescribeStore, lambda context, request: info(context.node, request.store_id)),
+    Handler(a.ListTrash, lambda context, _: trash(context.node, context.visible)),
+    Handler(a.ListTemplates, lambda context, _: templates(context.node)),
+    Handler(a.Audit, lambda context, request: audit(context.node, request)),
+)

@@ -1,0 +1,439 @@
+"""Creating, removing and recovering stores: append an event to `$system`, then reconcile."""
+
+import os
+import time
+from collections.abc import Generator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from pyesdb.config import settings as table
+from pyesdb.engine.machine.state import FIRST_VERSION_RECORDED_SINCE
+from pyesdb.engine.node import full_disk, reconcile
+from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.full_disk import append_event
+from pyesdb.engine.node.lifecycle.default_store import removed, replace, taken, used
+from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
+from pyesdb.engine.node.lifecycle.max_stores import append_new_store
+from pyesdb.engine.node.lifecycle.repeated import RequestEvent
+from pyesdb.engine.node.lifecycle.settings import (
+    check_cluster_settings,
+    check_template,
+    unsupported_settings,
+)
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.recovery import purging
+from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.node.replicas.waiting import catch_up, wait_for_copies
+from pyesdb.engine.sqlite import replace_directory
+from pyesdb.model import administration as a
+from pyesdb.model.error_text import advice, literal, message_of
+from pyesdb.model.errors import (
+    AccessDenied,
+    InvalidConfig,
+    PyesdbError,
+    RequestError,
+    StoreAlreadyExists,
+    StoreFailed,
+    StoreNotFound,
+    StoreRemoved,
+    StoreStarting,
+    WrongExpectedVersion,
+)
+from pyesdb.model.names import SYSTEM, check_store_id
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
+
+_TIMEOUT_S = 15.0
+_RECENT_US = 100_000
+"""A catalog whose last entry is younger than this had a majority a moment ago."""
+
+
+def needs_no_barrier(context: RequestContext, request: a.CreateStore) -> bool:
+    """Whether a node of a cluster can create a store without catching up with the catalog first.
+
+    The append itself detects a store with this id, and nothing else may depend on the catalog.
+    Without a majority a barrier is better, because its error says that nothing was stored.
+    """
+    node, max_stores = context.node, context.max_stores
+    if not (node.periods and node.periods.is_on) or request.template is not None:
+        return False
+    if request.settings.keys() & {"replicas", *unsupported_settings(node)}:
+        return False
+    if abs(now_us() - node.system.applier.clock) > _RECENT_US:
+        return False
+    has_room = max_stores is None or node.catalog.count()[0] < max_stores
+    return has_room and node.catalog.get(request.store_id) is None
+
+
+def create_store(context: RequestContext, request: a.CreateStore) -> None:
+    """Raises StoreAlreadyExists, InvalidConfig, LimitExceeded when `max_stores` exist already."""
+    node, store_id = context.node, request.store_id
+    settings, template = request.settings, request.template
+    check_template(node, template)
+    check_cluster_settings(node, settings, template)
+    data: dict[str, Any] = {"settings": settings, "server": dict(context.server)}
+    if template is not None:
+        data["template"] = template
+    if node.periods and node.periods.is_on:  # its first command will begin a period
+        data["streamless"] = True
+    created = _record_creation(node, store_id, data, context.max_stores)
+    if isinstance(created, c.Record):
+        _check_existing(node, created, settings, template, exist_ok=request.exist_ok)
+        return
+    reconcile.hook("noted StoreCreated")
+    _finish_creation(node, store_id, created)
+    if data.get("streamless"):
+        _create_local_replica(node, store_id)
+
+
+def _create_local_replica(node: Node, store_id: str) -> None:
+    """Create this node's replica of a new store, so that creations cannot outrun the files."""
+    record = node.catalog.get(store_id)
+    if record and record.ready and node.replication and node.replication.keeps(record.incarnation):
+        with suppress(PyesdbError):  # the store exists, and the reconciler tries again
+            replica_files.make_copy(node, record, time.monotonic() + _TIMEOUT_S)
+
+
+def create_from_draft(context: RequestContext, store_id: str, data: dict[str, Any]) -> None:
+    """Create a store from a draft: `data` has the draft's name and the settings.
+
+    It replaces the default store if that is unused. Raises StoreAlreadyExists, LimitExceeded; then
+    nothing was stored.
+    """
+    node, default = context.node, context.default
+    created = _record_creation(node, store_id, data, context.max_stores, default)
+    if isinstance(created, c.Record):
+        raise taken(store_id, default)
+    reconcile.hook("noted StoreCreated")
+    _finish_creation(node, store_id, created)
+    wait_for_copies(node, store_id, created)
+
+
+@contextmanager
+def keeping_default(context: RequestContext) -> Generator[None]:
+    """Create the default store again if it was removed and its replacement then failed."""
+    try:
+        yield
+    except PyesdbError:
+        record = None if context.node.ended else context.node.catalog.get(context.default)
+        if record is not None and record.last == c.CREATE_FAILED:
+            try:
+                create_store(context, a.CreateStore(context.default, {}, exist_ok=True))
+            except PyesdbError as error:  # the next open creates it
+                logger.warning("the default store could not be created: %s", error)
+        raise
+
+
+def check_free(node: Node, store_id: str, default: str) -> None:
+    """Raise StoreAlreadyExists before long work starts, if the id is taken."""
+    record = node.catalog.get(store_id)
+    if record is not None and record.exists and not _is_replaceable(node, record, default):
+        raise taken(store_id, default)
+
+
+def _is_replaceable(node: Node, record: c.Record, default: str) -> bool:
+    """Whether a new store may replace this one: only the default store, while it is unused."""
+    if record.store_id != default:
+        return False
+    moving = replace_directory.pending(node.layout.folder(default))  # its key is being changed
+    if moving or not reconcile.matches(node, record):  # another process may be creating it
+        reconcile.reconcile(node, default, time.monotonic() + _TIMEOUT_S)
+    if node.replication is not None:
+        latest = node.catalog.get(default)
+        if latest is None or latest.incarnation != record.incarnation or not latest.ready:
+            return True  # it was replaced meanwhile, so changes for this record are refused
+        catch_up(node, latest)
+    if not used(node, record):
+        return True
+    if node.reconciler is not None:  # the replica may have been created only for this check
+        node.reconciler.check_again(default)
+    return False
+
+
+def _record_creation(
+    node: Node, store_id: str, data: dict[str, Any], max_stores: int | None, default: str = ""
+) -> c.Record | int:
+    """Append StoreCreated and return the incarnation; or the record of a store that exists.
+
+    The store `default` is replaced if it is unused.
+    """
+    while True:
+        record = node.catalog.get(store_id)
+        exists = record is not None and record.exists
+        if record is not None and exists and not _is_replaceable(node, record, default):
+            return record
+        if _finish_removal(node, record):
+            continue
+        version = -1 if record is None else record.version
+        if "draft" not in data and node.keys.for_new(store_id) is not None:
+            data = {**data, "encrypted": True}
+        data = {**data, "begins": node.begins(store_id, data)}
+        if (machine := node.system.applier.next_machine) >= FIRST_VERSION_RECORDED_SINCE:
+            data["machine"] = machine
+        change = (c.store_stream(store_id), version, c.CREATED, data)
+        try:
+            if data.get("streamless"):  # nothing is left to do, because each node makes its file
+                ready: c.Change = (*change[:2], c.READY, {})
+                return append_new_store(node, store_id, [change, ready], max_stores) - 1
+            if record is None or not exists:
+                return append_new_store(node, store_id, [change], max_stores)
+            return replace(node, record, [change], _TIMEOUT_S) or record
+        except WrongExpectedVersion:
+            continue  # the store was created or removed meanwhile: read the catalog again
+
+
+def _check_existing(
+    node: Node,
+    record: c.Record,
+    settings: Mapping[str, Any],
+    template: str | None,
+    *,
+    exist_ok: bool,
+) -> None:
+    if not exist_ok:
+        raise StoreAlreadyExists(
+            f"store {record.store_id!r} exists"
+            + advice(": open it with store(), or pass exist_ok=True", "exist_ok")
+        )
+    if template not in (None, record.template):
+        raise InvalidConfig(
+            f"store {record.store_id!r} exists with template {record.template!r}, not {template!r}"
+        )
+    config = node.config_of(record)
+    for name, value in settings.items():
+        actual = getattr(config, name)
+        if actual != table.as_tuple(value):
+            raise InvalidConfig(
+                f"store {record.store_id!r} exists with {name}="
+                + literal(actual)
+                + f", not {value!r}"
+                + advice(
+                    ": use update_store to change the settings of an existing store", "update_store"
+                )
+            )
+    if not record.ready:
+        _finish_creation(node, record.store_id, record.incarnation)
+
+
+def _finish_creation(node: Node, store_id: str, incarnation: int) -> None:
+    try:
+        reconcile.reconcile(node, store_id, time.monotonic() + _TIMEOUT_S)
+    except PyesdbError as error:
+        record = node.catalog.get(store_id)
+        if record is None or record.last != c.CREATED or _give_up(node, record, error):
+            raise
+    _check_created(node, store_id, incarnation)
+
+
+def _give_up(node: Node, record: c.Record, error: PyesdbError) -> bool:
+    """Record that a creation failed; False if another process has finished it meanwhile."""
+    try:
+        append_event(node, record, c.CREATE_FAILED, {"reason": str(error)})
+    except WrongExpectedVersion:
+        return False
+    return True
+
+
+def _check_created(node: Node, store_id: str, incarnation: int) -> None:
+    """Raise StoreFailed if a store was not created.
+
+    A later removal or creation is not a failure. The store's handle reports it.
+    """
+    record = node.catalog.get(store_id)
+    if record is not None and record.incarnation != incarnation:
+        return
+    if record is None or record.last in (c.CREATED, c.CREATE_FAILED):
+        raise StoreFailed(message_of(c.missing(store_id, record)))
+
+
+def remove_store(context: RequestContext, request: a.RemoveStore) -> None:
+    """Remove a store: move its data to the trash, or erase it at once.
+
+    `purge`: also erase what the trash has under this id, even if the store does not exist.
+    """
+    node, store_id, purge = context.node, request.store_id, request.purge
+    if store_id in (SYSTEM, context.default):
+        raise RequestError(
+            f"store {store_id!r} cannot be removed: it is "
+            + ("the catalog" if store_id == SYSTEM else "the default store (PYESDB_STORE_ID)")
+        )
+    with full_disk.using_reserve(node.layout):
+        existed, position = _remove(node, store_id, purge=purge)
+        if purge:  # another node may have answered meanwhile, and the id may be in use again
+            existed = purging.purge(node, store_id, position) or existed
+    if not existed and not request.missing_ok:
+        raise c.missing(store_id, node.catalog.get(store_id))
+
+
+def _resume_removal(node: Node, request: a.RemoveStore, event: RequestEvent) -> None:
+    """If the id is used again, keep its set-aside directories: they may be the new store's."""
+    if request.purge and event.type in (c.REMOVED, c.ERASED):
+        record = node.catalog.get(event.store_id)
+        if record is not None and record.incarnation > event.position:
+            purging.erase_from_trash(node, event.store_id, None, event.position)
+        else:
+            purging.purge(node, event.store_id, event.position)
+
+
+def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
+    """Remove a store. Returns whether it existed, and the catalog's previous position."""
+    while True:
+        record = node.catalog.get(store_id)
+        _, position = node.catalog.count()
+        if record is None or not record.exists:
+            return False, position
+        replica_files.check_here(node, record)  # it is sealed through its log before this returns
+        _make_short_copy(node, record)
+        if not reconcile.matches(node, record):  # a later rename could bring its directory back
+            try:
+                reconcile.reconcile(node, store_id, time.monotonic() + _TIMEOUT_S)
+            except PyesdbError as error:
+                if record.last != c.CREATED:
+                    raise
+                if _give_up(node, record, error):  # otherwise it could never be removed
+                    return True, position
+            continue
+        folder = node.layout.folder(store_id)
+        if folder.exists() and not os.access(folder, os.W_OK):  # before the removal is recorded
+            raise AccessDenied(f"{folder} cannot be moved or erased: check its owner and mode")
+        keep_s = node.config_of(record).trash_keep
+        data: dict[str, object] = {
+            "incarnation": record.incarnation,
+            "purge": purge,
+            "trash_until": now_us() + round(keep_s * 1e6),
+        }
+        try:
+            append_event(node, record, c.REMOVED, data)
+        except WrongExpectedVersion:
+            continue
+        reconcile.hook("noted StoreRemoved")
+        reconcile.reconcile(node, store_id, time.monotonic() + _TIMEOUT_S)
+        removed(node, keep_s)
+        return True, position
+
+
+def _make_short_copy(node: Node, record: c.Record) -> None:
+    """Create this node's replica, which sealing needs, if the store's log has all entries.
+
+    Fetching a replica would take too long, and a store that is being removed may have none left.
+    """
+    if node.replication is None or not record.ready or replica_files.is_here(node, record):
+        return
+    with suppress(StoreNotFound, StoreRemoved, StoreStarting):  # removed, or needs a fetch
+        replica_files.check_copy(node, record.store_id)
+        node.runtime(record.store_id, _TIMEOUT_S)
+
+
+def erase_from_trash(context: RequestContext, request: a.EraseFromTrash) -> None:
+    """Erase the removed stores of an id, or one incarnation. Raises StoreNotFound."""
+    node, store_id, incarnation = context.node, request.store_id, request.incarnation
+    with full_disk.using_reserve(node.layout):
+        if not purging.erase_from_trash(node, store_id, incarnation):
+            which = "" if incarnation is None else f" with the incarnation {incarnation}"
+            raise StoreNotFound(
+                f"The trash has no store {store_id!r}{which}, so nothing was erased. It may have "
+                "been recovered or erased already."
+            )
+
+
+def _resume_erasure(node: Node, request: a.EraseFromTrash, event: RequestEvent) -> None:
+    if event.type == c.ERASED:
+        purging.erase_from_trash(node, event.store_id, request.incarnation, event.position)
+
+
+def _finish_erasure(context: RequestContext, request: a.FinishErasure) -> bool:
+    if context.node.erasure is None:
+        return context.node.replication is None
+    return context.node.erasure.finish_purge(check_store_id(request.store_id))
+
+
+def recover_store(context: RequestContext, request: a.RecoverStore) -> str:
+    """Recover the newest removed store of an id, with its incarnation; returns its id.
+
+    It replaces the default store if that is unused. Raises StoreNotFound (nothing is in the trash),
+    StoreAlreadyExists, LimitExceeded (`max_stores`).
+    """
+    node, default = context.node, context.default
+    store_id, target = request.store_id, request.as_ or request.store_id
+    while True:
+        record = node.catalog.get(store_id)
+        target_record = record if target == store_id else node.catalog.get(target)
+        occupant = target_record if target_record is not None and target_record.exists else None
+        if occupant is not None and not _is_replaceable(node, occupant, default):
+            raise _id_taken(target, default)
+        trashed = purging.find(node, store_id)
+        if trashed is not None and (record is None or trashed.version != record.version):
+            continue  # the two reads differ: a store of this id may exist now
+        if trashed is None:
+            if record is not None and record.exists:
+                raise StoreAlreadyExists(f"store {store_id!r} exists, and none is in the trash")
+            raise c.missing(store_id, record)
+        if _finish_removal(node, target_record) or _finish_removal(node, record):
+            continue
+        try:
+            changes = _recovery_events(trashed, target, target_record)
+            if occupant is None:
+                append_new_store(node, target, changes, context.max_stores)
+            elif replace(node, occupant, changes, _TIMEOUT_S) is None:
+                raise _id_taken(target, default)
+        except WrongExpectedVersion:
+            continue  # erased, recovered or created meanwhile: read the catalog again
+        break
+    reconcile.hook("noted StoreRecovered")
+    reconcile.reconcile(node, target, time.monotonic() + _TIMEOUT_S)
+    reconcile.hook("recovered")
+    return target
+
+
+def _finish_removal(node: Node, record: c.Record | None) -> bool:
+    """Finish an interrupted removal; returns whether there was one."""
+    if record is None or record.exists or reconcile.matches(node, record):
+        return False
+    reconcile.reconcile(node, record.store_id, time.monotonic() + _TIMEOUT_S)
+    return True
+
+
+def _id_taken(target: str, default: str) -> StoreAlreadyExists:
+    if target == default:
+        return taken(target, default)
+    return StoreAlreadyExists(
+        f"store {target!r} exists"
+        + advice(": use recover_store(as_=...) to recover the store under another id", "recover_as")
+    )
+
+
+def _recovery_events(
+    trashed: c.Record, target: str, target_record: c.Record | None
+) -> list[c.Change]:
+    """The events that move a store out of the trash, under its own id or another one."""
+    data: dict[str, Any] = {"incarnation": trashed.incarnation}
+    source_change = c.store_stream(trashed.store_id), trashed.version, c.RECOVERED
+    changes: list[c.Change] = [(*source_change, data)]
+    if target != trashed.store_id:
+        fields = {
+            "created": trashed.created,
+            "settings": trashed.settings,
+            "server": trashed.server,
+            "template": trashed.template,
+            "frozen": trashed.frozen,
+            "encrypted": trashed.encrypted,
+        }
+        target_change = (
+            c.store_stream(target),
+            -1 if target_record is None else target_record.version,
+            c.RECOVERED,
+        )
+        changes = [
+            (*source_change, data | {"as": target}),
+            (*target_change, data | {"from": trashed.store_id, "record": fields}),
+        ]
+    return changes
+
+
+HANDLERS = (
+    Handler(a.CreateStore, create_store, skips_barrier=needs_no_barrier),
+    Handler(a.RemoveStore, remove_store, _resume_removal),
+    Handler(a.EraseFromTrash, erase_from_trash, _resume_erasure),
+    Handler(a.FinishErasure, _finish_erasure),
+    Handler(a.RecoverStore, recover_store, lambda _, request, __: request.as_ or request.store_id),
+)

@@ -1,0 +1,113 @@
+"""Runs an action on a store's file while no process writes to it; readers continue."""
+
+import _thread
+import threading
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+from pyesdb.engine.node.context import Context
+from pyesdb.engine.sqlite.locks import LockFile, command_of
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model.error_text import process
+from pyesdb.model.errors import Unavailable
+from pyesdb.runtime.concurrency.threads import start_thread
+
+T = TypeVar("T")
+_POLL_S = 0.002
+
+
+def while_quiet(
+    node: Context, runtime: StoreRuntime, deadline: float, action: Callable[[], T]
+) -> T:
+    """Run `action` while writers wait, and return its result.
+
+    Raises Unavailable at the deadline (monotonic), and the error of a store that has ended.
+    """
+
+    def run_when_idle() -> T:
+        """Pause the write queue, because writers of an exclusive database take no lock file."""
+        results: list[T] = []
+        while not runtime.queue.run_if_idle(lambda: results.append(action())):
+            if runtime.ended is not None:
+                raise runtime.ended
+            if time.monotonic() >= deadline:
+                raise runtime.queue.deadline_exceeded("the store is busy")
+            time.sleep(_POLL_S)
+        return results[0]
+
+    return locked(node, runtime.store_id, deadline, run_when_idle if node.exclusive else action)
+
+
+def locked(node: Context, store_id: str, deadline: float, action: Callable[[], T]) -> T:
+    """Run an action under a store's lock file, while no process writes to the store.
+
+    Raises Unavailable at the deadline (monotonic), with the process that holds the lock.
+    """
+    turn = _Turn(node.lock_file(store_id))
+    try:
+        while not turn.has_come():
+            if time.monotonic() >= deadline:
+                raise _timeout(turn.lock)
+            turn.queue()
+            time.sleep(_POLL_S)
+        result = action()
+        turn.end()
+    except BaseException:
+        # a single C call, so no signal handler can interrupt it; signals do not reach that thread
+        try:
+            _thread.start_new_thread(turn.end, ())
+        except RuntimeError:  # no thread can be started, as after the end of the main thread
+            turn.end()
+        raise
+    return result
+
+
+class _Turn:
+    """One acquisition of a lock file. This object is the lock's owner.
+
+    If a caller only tried the lock, it would never find a busy store free. So a thread waits in the
+    queue for it: signals do not interrupt that thread, and the caller may give up earlier.
+    """
+
+    def __init__(self, lock: LockFile) -> None:
+        self.lock = lock
+        self._queued = self._acquired = False
+        self._error: BaseException | None = None
+        self._end_guard = threading.Lock()
+        """If a thread waits, two threads call `end`; the first of them takes this lock."""
+
+    def has_come(self) -> bool:
+        """Whether the lock is held; raises the error that prevents it."""
+        if self._error is not None:
+            raise self._error
+        return self._acquired if self._queued else self.lock.try_acquire(self)
+
+    def queue(self) -> None:
+        """Start a thread that waits for the lock. If none can start, the caller keeps trying."""
+        if not self._queued:
+            self._queued = True  # set first: a signal may interrupt after the thread has started
+            self._queued = start_thread(self._wait)
+
+    def _wait(self) -> None:
+        try:
+            self.lock.acquire(self)
+        except BaseException as error:  # noqa: BLE001  (raised by `has_come`)
+            self._error = error
+        self.end()
+        self._acquired = True  # last: from now on only the caller releases the lock
+
+    def end(self) -> None:
+        """Release the lock. If the thread still waits for it, the thread releases it instead."""
+        if not self._queued or not self._end_guard.acquire(blocking=False):
+            self.lock.release_and_close(self)
+
+
+def _timeout(lock: LockFile) -> Unavailable:
+    pid = lock.holder()
+    if pid is None:
+        return Unavailable("The store is busy. Try again.")
+    return Unavailable(
+        "Process " + process(pid, command_of(pid)) + " holds the lock of the store. Wait for that "
+        "process or stop it, then try again."
+    )

@@ -1,0 +1,512 @@
+"""The node: one database directory in this process, shared by all its handles (node.registry).
+
+It owns the lock files, the runtimes of the stores, the catalog and small pools of threads.
+"""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+from pyesdb.config import settings as table
+from pyesdb.config.keys import KeySource
+from pyesdb.engine.log.catalog_periods import CatalogLog
+from pyesdb.engine.log.periods import PeriodLog
+from pyesdb.engine.machine.state import MACHINE_VERSION
+from pyesdb.engine.machine.transaction import newer_machine
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.catalog.catalog import Catalog, Record, missing
+from pyesdb.engine.node.context import Context
+from pyesdb.engine.node.directory import (
+    FORMAT,
+    MARKER,
+    lock_database,
+    make_folders,
+    prepare,
+)
+from pyesdb.engine.node.keyring import Keyring
+from pyesdb.engine.node.periods.periods import Periods
+from pyesdb.engine.node.periods.source import call_later
+from pyesdb.engine.node.recovery import purging, upgrade
+from pyesdb.engine.node.recovery.startup import settle
+from pyesdb.engine.node.recovery.system_store import lost, make_system
+from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.node.replicas.catalog import renew_catalog
+from pyesdb.engine.node.replicas.progress import read_progress
+from pyesdb.engine.node.replicas.reconciler import Reconciler
+from pyesdb.engine.node.replication import ConfirmElsewhere, Erasure, Replication
+from pyesdb.engine.node.upkeep.file_states import SAVE_EVERY_S
+from pyesdb.engine.node.upkeep.poller import Poller
+from pyesdb.engine.node.watching.store_watch import StoreWatch
+from pyesdb.engine.sqlite import replace_directory
+from pyesdb.engine.sqlite.advice import advice_for
+from pyesdb.engine.sqlite.forking import detect_fork
+from pyesdb.engine.store import damage
+from pyesdb.engine.store.copied_directory import CopyCheck
+from pyesdb.engine.store.offline import commit
+from pyesdb.engine.store.reading import answers
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.engine.store.writing.applier import Control
+from pyesdb.engine.store.writing.pool import WritePool
+from pyesdb.model.config import StoreConfig
+from pyesdb.model.errors import (
+    AccessDenied,
+    DatabaseClosed,
+    Forked,
+    PyesdbError,
+    StoreFailed,
+    StoreRemoved,
+    StoreStarting,
+    Unavailable,
+)
+from pyesdb.model.names import SYSTEM
+from pyesdb.runtime.concurrency.periodic import PeriodicTasks
+from pyesdb.runtime.concurrency.threads import start_thread
+from pyesdb.runtime.telemetry.log import logger
+
+RESIZE_EVERY_S, IDLE_EVERY_S, REFRESH_EVERY_S = 1.0, 10.0, 10.0
+AGE_EVERY_S, TRASH_EVERY_S = 30.0, 60.0
+_COPY_S = 600.0
+"""How long the copy of a large store from another node may take."""
+
+
+class Node(Context):
+    """All stores of one directory in this process."""
+
+    def __init__(  # noqa: PLR0915  (one statement for each attribute)
+        self,
+        base: Path,
+        *,
+        create: bool,
+        read_only: bool,
+        exclusive: bool,
+        twin: "Node | None" = None,
+        keys: KeySource | None = None,
+        replication: Replication | None = None,
+        of_stopped_node: bool = False,
+    ) -> None:
+        """Open a directory. With `replication`, it is replicated and no other process may open it.
+
+        With `of_stopped_node` and `read_only`, the directory may belong to a cluster node.
+        """
+        keyring = Keyring(keys)
+        clustered = replication is not None or (of_stopped_node and read_only)
+        marker = prepare(base, create=create and not read_only, clustered=clustered)
+        exclusive = exclusive or replication is not None
+        super().__init__(base, marker.database, keyring, read_only=read_only, exclusive=exclusive)
+        self.replication = replication
+        self.strictly_read_only = read_only and twin is None
+        """Whether this process must not create or change any file, not even the index of a log."""
+        self.temporary = False
+        self.handles = self.closing_handles = 0
+        """Open handles, and how many of them are being closed now."""
+        self.ended: PyesdbError | None = None
+        self.duties = PeriodicTasks(may_overlap=replication is not None)
+        """On a cluster node, any of these tasks may wait for the network."""
+        self.poller = Poller(needed=not exclusive, visit=self.opened.visit)
+        self.watch = StoreWatch(self)
+        self.reconciler: Reconciler | None = None
+        self.is_stopped_node = of_stopped_node
+        """Whether this is the directory of a cluster node that does not run."""
+        self.confirm_elsewhere: ConfirmElsewhere | None = None
+        self.erasure: Erasure | None = None
+        """Set when the node has joined its cluster."""
+        self.has_removed_tokens = False
+        """Whether its catalog is stuck with access tokens that other nodes no longer have."""
+        self._refreshed_position = 0
+        """The position of the catalog up to which `refresh` has succeeded."""
+        self._logged_missing: set[int] = set()
+        """Incarnations of the stores whose missing file was already logged."""
+        self.pool = ThreadPoolExecutor(2, thread_name_prefix="pyesdb")
+        # A separate pool: tasks in `pool` wait for commits, so a leader needs its own thread.
+        self.leaders = WritePool()
+        if not read_only:
+            make_folders(self.layout)
+        # record locks belong to the process: opening and closing the file again would drop them
+        shared_lock = twin.database_lock if twin else None
+        if marker.format < FORMAT and not read_only:
+            self.database_lock = upgrade.lock_and_upgrade(self, shared_lock, exclusive=exclusive)
+        else:
+            self.database_lock = shared_lock or lock_database(
+                self.layout, exclusive=exclusive, writable=not read_only
+            )
+        try:
+            if not clustered:  # a cluster may have taken the directory over meanwhile
+                prepare(base, create=False)
+            catalog_lost = renew_catalog(self, _COPY_S)
+            self.system = self._open_system()
+            self.catalog = Catalog(self.system, replication.place_by if replication else None)
+            if replication:
+                self._follow_catalog(replication)
+            if catalog_lost:  # this node's stores are newer than the catalog's first entries
+                self.system.catch_up(_COPY_S)
+            if not read_only:
+                settle(self)
+            if replication:
+                self.reconciler = Reconciler(self)
+                self.reconciler.start()
+        except BaseException:
+            self.shut(DatabaseClosed(), unlock=shared_lock is None)
+            raise
+
+    def _follow_catalog(self, replication: Replication) -> None:
+        if (version := self.system.peek(answers.machine)) > MACHINE_VERSION:
+            raise newer_machine(version)
+        self.periods = Periods(self.system, self.catalog, replication, self._configure)
+        self.periods.records.refresh()
+        self.file_states.load()
+        self.opened.on_closed = partial(replica_files.remember_state, self)
+        self.duties.add("file states", self._save_file_states, SAVE_EVERY_S)
+        replication.follow_records(self.periods.records)
+        replication.report_progress(partial(read_progress, self))
+        self.system.follow()
+
+    def unsettled(self) -> list[StoreRuntime]:
+        """The replicas that frequent upkeep visits. See `Reconciler`."""
+        return self.reconciler.unsettled() if self.reconciler else []
+
+    def machine(self) -> int:
+        """The machine version of the catalog. In a cluster no store has a later one."""
+        return self.system.applier.machine
+
+    @property
+    def follows_catalog(self) -> bool:
+        """False while this node of a cluster is known to miss changes of the catalog."""
+        system = self.system
+        return not (self.has_removed_tokens or system.halted or system.problem)
+
+    def refresh(self) -> None:
+        """Apply the catalog's current settings, freezes and removals to the open stores.
+
+        An idle store reads the catalog before it opens its files again.
+        """
+        changed, position = self.catalog.changed_after(self._refreshed_position)
+        has_failed = False
+        for store in changed:
+            runtime = self._runtimes.get(store.store_id)
+            if (
+                runtime is None
+                or runtime not in self.opened
+                or runtime.catalog_position == position
+            ):
+                continue
+            record = self._existing_record(runtime)
+            if record is None:
+                self._on_moved(runtime)
+                continue
+            try:
+                self.apply_record(runtime, record)
+                runtime.catalog_position = position
+            except PyesdbError as error:
+                # only this store is affected: its next command applies them
+                logger.warning(
+                    "store %s has not applied its settings yet: %s", runtime.store_id, error
+                )
+                has_failed = True
+        if not has_failed:
+            self._refreshed_position = position
+
+    def apply_record(self, runtime: StoreRuntime, record: Record) -> bool:
+        """Apply a catalog record to an open store, and to its file before this returns.
+
+        Returns False if the store was up to date.
+        """
+        if not runtime.configure(*self.wanted(record)):
+            return False
+        if not self.read_only:
+            runtime.barrier()
+        return True
+
+    def expire_trash(self) -> None:
+        """Erase the expired stores in the trash, unless they are recovered first."""
+        purging.expire(self)
+
+    # -- runtimes
+
+    def _open_system(self) -> StoreRuntime:
+        path = self.layout.file(SYSTEM)
+        if not path.exists():
+            if self.read_only:
+                raise lost(path)
+            make_system(self, path)
+        config = table.effective(self.base, SYSTEM, {}, {}, {})
+        return self._runtime(SYSTEM, 0, config, None)
+
+    def _runtime(
+        self, store_id: str, incarnation: int, config: StoreConfig, control: Control | None
+    ) -> StoreRuntime:
+        shared = not self.exclusive
+        path, keys = self.layout.file(store_id), self.keys.of(store_id)
+        lock = None if self.read_only else self.lock_file(store_id)
+        source = self.periods.source() if self.periods else None  # the catalog has none
+        log = None
+        if self.replication and not source:
+            follow = partial(self.replication.log, SYSTEM, 0)
+            log = CatalogLog(lambda: runtime.applier.end, follow, call_later)
+        runtime = StoreRuntime(
+            store_id=store_id,
+            incarnation=incarnation,
+            path=path,
+            config=config,
+            control=control,
+            lock=None if self.exclusive else lock,
+            copy_check=CopyCheck(path, lock, keys),
+            shared=shared,
+            read_only=self.strictly_read_only,
+            pool=self.leaders,
+            on_moved=self._on_moved,
+            on_open=self._on_open,
+            on_wait=self.poller.watch,
+            on_commit=self.watch.on_commit if log is None else [self._on_catalog_commit],
+            keys=keys,
+            database=self.database,
+            log=PeriodLog(source) if source else log,
+        )
+        if source and self.periods:
+            self.periods.attach(source, runtime)
+            runtime.on_failure = self.noticed.add
+            runtime.applier.catalog = self.system.applier
+        return runtime
+
+    def _save_file_states(self) -> None:
+        for incarnation in self.catalog.erased_among(self.file_states.incarnations()):
+            self.file_states.forget(incarnation)
+        self.file_states.save()
+
+    def _on_catalog_commit(self, store_id: str) -> None:
+        """Called after each entry of a replicated catalog, before its calls are answered."""
+        try:
+            if self.periods:
+                self.periods.records.refresh()
+        except PyesdbError as error:  # the next entry tries again
+            logger.warning("the catalog's records of logs cannot be read: %s", error)
+        except Exception:  # noqa: BLE001  (the entry's calls must be answered)
+            logger.exception("following the catalog's records of logs")
+        for listener in self.watch.on_commit:
+            listener(store_id)
+
+    def _configure(self, runtime: StoreRuntime) -> None:
+        """Give a store the settings of the catalog. Its next command records them."""
+        position = self.catalog.count()[1]
+        if position != runtime.catalog_position and (record := self._existing_record(runtime)):
+            runtime.configure(*self.wanted(record))
+            runtime.catalog_position = position
+        elif position != runtime.catalog_position and not self.exclusive:
+            # another process has removed the store while it was closed
+            self._refreshed_position = 0
+
+    def _on_open(self, runtime: StoreRuntime) -> None:
+        """Called when a store opens a file, on that thread. `$system` always stays open."""
+        if runtime.store_id == SYSTEM:
+            return
+        if self.opened.add(runtime) or not runtime.configured:
+            self._configure(runtime)
+            # last, so that concurrent calls and calls after an error check too
+            runtime.configured = True
+            self.start_duties()
+
+    def _existing_record(self, runtime: StoreRuntime) -> Record | None:
+        """The record of a runtime, if the catalog says that its store exists."""
+        record = self.catalog.get(runtime.store_id)
+        exists = record and record.ready and record.incarnation == runtime.incarnation
+        return record if exists else None
+
+    def start_duties(self) -> None:
+        """Start the periodic tasks of this node."""
+        self.duties.add("resize", self.opened.resize, RESIZE_EVERY_S)
+        self.duties.add("idle", self.opened.close_idle, IDLE_EVERY_S)
+        self.duties.add("refresh", self.refresh, REFRESH_EVERY_S)
+        if not self.read_only:
+            self.duties.add("age", self.opened.expire, AGE_EVERY_S)
+            self.duties.add("trash", self.expire_trash, TRASH_EVERY_S)
+
+    def runtime(self, store_id: str, wait_s: float | None = None) -> StoreRuntime:
+        """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting."""
+        self.check()
+        runtime = self._runtimes.get(store_id)
+        record = self._newest_record(store_id, wait_s)
+        if runtime is not None and runtime.ended is None:
+            if record is not None and record.ready and record.incarnation == runtime.incarnation:
+                replica_files.unseal(self, runtime, record)
+                return runtime
+            self._on_moved(runtime)  # another process removed it
+        if record is not None and record.exists and not reconcile.matches(self, record):
+            record = self._wait_until_ready(record, wait_s)
+        if record is None or not record.ready:
+            raise missing(store_id, record)
+        is_new_replica = self.replication is not None and not replica_files.is_here(self, record)
+        if is_new_replica:
+            replica_files.check_here(self, record)
+            replica_files.make_copy(self, record, time.monotonic() + _COPY_S)
+        try:
+            reconcile.check_present(self, record)
+        except StoreFailed as error:
+            replica_files.check_here(self, record)  # it may have left this node a moment ago
+            # The file was here a moment ago, so another node's replica is replacing it.
+            is_replaced = (
+                self.replication and not is_new_replica and not replica_files.is_here(self, record)
+            )
+            if not is_replaced and self._is_file_missing(record):
+                if record.incarnation not in self._logged_missing:
+                    self._logged_missing.add(record.incarnation)
+                    logger.error("%s", error)
+                raise
+            return self.runtime(store_id, wait_s)  # it was removed meanwhile, or is being recovered
+        with self._mutex:
+            self.check()
+            runtime = self._runtimes.get(store_id)
+            if runtime is None or runtime.ended is not None:
+                runtime = self._runtime(store_id, record.incarnation, *self.wanted(record))
+                self._runtimes[store_id] = runtime
+        runtime.follow()
+        replica_files.unseal(self, runtime, record)  # first: a sealed store refuses a barrier
+        # Without a catch-up, the first reads of a new replica would find no events.
+        if is_new_replica and not replica_files.is_empty(self, record):
+            runtime.catch_up(runtime.config.timeout if wait_s is None else wait_s)
+        return runtime
+
+    def seal_shared(self, record: Record, deadline: float) -> None:
+        """See `Context`."""
+        if not self.layout.file(record.store_id).exists():
+            return
+        with self._mutex:
+            runtime = self.running(record.store_id)
+            if runtime is not None and runtime.incarnation != record.incarnation:
+                return  # a newer store has its id
+            if runtime is None:
+                runtime = self._runtime(record.store_id, record.incarnation, *self.wanted(record))
+                self._runtimes[record.store_id] = runtime
+        replica_files.seal(self, runtime, record, deadline)
+
+    def _newest_record(self, store_id: str, wait_s: float | None) -> Record | None:
+        """The record of an id. If the store is not ready here, catch up with the catalog first."""
+        record = self.catalog.get(store_id)
+        if self.replication and (record is None or not record.ready):
+            self.system.catch_up(self.system.config.timeout if wait_s is None else wait_s)
+            record = self.catalog.get(store_id)
+        return record
+
+    def _is_file_missing(self, record: Record) -> bool:
+        """Whether a store's file is missing while no operation is moving it."""
+        in_place = self.catalog.get(record.store_id) == record and reconcile.matches(self, record)
+        return in_place and not self.layout.file(record.store_id).exists()
+
+    def failure(self, record: Record) -> str:
+        """The fault that any process found in a store's file; "" for none."""
+        runtime = self._runtimes.get(record.store_id)
+        if (
+            runtime
+            and runtime.incarnation == record.incarnation
+            and (failure := runtime.current_failure)
+        ):
+            return str(failure)
+        path = self.layout.file(record.store_id)
+        return damage.recorded(path) or self.keys.locked(record.store_id, path)
+
+    def _wait_until_ready(self, record: Record, wait_s: float | None = None) -> Record | None:
+        """Finish the creation of a store; raises StoreStarting if that takes too long."""
+        starting = StoreStarting(f"store {record.store_id!r} is being created: try again")
+        if self.read_only:
+            raise starting
+        wait_s = self.config_of(record).timeout if wait_s is None else wait_s
+        try:
+            reconcile.reconcile(self, record.store_id, time.monotonic() + wait_s)
+        except Unavailable as error:
+            raise starting from error
+        return self.catalog.get(record.store_id)
+
+    def beside_writer(self, *, there: bool) -> None:
+        """Called when another handle of this process opens the directory for writing, or closes."""
+        self.strictly_read_only = not there
+        for runtime in [*self.runtimes(), self.system]:
+            runtime.readers.beside_writer(read_only=self.strictly_read_only)
+
+    def led_here(self) -> bool:
+        """Whether this thread is the leader of a commit in one of the stores."""
+        return any(r.queue.leads_on_this_thread() for r in [*self.runtimes(), self.system])
+
+    def _on_moved(self, runtime: StoreRuntime) -> PyesdbError:
+        """The error for a runtime whose file is not in its place, according to the catalog."""
+        record = None if runtime is self.system else self._existing_record(runtime)
+        if self.replication and (record or runtime is self.system) and self._is_in_place(runtime):
+            return StoreStarting(
+                f"store {runtime.store_id!r} was copied from another node a moment ago, or its "
+                "log is lost. Nothing was stored. Try again; `pyesdb cluster status` shows the "
+                "cause"
+            )
+        moving = replace_directory.pending(runtime.path.parent)
+        if record and (moving or not reconcile.matches(self, record)):
+            self._wait_until_ready(record)
+            return StoreStarting(f"store {runtime.store_id!r} was being recovered: try again")
+        if record and self._is_in_place(runtime):
+            return StoreStarting(
+                f"the files of store {runtime.store_id!r} were moved or replaced during the "
+                "call: try again"
+            )
+        if runtime is self.system:
+            return lost(runtime.path)
+        if record:
+            return StoreFailed(
+                f"store {runtime.store_id!r}: {runtime.path} is missing or was replaced, or does "
+                f"not belong to the database of {MARKER}"
+                + advice_for(runtime.path, "put its own file back, or restore it from a backup")
+            )
+        error = StoreRemoved(f"store {runtime.store_id!r} was removed")
+        with self._mutex:
+            if self._runtimes.get(runtime.store_id) is runtime:
+                del self._runtimes[runtime.store_id]
+        self.opened.discard(runtime)
+        runtime.end(error)
+        start_thread(runtime.dispose, error)  # if no thread starts, the files stay open until exit
+        return error
+
+    def _is_in_place(self, runtime: StoreRuntime) -> bool:
+        """Whether the file at a runtime's path belongs to its store."""
+        keys = self.keys.of(runtime.store_id)
+        return commit.incarnation_of(runtime.path, keys, self.database) == runtime.incarnation
+
+    # -- closing
+
+    def check(self) -> None:
+        """Raise the error that this node ended with, if it has ended."""
+        detect_fork()
+        if self.ended is not None:
+            raise self.ended
+
+    def writable(self) -> None:
+        """Raise AccessDenied if the database was opened read-only."""
+        self.check()
+        if self.read_only:
+            raise AccessDenied(
+                "the database was opened with read_only=True: to write, open it without "
+                "read_only=True"
+            )
+
+    def shut(self, error: PyesdbError, *, unlock: bool) -> None:
+        """Close everything; `unlock`: no other node of this process shares the database's lock."""
+        self.ended = error
+        self.duties.stop()
+        self.poller.stop()
+        self.watch.stop()
+        if self.reconciler:
+            self.reconciler.stop()
+        self.opened.close_in_parallel()
+        if self.reconciler:
+            for runtime in self.opened.all():  # so that the next start need not open them
+                replica_files.remember_state(self, runtime)
+            self.file_states.save()
+        system = getattr(self, "system", None)
+        for runtime in [*self.runtimes(), *([system] if system else [])]:
+            runtime.close(error)
+        self.pool.shutdown(wait=True)
+        self.leaders.shutdown()
+        if self.database_lock is not None and unlock:
+            self.database_lock.close()
+        for lock in self._lock_files.values():
+            lock.close()
+
+    def abandon(self, error: Forked) -> None:
+        """In a forked child: every handle raises `error` from now on."""
+        self.ended = error
+        for runtime in [*self._runtimes.values(), self.system]:
+            runtime.abandon(error)

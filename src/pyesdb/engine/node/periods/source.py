@@ -1,0 +1,122 @@
+"""Connects the log of one store to the catalog and the streams (`log.periods.PeriodSource`)."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache, partial
+from typing import TYPE_CHECKING
+
+from pyesdb.engine.log.periods import End, LogRecord, OnDone, Period
+from pyesdb.engine.node.periods.waking import OwnWaking, SharedWaking
+from pyesdb.model.errors import PyesdbError
+from pyesdb.runtime.concurrency.relay import Relay
+from pyesdb.runtime.concurrency.timer import timer
+
+if TYPE_CHECKING:
+    from pyesdb.engine.log.contract import Log, Standing
+    from pyesdb.engine.node.log_records import LogRecords
+    from pyesdb.engine.node.replication import Replication
+    from pyesdb.engine.store.runtime import StoreRuntime
+    from pyesdb.model.commands import Command
+
+
+class StoreSource:
+    """See `log.periods.PeriodSource`. `configure` gives a store the catalog's settings."""
+
+    runtime: StoreRuntime
+    """Set before the log is started."""
+
+    def __init__(
+        self,
+        records: LogRecords,
+        replication: Replication,
+        catalog_log: Log,
+        configure: Callable[[StoreRuntime], None],
+        shares: Callable[[int], bool],
+        shared_waking: SharedWaking,
+    ) -> None:
+        self._records = records
+        self._replication = replication
+        self._catalog_log = catalog_log
+        self._configure = configure
+        self._own_waking = OwnWaking(records, replication)
+        self._shares = shares
+        self._shared_waking = shared_waking
+
+    def record(self) -> LogRecord:
+        """See `log.periods.PeriodSource`."""
+        return self._records.of(self.runtime.incarnation)
+
+    def end(self) -> End:
+        """See `log.periods.PeriodSource`."""
+        return self.runtime.applier.end
+
+    def chain(self, entry: int) -> bytes:
+        """See `log.periods.PeriodSource`."""
+        return self.runtime.applier.chain_after(entry)
+
+    def is_sealed(self) -> bool:
+        """See `log.periods.PeriodSource`."""
+        return self.runtime.applier.sealed
+
+    def sealing(self) -> int:
+        """See `log.periods.PeriodSource`."""
+        return self.runtime.applier.sealing
+
+    def due(self) -> list[Command]:
+        """See `log.periods.PeriodSource`."""
+        return self.runtime.applier.due()
+
+    def is_abandoned(self, period: Period) -> bool:
+        """See `log.periods.PeriodSource`."""
+        return period.stream in self._records.abandoned
+
+    def follow(self, period: Period) -> Log:
+        """See `log.periods.PeriodSource`.
+
+        A catalog that has the period also has all settings that changed while the store slept.
+        """
+        self._configure(self.runtime)
+        return self._replication.log(self.runtime.store_id, self.runtime.incarnation, period)
+
+    def open(self, record: LogRecord, after: int, on_done: OnDone) -> None:
+        """See `log.periods.PeriodSource`."""
+        incarnation = self.runtime.incarnation
+        try:
+            shares = self._shares(incarnation)
+        except PyesdbError as error:
+            on_done(error)
+            return
+        waking = self._shared_waking if shares else self._own_waking
+        waking.wake(incarnation, record, after, self.chain(after), on_done)
+
+    def catch_up(self, on_done: OnDone) -> None:
+        """See `log.periods.PeriodSource`."""
+        self._records.catch_up(on_done)
+
+    @property
+    def standing(self) -> Standing:
+        """See `log.periods.PeriodSource`."""
+        return self._catalog_log.standing
+
+    def later(self, delay_s: float, function: Callable[[], None]) -> None:
+        """See `log.periods.PeriodSource`."""
+        call_later(delay_s, function)
+
+
+def call_later(delay_s: float, function: Callable[[], None]) -> None:
+    """Call a function after a delay, on another thread. The function may block."""
+    if delay_s > 0:
+        timer().at(time.monotonic() + delay_s, partial(call_later, 0.0, function))
+        return
+    with suppress(RuntimeError):  # the interpreter is shutting down
+        _relay_of(os.getpid()).submit(function)
+
+
+@cache
+def _relay_of(_pid: int) -> Relay:
+    """A forked child lacks its parent's threads, so each process has its own relay."""
+    return Relay("pyesdb-period")

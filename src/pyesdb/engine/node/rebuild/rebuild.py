@@ -1,0 +1,305 @@
+"""Rebuilds the catalog from the stores in the directory, when `$system` is lost or damaged.
+
+Each store's file records its identity: database, incarnation, freeze and the settings that the
+machine uses. Other settings and templates are read from the old catalog, as far as it is readable.
+Stores are added as recovered ones with their old incarnation, so tokens and cursors stay valid. New
+positions start at a random distance after all old ones, so that none is assigned twice.
+
+Invariants: an intact catalog is not replaced; no store's file is changed; the damaged catalog is
+kept; the new catalog is complete before it is in place, and knows every store that exists.
+"""
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from pyesdb.config import settings as table
+from pyesdb.config.keys import KeySource
+from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.catalog import tokens
+from pyesdb.engine.node.catalog.actor import actor
+from pyesdb.engine.node.catalog.incarnations import random_beginning
+from pyesdb.engine.node.directory import (
+    MARKER,
+    Layout,
+    Marker,
+    lock_database,
+    make_folders,
+    prepare,
+)
+from pyesdb.engine.node.keyring import Keyring
+from pyesdb.engine.node.rebuild import salvage
+from pyesdb.engine.node.rebuild.salvage import Old
+from pyesdb.engine.node.rebuild.survey import Found, Survey, survey
+from pyesdb.engine.node.registry import closed_here
+from pyesdb.engine.sqlite import files, replace_directory
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.store.checking.verify import verify_file
+from pyesdb.engine.store.offline import commit
+from pyesdb.engine.store.offline.identity import begin_after
+from pyesdb.engine.store.writing.applier import Applier
+from pyesdb.model.commands import append_events, stream_append
+from pyesdb.model.errors import Internal, RequestError
+from pyesdb.model.events import NewEvent, new_events
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.names import SYSTEM
+from pyesdb.model.outcomes import Outcome
+from pyesdb.runtime.telemetry.clock import now_us
+
+Identity = dict[str, int | str]
+_BATCH_SIZE = 100
+_KEEP_US = 24 * 3600 * 1_000_000
+"""How long a store stays in the trash if its expiry time is lost."""
+
+
+class Rebuilt(msgspec.Struct, frozen=True):
+    """Result of a rebuild: ids of stores, stores in the trash, templates, and what was skipped.
+
+    `left`: directories that hold no readable store, each with the reason. `kept`: where the damaged
+    catalog is now, "" when it was lost. `lost`: stores whose newest settings could not be read:
+    their template, tags, description, timeout and other settings that are not in their own file may
+    be missing or older. `guarded`: the old catalog showed that there were access tokens, so no
+    server lets clients in without one.
+    """
+
+    stores: tuple[str, ...]
+    trash: tuple[str, ...]
+    templates: tuple[str, ...]
+    left: tuple[tuple[str, str], ...]
+    kept: str
+    lost: tuple[str, ...] = ()
+    guarded: bool = False
+
+
+def rebuild_catalog(base: Path, keys: KeySource | None) -> Rebuilt:
+    """Replace a lost or damaged catalog. No process may have the database open.
+
+    Raises RequestError when the catalog is intact or the marker is another database's;
+    DatabaseLocked, DatabaseNotFound; AccessDenied, NewerFormat, Unavailable for a store that cannot
+    be read now. Then nothing was changed.
+    """
+    keyring = Keyring(keys)
+    with closed_here(base):
+        marker, layout = prepare(base, create=False), Layout(base)
+        make_folders(layout)
+        lock = lock_database(layout, exclusive=True, writable=True)
+        try:
+            return _rebuild(layout, marker, keyring)
+        finally:
+            if lock is not None:
+                lock.close()
+
+
+def _refuse_intact_catalog(
+    layout: Layout, identity: Identity, keyring: Keyring, scan: Survey, old: Old
+) -> None:
+    """Refuse to replace a catalog that is undamaged and knows every store that exists."""
+    path = layout.file(SYSTEM)
+    incarnations = old.records.keys() | old.erased
+    unknown = [store for store in scan.stores if store.incarnation not in incarnations]
+    if not unknown and path.exists() and verify_file(path, identity, keys=keyring.of(SYSTEM)).ok:
+        raise RequestError(f"the catalog, {path}, is intact, so it is not replaced")
+
+
+def _refuse_empty_rebuild(layout: Layout, marker: Marker, scan: Survey, old: Old) -> None:
+    """Refuse when no directory has a store of this database: the new catalog would be empty."""
+    if scan.stores or not scan.left:
+        return
+    if scan.foreign:
+        also = ", and so is the catalog" if old.database in scan.foreign else ""
+        raise RequestError(
+            f"no store in {layout.stores} belongs to database {marker.database}; they belong to "
+            f"{', '.join(sorted(scan.foreign))}{also}: {layout.base / MARKER} belongs to "
+            "another database. Put the original file back"
+        )
+    raise RequestError(
+        f"no store in {layout.stores} can be read ({scan.left[0][1]}): restore backups into a new "
+        "directory, or move these stores to another place and keep them, then try again"
+    )
+
+
+def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
+    with typed_errors(layout.swap):
+        for store_id in replace_directory.unfinished(layout.base):  # else the survey misses a store
+            replace_directory.finish(layout.folder(store_id))
+    identity: Identity = {"database": marker.database, "store": SYSTEM, "incarnation": 0}
+    scan = survey(layout, marker.database, keyring)
+    old = salvage.read(layout.file(SYSTEM), keyring.of(SYSTEM), marker.database)
+    _refuse_intact_catalog(layout, identity, keyring, scan, old)
+    _refuse_empty_rebuild(layout, marker, scan, old)
+    stores = [_as_removed(store, old) for store in scan.stores]
+    highest = max(
+        [
+            old.position,
+            *(max(store_file.incarnation, store_file.revision) for store_file in stores),
+        ],
+        default=0,
+    )
+    draft = layout.stores / f".{SYSTEM}.0.new"  # after a crash the next open deletes it
+    shutil.rmtree(draft, ignore_errors=True)
+    draft.mkdir(mode=0o700)
+    try:
+        _write_catalog(
+            draft / "store.db", identity, keyring, random_beginning(highest), _changes(stores, old)
+        )
+        report = verify_file(draft / "store.db", identity, keys=keyring.of(SYSTEM))
+        if not report.ok:
+            raise Internal(f"the new catalog is damaged ({report.problems[0]}): please report this")
+        files.sync(draft / "store.db")
+        files.sync(draft)
+        old_catalog_path = _install(layout, draft)
+    finally:
+        shutil.rmtree(draft, ignore_errors=True)
+    in_trash = [
+        store_file
+        for store_file in stores
+        if store_file.removed and store_file.incarnation not in old.erased
+    ]
+    return Rebuilt(
+        tuple(store_file.store_id for store_file in stores if not store_file.removed),
+        tuple(f"{store_file.store_id}.{store_file.incarnation}" for store_file in in_trash),
+        tuple(sorted(old.templates)),
+        tuple(scan.left),
+        old_catalog_path,
+        tuple(
+            store_file.store_id
+            for store_file in stores
+            if not store_file.removed and _has_newer_settings(store_file, old)
+        ),
+        old.guarded,
+    )
+
+
+def _has_newer_settings(store: Found, old: Old) -> bool:
+    """Whether a store was changed after the newest readable event about its settings."""
+    record = old.records.get(store.incarnation)
+    if record is None:
+        return True
+    template = old.templates.get(record.template or "")
+    return store.revision > max(record.revision, template.revision if template else 0)
+
+
+def _install(layout: Layout, draft: Path) -> str:
+    """Move the new catalog into place; after a crash in between, a rebuild starts again."""
+    folder, old_catalog_path = layout.folder(SYSTEM), ""
+    if folder.exists():
+        aside = layout.trash / f"{SYSTEM}.unknown.{uuid7_bytes().hex()}"
+        os.rename(folder, aside)
+        old_catalog_path = str(aside)
+    os.rename(draft, folder)
+    files.sync(layout.stores)
+    files.sync(layout.trash)
+    return old_catalog_path
+
+
+# -- events of the new catalog
+
+
+def _as_removed(store: Found, old: Old) -> Found:
+    """An erased store counts as removed, even if the erasure had not moved its files yet."""
+    return (
+        msgspec.structs.replace(store, removed=True) if store.incarnation in old.erased else store
+    )
+
+
+def _changes(stores: list[Found], old: Old) -> Iterator[list[c.Change]]:
+    """The events of each stream. Under one id, removed stores come first."""
+    if old.guarded:  # tokens are not copied, because the event of a removal may be unreadable
+        yield [(tokens.ACCESS_STREAM, -1, tokens.REQUIRED, {})]
+    for name, template in sorted(old.templates.items()):
+        data = {"settings": template.settings}
+        yield [(c.template_stream(name), -1, c.TEMPLATE_SAVED, data)]
+    streams: dict[str, list[c.Change]] = {}
+    for store in sorted(stores, key=lambda f: (not f.removed, f.incarnation)):
+        stream = c.store_stream(store.store_id)
+        streams.setdefault(stream, []).extend(
+            (stream, -1, kind, {"incarnation": store.incarnation, **data})
+            for kind, data in _lifecycle_events(store, old)
+        )
+    yield from streams.values()
+
+
+def _lifecycle_events(store: Found, old: Old) -> Iterator[tuple[str, dict[str, Any]]]:
+    """The events that record a store's lifecycle in the new catalog."""
+    record = old.records.get(store.incarnation)
+    trashed_as = "" if record is None else record.trashed_as
+    yield c.RECOVERED, {"from": trashed_as, "record": _record(store, record, old)}
+    if not store.removed:
+        return
+    until = record.trash_until if record is not None and record.in_trash else 0
+    yield c.REMOVED, {"purge": False, "trash_until": until or now_us() + _KEEP_US}
+    if store.incarnation in old.erased:
+        yield c.ERASED, {}  # the next open deletes it
+
+
+def _record(store: Found, record: c.Record | None, old: Old) -> dict[str, Any]:
+    """The record of a store for its first event.
+
+    The newer source wins: the file may have a change whose event was lost, and the old catalog one
+    that had not reached the file.
+    """
+    data: dict[str, Any] = {
+        "created": store.created,
+        "settings": store.settings,
+        "server": {},
+        "template": None,
+        "frozen": store.frozen,
+        "encrypted": store.encrypted,
+    }
+    if record is None:
+        return data
+    template = old.templates.get(record.template or "")
+    data |= {"created": record.created, "server": record.server}
+    data["settings"] = _settings(store, record, template)
+    if template is not None:
+        data["template"] = record.template
+    if record.revision > store.revision:
+        data["frozen"] = record.frozen
+    return data
+
+
+def _settings(store: Found, record: c.Record, template: c.Template | None) -> dict[str, Any]:
+    """The store's own settings: its old record's settings, overridden by a newer file."""
+    is_template_lost = record.template is not None and template is None
+    settings = store.settings | record.settings if is_template_lost else dict(record.settings)
+    if store.revision <= max(record.revision, template.revision if template else 0):
+        return settings
+    inherited = record.server | (template.settings if template else {})
+    for name in table.MACHINE:  # a setting that is not in the file has its default
+        default = table.BY_NAME[name].default
+        value = store.settings.get(name, default)
+        settings.pop(name, None)
+        if table.as_tuple(value) != table.as_tuple(inherited.get(name, default)):
+            settings[name] = value
+    return settings
+
+
+def _write_catalog(
+    path: Path,
+    identity: Identity,
+    keyring: Keyring,
+    position: int,
+    changes: Iterator[list[c.Change]],
+) -> None:
+    outcomes: list[Outcome] = []
+    with closing(Applier(path, "os")) as applier:
+        connection = files.draft(path, identity, keyring.for_new(SYSTEM))
+        begin_after(connection, position, now_us())
+        applier.adopt(connection)
+        commands = [_command(stream) for stream in changes]
+        for start in range(0, len(commands), _BATCH_SIZE):
+            outcomes += applier.commit(commands[start : start + _BATCH_SIZE])[1]
+        files.finish_draft(connection)
+    if refused := commit.refusals(outcomes):
+        raise Internal(f"the catalog cannot be rebuilt ({refused[0]}): please report this")
+
+
+def _command(changes: list[c.Change]) -> Any:
+    events = [NewEvent(kind, data, metadata=actor()) for _, _, kind, data in changes]
+    part = stream_append(changes[0][0], -1, new_events(events))
+    return append_events(uuid7_bytes(), [part])

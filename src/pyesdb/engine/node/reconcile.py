@@ -1,0 +1,489 @@
+"""Reconcile: bring the disk in line with the catalog, for one store id at a time.
+
+Level-triggered and idempotent: it reads the catalog and the disk, and does not depend on the call
+that started it. Stores are created and removed on no other path, after a crash or without one.
+
+    StoreCreated            create the file (a copy of the template, renamed into place), StoreReady
+    StoreCreated, draft     write the identity into the draft, move it into place, StoreReady;
+                            StoreCreateFailed if the draft is lost
+    StoreReady              the file must exist; a missing one is a failure and is never recreated
+    StoreRemoved            seal the file, move the directory to the trash
+    StoreRemoved, purge     the same, then StoreErased
+    StoreRecovered          unseal the file, move the directory back
+    StoreRecovered, as      on a node that has missed the removal: move the directory to the trash,
+                            where the new id finds it
+    StoreErased             delete the directory, in the trash or in its old place
+
+Invariants: no file is created for a store that was ready before; only sealed directories are moved
+to the trash; data is deleted only after StoreErased is durable.
+"""
+
+import os
+import re
+import shutil
+from collections.abc import Generator, Mapping
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+from pyesdb.engine.machine.control import first_rows
+from pyesdb.engine.machine.state import State
+from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.catalog import first_event
+from pyesdb.engine.node.context import Context
+from pyesdb.engine.node.directory import Layout
+from pyesdb.engine.node.full_disk import append_event
+from pyesdb.engine.node.locking import locked
+from pyesdb.engine.node.upkeep.file_states import FileState
+from pyesdb.engine.node.upkeep.stamps import content_stamp
+from pyesdb.engine.sqlite import files, replace_directory
+from pyesdb.engine.sqlite.advice import advice_for
+from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.errors import FAILURES, MovedError, translate, typed_errors
+from pyesdb.engine.store.offline import commit
+from pyesdb.engine.store.offline.identity import adopt, begin_after
+from pyesdb.engine.store.reading import answers
+from pyesdb.engine.store.writing.applier import CommitInDoubtError, Control
+from pyesdb.model.commands import Seal, required
+from pyesdb.model.error_text import message_of
+from pyesdb.model.errors import (
+    Corrupt,
+    PyesdbError,
+    StoreFailed,
+    StoreStarting,
+    Unavailable,
+    WrongExpectedVersion,
+)
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.keys import Key
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
+
+ASIDE = re.compile(r"(.+)\.(unknown|[0-9]+)\.[0-9a-f]{32}")
+"""Names in the trash of directories that were set aside. They begin with the id of the store."""
+_OTHER_NODE_GRACE_US = 600_000_000
+"""How long another node may take to move a draft into place."""
+
+
+def hook(step: str) -> None:
+    """Called between two steps. Crash tests replace this function to end the process there."""
+
+
+def reconcile(node: Context, store_id: str, deadline: float) -> None:
+    """Reconcile one store id. `deadline` (monotonic) limits the wait for its lock file."""
+    for _ in range(4):
+        record = node.catalog.get(store_id)
+        moving = replace_directory.pending(node.layout.folder(store_id))
+        if record is None or (matches(node, record) and not moving):
+            return
+        if record.last in (c.REMOVED, c.ERASED, c.LEFT):
+            if node.replication and record.last == c.REMOVED:
+                node.seal_shared(record, deadline)
+                if node.catalog.get(store_id) != record:  # recovered meanwhile, and in use
+                    continue
+            node.close_removed(record)
+        event = locked(node, store_id, deadline, lambda: _step(node, store_id))
+        if event is not None:
+            try:
+                with first_event.apart():
+                    append_event(node, event[0], event[1], _data(node, *event))
+                hook(f"noted {event[1]}")
+            except WrongExpectedVersion:
+                continue  # another process was faster: read the catalog again
+
+
+def _data(node: Context, record: c.Record, kind: str) -> dict[str, object]:
+    data: dict[str, object] = {"incarnation": record.incarnation}
+    if kind == c.CREATE_FAILED:
+        data["reason"] = f"its content (draft {record.draft}) was lost before it was in place"
+    elif kind == c.ERASED and node.replication:  # stopped nodes and the catalog's log keep bytes
+        data["kept_by_cluster"] = True
+    if kind == c.ERASED and record.purge:
+        data["purged"] = True
+    return data
+
+
+def matches(node: Context, record: c.Record) -> bool:
+    """Whether the directories of a store match its catalog record."""
+    if record.last == c.REMOVED:
+        return not record.purge and not node.layout.folder(record.store_id).exists()
+    if record.last == c.ERASED:
+        trashed = node.layout.trashed(record.store_id, record.incarnation)
+        return not trashed.exists() and not node.layout.folder(record.store_id).exists()
+    if record.last == c.RECOVERED:
+        if not node.layout.folder(record.store_id).exists():
+            return not trash_folder(node, record).exists()
+        ids = (record.store_id, record.trashed_as)  # the folder may hold the store it replaces
+        return not any(node.layout.trashed(id_, record.incarnation).exists() for id_ in ids)
+    if record.last == c.LEFT and node.replication:
+        return not node.layout.folder(record.store_id).exists()
+    return record.last != c.CREATED
+
+
+def trash_folder(node: Context, record: c.Record) -> Path:
+    """The trash directory of an incarnation; under an older id if a recovery was interrupted."""
+    layout, incarnation = node.layout, record.incarnation
+    folder = layout.trashed(record.store_id, incarnation)
+    return folder if folder.exists() else next(layout.trash.glob(f"*.{incarnation}"), folder)
+
+
+def _step(node: Context, store_id: str) -> tuple[c.Record, str] | None:
+    """Under the lock: do what the catalog requires; returns the event to append to it."""
+    record = node.catalog.get(store_id)
+    if record is None:
+        return None
+    layout = node.layout
+    with typed_errors(layout.folder(store_id)):
+        replace_directory.finish(layout.folder(store_id))
+        match record.last:
+            case c.CREATED:
+                return record, c.READY if _make(node, record) else c.CREATE_FAILED
+            case c.REMOVED:
+                to_trash(node, record)
+                return (record, c.ERASED) if record.purge else None
+            case c.LEFT if node.replication:
+                to_trash(node, record)
+            case c.RECOVERED:
+                _from_trash(node, record)
+            case c.ERASED:
+                _wipe(node, record)
+            case _:
+                pass
+    return None
+
+
+def _make(node: Context, record: c.Record) -> bool:
+    """Create a complete file of this incarnation, or none: built aside, then renamed into place.
+
+    Returns False if the store was to be made from a draft that is lost.
+    """
+    layout, store_id = node.layout, record.store_id
+    folder = layout.folder(store_id)
+    key = node.keys.required_key(store_id) if record.encrypted else None
+    if folder.exists():
+        incarnation = commit.incarnation_of(layout.file(store_id), node.keys.of(store_id))
+        if incarnation == record.incarnation:
+            files.sync(layout.stores)  # a crash may have come between the rename and its sync
+            return True
+        _clear(node, store_id, incarnation)
+    if record.draft:
+        return _place_draft(node, record)
+    # The log comes first, because a store whose file exists counts as created.
+    if node.replication:
+        if record.incarnation not in node.catalog.streamless:
+            node.system.catch_up(node.system.config.timeout)
+            if node.catalog.get(store_id) != record:  # its stream may have been deleted long ago
+                return True
+            node.replication.create(store_id, record.incarnation)
+        if not node.replication.keeps(record.incarnation):  # other nodes build it from its log
+            return True
+    make_empty(node, record, key)
+    return True
+
+
+def make_empty(node: Context, record: c.Record, key: Key | None = None) -> None:
+    """Create the file of a store as it was before its first entry. Under the store's lock."""
+    rows = first_rows(*record.begins) if record.begins else {}
+    if record.machine is not None:
+        rows["machine"] = record.machine
+    make_file(node.layout, {**_identity(node, record), **rows}, key)
+    if node.replication:  # so that the first write opens the file only once
+        stamp = content_stamp(node.layout.file(record.store_id))
+        node.file_states.put(record.incarnation, FileState(stamp, 0, State().chain, is_clean=True))
+
+
+def _identity(node: Context, record: c.Record) -> dict[str, int | str]:
+    """The identity in a store's file. It suffices to rebuild the catalog (node.rebuild)."""
+    return {
+        "database": node.database,
+        "store": record.store_id,
+        "incarnation": record.incarnation,
+        "created": record.created,
+    }
+
+
+def _place_draft(node: Context, record: c.Record) -> bool:
+    """Write the identity into a draft and move it into place. Idempotent."""
+    layout, draft = node.layout, node.layout.draft(record.draft)
+    path = draft / "store.db"
+    if not path.exists():
+        if node.replication and now_us() - record.created < _OTHER_NODE_GRACE_US:
+            raise StoreStarting(f"another node is creating store {record.store_id!r}: try again")
+        return False
+    keys = node.keys.of(record.store_id)
+    begins = record.begins or Control(0, {}, record.frozen)
+    adopt(path, _identity(node, record), begins, keys)
+    if node.replication:
+        seq = commit.last_entry(path, keys)
+        node.replication.create(record.store_id, record.incarnation, seq)
+    hook("draft identified")
+    files.sync(path)
+    files.sync(draft)
+    os.rename(draft, layout.folder(record.store_id))
+    hook("draft in place")
+    files.sync(layout.stores)
+    files.sync(layout.drafts)
+    return True
+
+
+def place_copy(node: Context, store_id: str, draft: Path) -> None:
+    """Under the lock: move a file fetched from another node into place, replacing an older one.
+
+    After a crash in between, the replica is missing and is fetched again.
+    """
+    folder = node.layout.folder(store_id)
+    if folder.exists():
+        file, keys = node.layout.file(store_id), node.keys.of(store_id)
+        # no other node has these events
+        if commit.has_other_history(file, draft / file.name, keys):
+            set_aside(node.layout, store_id)
+        else:
+            discard(node, store_id)
+    os.rename(draft, folder)
+    files.sync(node.layout.stores)
+    files.sync(node.layout.drafts)
+
+
+def discard(node: Context, store_id: str) -> None:
+    """Delete this node's replica of a store that other nodes have."""
+    old = node.layout.trash / f"{store_id}.replaced.{uuid7_bytes().hex()}"
+    os.rename(node.layout.folder(store_id), old)
+    shutil.rmtree(old)
+
+
+def make_file(
+    layout: Layout,
+    identity: Mapping[str, int | str | bytes],
+    key: Key | None = None,
+    begins: int = 0,
+) -> None:
+    """Create a store's directory with its file, complete and durable. Under the store's lock.
+
+    The file has no entry yet, unless its positions must begin after `begins`. Everything in it
+    follows from the arguments, so it is the same on all nodes.
+    """
+    folder = layout.folder(str(identity["store"]))
+    draft = layout.stores / f".{folder.name}.{identity['incarnation']}.new"
+    with _discard_on_error(draft, folder):
+        _write_draft(draft, identity, key, begins)
+        hook("file made")
+        files.sync(draft / "store.db")
+        files.sync(draft)
+        os.rename(draft, folder)
+    hook("file in place")
+    files.sync(layout.stores)
+
+
+def _write_draft(
+    draft: Path, identity: Mapping[str, int | str | bytes], key: Key | None, begins: int
+) -> None:
+    try:
+        draft.mkdir(mode=0o700)
+    except FileExistsError:  # left by a process that ended
+        shutil.rmtree(draft)
+        draft.mkdir(mode=0o700)
+    with closing(files.draft(draft / "store.db", identity, key)) as connection:
+        if begins:
+            begin_after(connection, begins, 0)
+        files.finish_draft(connection)
+
+
+@contextmanager
+def _discard_on_error(draft: Path, folder: Path) -> Generator[None]:
+    """On an error, delete the draft, and make the message name the store's directory instead."""
+    try:
+        yield
+    except BaseException as error:
+        shutil.rmtree(draft, ignore_errors=True)  # repeated tries must not fill the disk
+        reported = error
+        if isinstance(error, CommitInDoubtError):  # the file is deleted, so nothing was stored
+            reported = error.error
+        elif isinstance(error, FAILURES) and not isinstance(error, PyesdbError):
+            reported = translate(error, folder)
+        if isinstance(reported, PyesdbError):
+            reported.args = (
+                message_of(reported).map(lambda part: part.replace(str(draft), str(folder))),
+            )
+        if reported is not error:
+            raise reported from error
+        raise
+
+
+def to_trash(node: Context, record: c.Record) -> None:
+    """Under the lock: seal the file against writes of other processes, then move its directory."""
+    layout, store_id = node.layout, record.store_id
+    folder, target = layout.folder(store_id), layout.trashed(store_id, record.incarnation)
+    if not folder.exists():
+        return
+    keys = node.keys.of(store_id)
+    incarnation = commit.incarnation_of(layout.file(store_id), keys)
+    if incarnation not in (record.incarnation, None):
+        _check_unknown(node, store_id, incarnation)
+        set_aside(layout, store_id)
+        return
+    try:
+        if not node.replication:  # else an entry of the shared log has sealed it
+            _seal(node, record, layout.file(store_id), keys, record.removal)
+    except (PyesdbError, MovedError) as error:
+        logger.warning("store %s is moved to the trash without a seal: %r", store_id, error)
+    hook("sealed")
+    if target.exists():  # only what the catalog records as erased is deleted
+        os.rename(target, layout.trash / f"{target.name}.{uuid7_bytes().hex()}")
+    os.rename(folder, target)
+    hook("in the trash")
+    files.sync(layout.stores)
+    files.sync(layout.trash)
+
+
+def _seal(
+    node: Context, record: c.Record, path: Path, keys: Keys | None, removal: int | None = None
+) -> None:
+    """Append the entry that seals a store, or unseals it if there is no `removal`.
+
+    A log that was never synced may be cut.
+    """
+    revision = record.revision if removal is None else removal
+    store = node.database, record.incarnation
+    command = required(Seal, store, revision, removal is not None, revision)
+    durability = node.config_of(record).durability
+    commit.commit_into(path, [command], keys, durability=durability)
+
+
+def _from_trash(node: Context, record: c.Record) -> None:
+    """Unseal the file, then move its directory back: in its place it must be writable."""
+    layout, folder = node.layout, node.layout.folder(record.store_id)
+    source = trash_folder(node, record)
+    keys = node.keys.of(record.store_id, record.trashed_as)
+    if folder.exists():
+        incarnation = commit.incarnation_of(layout.file(record.store_id), keys)
+        if incarnation in (record.incarnation, None):
+            files.sync(layout.stores)  # a crash may have come between the rename and its sync
+            return
+        _clear(node, record.store_id, incarnation)
+    if source.exists():
+        try:
+            if not node.replication:  # else it is unsealed through its log once it is in place
+                _seal(node, record, source / "store.db", keys)
+        except (Corrupt, MovedError) as error:  # the recovered store reports its failure itself
+            logger.warning(
+                "store %s is recovered without being unsealed: %r", record.store_id, error
+            )
+        hook("unsealed")
+        os.rename(source, folder)
+        hook("out of the trash")
+        files.sync(layout.trash)
+        files.sync(layout.stores)
+
+
+def erase(node: Context, record: c.Record, deadline: float) -> None:
+    """Erase a store in the trash: first record it in the catalog, then delete the files."""
+    append_event(node, record, c.ERASED, _data(node, record, c.ERASED))
+    hook("noted StoreErased")
+    locked(node, record.store_id, deadline, lambda: _wipe(node, record))
+
+
+def _wipe(node: Context, erased: c.Record) -> None:
+    """Under the lock: delete an erased store, also if its move to the trash was interrupted."""
+    latest = node.catalog.get(erased.store_id)
+    with typed_errors(node.layout.trash):
+        if latest is not None and latest.incarnation == erased.incarnation:
+            to_trash(node, erased)
+        # The log goes first, because the erasure is retried only while the directory exists.
+        if node.replication:
+            try:
+                node.replication.delete(erased.incarnation)
+            except Unavailable:  # with periods, the cluster's upkeep deletes the streams later
+                if not (node.periods and node.periods.is_on):
+                    raise
+        delete(node.layout, trash_folder(node, erased))
+
+
+def sweep(node: Context) -> None:
+    """Delete directories in the trash that the catalog records as erased, and their logs."""
+    with typed_errors(node.layout.trash):
+        for name in os.listdir(node.layout.trash):
+            number = name.rpartition(".")[2]
+            incarnation = int(number) if number.isdecimal() else _set_aside_incarnation(node, name)
+            if incarnation is None or not node.catalog.erased(incarnation):
+                continue
+            try:
+                if node.replication:  # first, as in _wipe
+                    node.replication.delete(incarnation)
+            except PyesdbError as error:
+                logger.warning("the log of an erased store cannot be deleted yet: %s", error)
+                continue
+            delete(node.layout, node.layout.trash / name)
+
+
+def _set_aside_incarnation(node: Context, name: str) -> int | None:
+    """The incarnation of a replica that this cluster node has set aside. Another node may have
+    received the request to erase its store.
+    """
+    if not node.replication or ASIDE.fullmatch(name) is None:
+        return None
+    path = node.layout.trash / name / "store.db"
+    return commit.incarnation_of(path, node.keys.of(name.rsplit(".", 2)[0]), node.database)
+
+
+def delete(layout: Layout, place: Path) -> None:
+    """Delete a directory of the trash, durably."""
+    try:
+        shutil.rmtree(place)
+    except FileNotFoundError:
+        return  # another process has deleted it
+    files.sync(layout.trash)
+
+
+def make_room(node: Context, store_id: str) -> None:
+    """Under the lock: move away the directory of an id, because it belongs to another store."""
+    _clear(
+        node, store_id, commit.incarnation_of(node.layout.file(store_id), node.keys.of(store_id))
+    )
+
+
+def _clear(node: Context, store_id: str, incarnation: int | None) -> None:
+    """Make room for a store. The old directory may belong to a store that it has replaced."""
+    for removed in node.catalog.trash(store_id):
+        if removed.incarnation == incarnation:
+            return to_trash(node, removed)
+    if incarnation is not None and node.catalog.erased(incarnation):  # while this node was down
+        path, keys = node.layout.file(store_id), node.keys.of(store_id)
+        if commit.incarnation_of(path, keys, node.database) == incarnation:
+            trashed = node.layout.trashed(store_id, incarnation)
+            delete(node.layout, trashed)
+            os.rename(path.parent, trashed)
+            return delete(node.layout, trashed)
+    _check_unknown(node, store_id, incarnation)
+    return set_aside(node.layout, store_id)
+
+
+def _check_unknown(node: Context, store_id: str, incarnation: int | None) -> None:
+    """Raise StoreStarting if the catalog may still learn whose files these are.
+
+    In a cluster it may lack its last entries after a power cut, until its log answers.
+    """
+    if node.replication and incarnation and incarnation > node.system.peek(answers.head):
+        path, keys = node.layout.file(store_id), node.keys.of(store_id)
+        if commit.incarnation_of(path, keys, node.database) == incarnation:
+            raise StoreStarting(
+                f"this node does not yet know the current state of store {store_id!r}"
+            )
+
+
+def set_aside(layout: Layout, store_id: str) -> None:
+    """Move a directory of another history to the trash. It is never opened or overwritten."""
+    aside = layout.trash / f"{store_id}.unknown.{uuid7_bytes().hex()}"
+    logger.warning("%s belongs to another history: moved to %s", layout.folder(store_id), aside)
+    os.rename(layout.folder(store_id), aside)
+    files.sync(layout.stores)
+
+
+def check_present(node: Context, record: c.Record) -> None:
+    """Raise StoreFailed if the file of a ready store is missing. It is never recreated."""
+    path = node.layout.file(record.store_id)
+    with typed_errors(path):
+        exists = path.exists() or replace_directory.wait(path)
+    if not exists:
+        advice = "restore it from a backup (the file of an existing store is never recreated)"
+        raise StoreFailed(
+            f"store {record.store_id!r}: {path} is missing" + advice_for(path, advice)
+        )

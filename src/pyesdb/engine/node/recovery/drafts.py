@@ -1,0 +1,195 @@
+"""Staging: a store with initial content is completed as a draft before the catalog records it.
+
+    drafts/<name>/store.db   being filled; later moved to stores/<id> (reconcile)
+    drafts/<name>.lock       held by the process that fills it, until that process ends
+
+    stores/.<id>.<incarnation>.new/   an empty store, created under its store's lock (reconcile)
+
+A draft is deleted when its owner has ended and no StoreCreated refers to it. The sweep takes the
+draft's lock first and then reads the catalog, because an owner that lost its lock cannot record the
+draft any more.
+
+Invariant: no draft is deleted whose owner is alive or that the catalog refers to.
+"""
+
+import os
+import re
+import shutil
+import time
+from collections.abc import Generator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+from pyesdb.engine.node.catalog.catalog import CREATED
+from pyesdb.engine.node.context import Context
+from pyesdb.engine.node.directory import Layout
+from pyesdb.engine.node.locking import locked
+from pyesdb.engine.sqlite import files, rekeying
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.forking import in_child
+from pyesdb.engine.sqlite.locks import LockFile
+from pyesdb.model.errors import AccessDenied, PyesdbError, Unavailable
+from pyesdb.model.keys import Key
+from pyesdb.model.mutexes import new_lock
+from pyesdb.runtime.telemetry.log import logger
+
+_TRIES = 10
+_LOCK = ".lock"
+_NAME = re.compile("[0-9a-f]{32}")
+_EMPTY = re.compile(r"\.(.+)\.([0-9]+)\.new")
+
+_own_locks: set[Path] = set()
+"""Lock files of this process's drafts: a record lock does not exclude its own process."""
+_mutex = new_lock()
+
+
+class Draft:
+    """A directory that becomes the directory of a store."""
+
+    def __init__(self, layout: Layout, lock: LockFile) -> None:
+        self.name = lock.path.name.removesuffix(_LOCK)
+        self.lock = lock
+        self.folder = layout.draft(self.name)
+        self.file = self.folder / "store.db"
+
+    def sync(self) -> None:
+        """Make the draft durable."""
+        with typed_errors(self.folder):
+            files.sync(self.file)
+            files.sync(self.folder)
+            files.sync(self.folder.parent)
+
+
+def encrypt(node: Context, draft: Draft, store_id: str, key: Key | None) -> dict[str, Any]:
+    """Encrypt a draft with the key of its future id; returns data for StoreCreated.
+
+    `key` is the draft's present key. Raises AccessDenied rather than decrypt encrypted content.
+    """
+    new_key = node.keys.for_new(store_id)
+    if new_key is None and key is None:
+        return {}
+    if new_key is None:
+        raise without_key(store_id)
+    if key not in node.keys.offered(store_id):
+        rekeying.rewrite_draft(draft.file, lambda: [key] if key else [], new_key)
+    return {"encrypted": True}
+
+
+def without_key(store_id: str) -> AccessDenied:
+    """The error for encrypted content whose new store has no key."""
+    return AccessDenied(
+        f"the content of store {store_id!r} is encrypted, and no key was given for {store_id!r}: "
+        'open the database with config={"encryption": {...}} that provides this key'
+    )
+
+
+@contextmanager
+def new_draft(node: Context) -> Generator[Draft]:
+    """A draft for the duration of a block; at its end the draft is deleted unless it is in use."""
+    sweep(node)
+    draft = _begin(node.layout)
+    try:
+        yield draft
+    finally:
+        _end(node, draft)
+
+
+def _begin(layout: Layout) -> Draft:
+    for _ in range(_TRIES):
+        path = layout.drafts / f"{uuid4().hex}{_LOCK}"
+        with _mutex:
+            _own_locks.add(path)
+        lock: LockFile | None = None
+        try:
+            with typed_errors(path):
+                lock = LockFile(path)
+                draft = Draft(layout, lock)
+                if lock.try_acquire(lock) and lock.in_place():
+                    draft.folder.mkdir(mode=0o700)
+                    return draft
+        except BaseException:
+            _release(path, lock)
+            raise
+        _release(path, lock)  # a sweep took the lock first and deletes the file
+    raise Unavailable(
+        f"{layout.drafts}: no temporary directory for a new store could be locked: try again"
+    )
+
+
+def _release(path: Path, lock: LockFile | None) -> None:
+    if lock is not None:
+        lock.close()
+    with _mutex:
+        _own_locks.discard(path)
+
+
+def _end(node: Context, draft: Draft) -> None:
+    """Delete what is left of a draft. In a forked child the catalog raises Forked, so it stays."""
+    try:
+        if draft.name not in _referenced_drafts(node):
+            shutil.rmtree(draft.folder, ignore_errors=True)
+        draft.lock.path.unlink(missing_ok=True)
+    except (PyesdbError, OSError) as error:  # the next sweep does it
+        logger.warning("draft %s could not be removed: %s", draft.folder, error)
+    finally:
+        _release(draft.lock.path, draft.lock)
+
+
+def _forget(_: object) -> None:
+    """In a forked child: the drafts belong to the parent."""
+    global _mutex
+    _mutex = new_lock()
+    _own_locks.clear()
+
+
+in_child(_forget)
+
+
+def _referenced_drafts(node: Context) -> set[str]:
+    """Drafts that the catalog refers to."""
+    return {record.draft for record in node.catalog.records().values() if record.last == CREATED}
+
+
+def sweep(node: Context) -> None:
+    """Delete the drafts of ended processes."""
+    with typed_errors(node.layout.drafts):
+        names = {name.removesuffix(_LOCK) for name in os.listdir(node.layout.drafts)}
+        for name in filter(_NAME.fullmatch, sorted(names)):
+            path = node.layout.drafts / f"{name}{_LOCK}"
+            with _mutex:
+                own = path in _own_locks
+            if not own:
+                _sweep(node, path, name)
+
+
+def _sweep(node: Context, path: Path, name: str) -> None:
+    lock = LockFile(path)
+    try:
+        if lock.try_acquire(lock) and name not in _referenced_drafts(node):
+            shutil.rmtree(node.layout.draft(name), ignore_errors=True)
+            path.unlink(missing_ok=True)
+    finally:
+        lock.close()
+
+
+def sweep_empty(node: Context) -> None:
+    """Delete empty stores whose creation a crash has interrupted, unless it will be finished."""
+    with typed_errors(node.layout.stores):
+        names = os.listdir(node.layout.stores)
+    for match in filter(None, map(_EMPTY.fullmatch, names)):
+        sweep_one = partial(_sweep_empty, node, node.layout.stores / match[0], *match.groups())
+        try:
+            locked(node, match[1], time.monotonic(), sweep_one)
+        except PyesdbError as error:
+            # another process may be creating it; the next open tries again
+            logger.info("leftover files in %s could not be removed: %s", match[0], error)
+
+
+def _sweep_empty(node: Context, folder: Path, store_id: str, incarnation: str) -> None:
+    """Under the store's lock, so that no process creates it; keeps it if the catalog needs it."""
+    record = node.catalog.get(store_id)
+    if record is None or (record.last, record.incarnation) != (CREATED, int(incarnation)):
+        shutil.rmtree(folder, ignore_errors=True)

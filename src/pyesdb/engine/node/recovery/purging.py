@@ -1,0 +1,106 @@
+"""Erasing stores in the trash, on request or when they expire.
+
+Stores are identified by incarnation, because the trash may have several of one id.
+
+Invariant: a store that is recovered meanwhile is not erased. Both append with the expected version
+of the id's stream, so only one succeeds.
+"""
+
+import os
+import time
+
+from msgspec.structs import replace
+
+from pyesdb.engine.node import full_disk, reconcile
+from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.catalog import first_event
+from pyesdb.engine.node.context import Context
+from pyesdb.engine.node.recovery import drafts, redacting
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.model.errors import PyesdbError, WrongExpectedVersion
+from pyesdb.model.limits import POSITION_MAX
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
+
+_TIMEOUT_S = 15.0
+_PERIODIC_TIMEOUT_S = 1.0
+"""How long a periodic task waits for a store's lock; the next open deletes what is left."""
+
+
+def find(node: Context, store_id: str, incarnation: int | None = None) -> c.Record | None:
+    """Find a store in the trash by id: the given incarnation, or else the last one removed."""
+    records = node.catalog.trash(store_id)
+    if incarnation is not None:
+        records = [record for record in records if record.incarnation == incarnation]
+    return records[-1] if records else None
+
+
+def purge(node: Context, store_id: str, up_to: int = POSITION_MAX) -> bool:
+    """Erase everything of an id in the trash, all incarnations; returns whether there was any.
+
+    Stores that were removed after the position `up_to` of the catalog stay. Drafts of ended
+    processes are deleted too, because they may be copies of this store.
+    """
+    records = [record for record in node.catalog.trash(store_id) if record.removal <= up_to]
+    for record in records:
+        _erase(node, record, None, _TIMEOUT_S)
+    _delete_set_aside(node, store_id)
+    drafts.sweep(node)
+    redacting.redact(node)
+    return bool(records)
+
+
+def erase_from_trash(
+    node: Context, store_id: str, incarnation: int | None, up_to: int = POSITION_MAX
+) -> bool:
+    """Erase the removed stores of an id, or one incarnation. Return False if none was erased.
+
+    Unlike `purge`, it keeps the directories that were set aside under this id, because they may
+    be copies of a live store. `sweep` deletes those that belong to an erased store.
+    """
+    erased = [
+        _erase(node, record, None, _TIMEOUT_S)
+        for record in node.catalog.trash(store_id)
+        if incarnation in (None, record.incarnation) and record.removal <= up_to
+    ]
+    reconcile.sweep(node)  # an interrupted attempt may have recorded an erasure, and left the files
+    drafts.sweep(node)
+    redacting.redact(node)
+    return any(erased)
+
+
+def _delete_set_aside(node: Context, store_id: str) -> None:
+    """Delete directories of this id that were set aside because the catalog did not know them."""
+    with typed_errors(node.layout.trash):
+        for name in os.listdir(node.layout.trash):
+            match = reconcile.ASIDE.fullmatch(name)
+            if match is not None and match[1] == store_id:
+                reconcile.delete(node.layout, node.layout.trash / name)
+
+
+def expire(node: Context) -> None:
+    """Erase the expired stores in the trash, unless they are recovered first."""
+    now = now_us()
+    with full_disk.using_reserve(node.layout), first_event.apart():
+        for record in node.catalog.trash():
+            try:
+                _erase(node, record, now, _PERIODIC_TIMEOUT_S)
+            except PyesdbError as error:  # only this store; the next run tries again
+                logger.warning("store %s stays in the trash: %s", record.store_id, error)
+        redacting.redact(node)
+
+
+def _erase(node: Context, record: c.Record, now: int | None, timeout_s: float) -> bool:
+    """Erase one incarnation; with `now` (us) only if the catalog then says that it has expired.
+
+    Returns False if this call has not erased it.
+    """
+    current: c.Record | None = record
+    while current is not None and (now is None or current.trash_until <= now):
+        try:
+            reconcile.erase(node, replace(current, purge=now is None), time.monotonic() + timeout_s)
+        except WrongExpectedVersion:  # the id's stream changed: read the catalog again
+            current = find(node, record.store_id, record.incarnation)
+        else:
+            return True
+    return False

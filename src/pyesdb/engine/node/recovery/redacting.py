@@ -1,0 +1,88 @@
+"""Remove the texts of erased stores from the catalog; the audit of what happened stays.
+
+Descriptions and tags are data of the tenant, so they are erased with it. Redaction is idempotent
+and may run at any time: each open for writing redacts what a crash or an older version has left.
+
+Invariant: events of stores that exist or can be recovered are never changed.
+"""
+
+import time
+from contextlib import closing
+from typing import Any
+
+from pyesdb.engine.node.catalog.catalog import TEXT_SETTINGS, with_texts
+from pyesdb.engine.node.context import Context
+from pyesdb.engine.node.locking import while_quiet
+from pyesdb.engine.node.recovery import drafts
+from pyesdb.engine.sqlite.compacting import Compacting
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.model.commands import Redact, with_digest
+from pyesdb.model.encoding import encode
+from pyesdb.model.errors import PyesdbError
+from pyesdb.model.events import RecordedEvent
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.names import SYSTEM
+from pyesdb.runtime.telemetry.log import logger
+
+_TIMEOUT_S = 15.0
+_BATCH_SIZE = 100
+"""Events in one command. Descriptions and tags have a few KiB."""
+
+
+def redact(node: Context) -> None:
+    """Remove the texts of erased stores from the catalog; a failure is logged and retried later."""
+    events = node.catalog.texts_of_erased()
+    if not events:
+        return
+    try:
+        changes = tuple(change for event in events if (change := _without_texts(event)))
+        for start in range(0, len(changes), _BATCH_SIZE):  # so that no entry is too large
+            batch = changes[start : start + _BATCH_SIZE]
+            node.system.submit(with_digest(Redact, uuid7_bytes(), batch), _TIMEOUT_S)
+        if _erase_old_bytes(node):  # otherwise the next call tries again
+            node.catalog.mark_redacted([event.position for event in events])
+    except PyesdbError as error:
+        logger.warning("the catalog still has descriptions of erased stores: %s", error)
+
+
+def clean_catalog_copy(node: Context) -> bool:
+    """Erase the texts from this node's replica of the catalog. Returns True if none is left.
+
+    Another node may have redacted the events before this node read them, so `redact` has nothing to
+    do here although the write-ahead log has the texts. A file records up to which erasure the
+    replica was rewritten.
+    """
+    position, mark = node.catalog.last_text_erasure(), node.system.path.with_name("redacted")
+    with typed_errors(mark):
+        if not position or (mark.exists() and mark.read_bytes() == b"%d" % position):
+            return True
+        redact(node)
+        if node.catalog.texts_of_erased() or not _erase_old_bytes(node, rewrite=True):
+            return False
+        mark.write_bytes(b"%d" % position)
+    return True
+
+
+def _without_texts(event: RecordedEvent) -> tuple[int, bytes] | None:
+    """An event's position and its data without the tenant's texts, padded to the same length."""
+    data: dict[str, Any] = event.json()
+    for settings in with_texts(data):
+        for name in TEXT_SETTINGS:
+            settings.pop(name, None)
+    encoded = encode(data, "data").ljust(len(event.data))  # JSON ignores trailing white space
+    return None if encoded == event.data else (event.position, encoded)
+
+
+def _erase_old_bytes(node: Context, *, rewrite: bool = False) -> bool:
+    """Erase the old texts from the log, and from free pages of a file that was never rewritten.
+
+    Returns False if a reader in any process still needs the log.
+    """
+    system = node.system
+    deadline = time.monotonic() + _TIMEOUT_S
+
+    with closing(Compacting(system.path, node.keys.of(SYSTEM))) as file:
+        if rewrite or not file.gives_back:
+            with drafts.new_draft(node) as draft:
+                while_quiet(node, system, deadline, lambda: file.rewrite(draft.file))
+        return while_quiet(node, system, deadline, file.empty_log)

@@ -1,0 +1,71 @@
+"""The file of `$system`: created by the first open of a directory, and verified on request.
+
+Invariant: no new catalog is created beside stores of an older one.
+"""
+
+import os
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.catalog.incarnations import random_beginning
+from pyesdb.engine.node.context import Context
+from pyesdb.engine.node.directory import MARKER, REBUILD
+from pyesdb.engine.node.locking import locked
+from pyesdb.engine.store.checking.verify import unreadable, verify
+from pyesdb.model.error_text import advice
+from pyesdb.model.errors import Corrupt, StoreFailed
+from pyesdb.model.names import SYSTEM
+from pyesdb.model.results import VerifyResult
+
+_TIMEOUT_S = 15.0
+
+
+def make_system(node: Context, path: Path, begins: int = 0) -> None:
+    """Create the file unless another process does; raises StoreFailed if it was lost.
+
+    `begins`: in a cluster, the position after which the catalog begins on all nodes.
+    """
+
+    def make() -> None:
+        if path.exists():
+            return
+        has_stores = any(not name.startswith(".") for name in os.listdir(node.layout.stores))
+        if has_stores and node.replication is None:  # else its shared log has everything
+            raise lost(path)
+        identity = {"database": node.database, "store": SYSTEM, "incarnation": 0}
+        after = random_beginning() if node.replication is None else begins
+        reconcile.make_file(node.layout, identity, node.keys.for_new(SYSTEM), after)
+
+    locked(node, SYSTEM, time.monotonic() + _TIMEOUT_S, make)
+
+
+def lost(path: Path) -> StoreFailed:
+    """The error for a catalog that is missing or belongs to another database."""
+    return StoreFailed(
+        f"the catalog, {path}, is missing or was replaced, or {MARKER} belongs to another "
+        "database" + advice(f": put the original file back, or {REBUILD}")
+    )
+
+
+def verify_system(node: Context, on_progress: Callable[[int, int], None] | None) -> VerifyResult:
+    """Verify the catalog's file. Its problems get different advice than a store's."""
+    system = node.system
+    identity = {"database": node.database, "store": SYSTEM, "incarnation": 0}
+
+    def progress(done: int, total: int) -> None:
+        if system.ended is not None:
+            raise system.ended
+        if on_progress is not None:
+            on_progress(done, total)
+
+    try:
+        system.check_log()
+        result = system.ask(lambda reader: verify(reader, system.path, identity, progress))
+    except Corrupt as error:
+        result = unreadable(system.path, error, progress)
+    problems = [msgspec.structs.replace(problem, advice=REBUILD) for problem in result.problems]
+    return msgspec.structs.replace(result, problems=tuple(problems))

@@ -1,0 +1,74 @@
+"""Unpacks a backup into a new file, and verifies it."""
+
+from contextlib import closing
+from pathlib import Path
+
+from pyesdb.engine.machine.state import MACHINE_VERSION, newest_state
+from pyesdb.engine.sqlite import archive, backup, other_programs
+from pyesdb.engine.sqlite.archive import Manifest
+from pyesdb.engine.sqlite.backup import FileSnapshot, Progress
+from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.store.checking.verify import verify_file
+from pyesdb.model.errors import Corrupt, NewerFormat
+from pyesdb.model.keys import Key
+
+
+def unpack(source: Path, target: Path) -> Manifest:
+    """Extract the store file of an unencrypted backup to a new file. Raises Corrupt."""
+    manifest = archive.read_manifest(source)
+
+    def no_keys() -> list[Key]:
+        return []
+
+    backup.run_steps(archive.extract(source, manifest, target), None)
+    backup.back_to_wal(target, no_keys)
+    prove(source, manifest, target, no_keys, None)
+    return manifest
+
+
+def prove(
+    source: Path,
+    manifest: Manifest,
+    path: Path,
+    keys: Keys,
+    progress: Progress | None,
+    of_cluster: int | None = None,
+) -> None:
+    """Verify pages, indexes, digests and counters, and that the history matches the manifest.
+
+    `of_cluster`: the machine version of the cluster that receives the store.
+    """
+    with closing(FileSnapshot(path, read_only=False, keys=keys)) as snapshot:
+        if not other_programs.runs_nothing(snapshot.connection):
+            raise Corrupt(
+                f"{source} has triggers or virtual tables, which a store never has. Use another "
+                "backup"
+            )
+        machine, state = snapshot.identity.get("machine", 0), newest_state(snapshot.all)
+    if int(machine) > MACHINE_VERSION:
+        raise NewerFormat(
+            f"{source} has machine version {machine}, but this pyesdb supports only up to "
+            f"{MACHINE_VERSION}: upgrade pyesdb"
+        )
+    if of_cluster is not None and int(machine) > of_cluster:
+        raise NewerFormat(
+            f"the backup has machine version {machine}, but this cluster has {of_cluster}. "
+            "Nothing was restored. Run `pyesdb cluster upgrade` when all nodes have the new "
+            "release"
+        )
+
+    def on_progress(done: int, total: int) -> None:
+        if progress is not None:
+            progress(manifest.bytes + manifest.bytes * done // total, 0)
+
+    identity = {"database": manifest.database, "incarnation": manifest.incarnation}
+    result = verify_file(path, identity, on_progress, keys=keys)
+    if not result.ok:
+        first = result.problems[0]
+        raise Corrupt(
+            f"{source} is damaged ({first.where}: {first.what}; {len(result.problems)} in total): "
+            "use another backup"
+        )
+    history = (state.position, state.seq, state.chain.hex())
+    if history != (manifest.position, manifest.seq, manifest.chain):
+        raise Corrupt(f"{source}: its history does not match its manifest: use another backup")

@@ -1,0 +1,185 @@
+"""The nodes of this process: all handles of a directory share one node, which counts them.
+
+Invariants: a directory never has two writing nodes; a child never uses a node of its parent.
+"""
+
+import atexit
+import os
+import shutil
+import socket
+import tempfile
+from collections.abc import Generator
+from contextlib import contextmanager
+from pathlib import Path
+
+from pyesdb.config.keys import KeySource
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.replication import Replication
+from pyesdb.engine.sqlite.forking import detect_fork, in_child
+from pyesdb.engine.sqlite.locks import command_of
+from pyesdb.model.errors import DatabaseClosed, DatabaseLocked, Forked
+from pyesdb.model.mutexes import new_rlock
+from pyesdb.runtime.concurrency.groups import close_members
+
+_registry: dict[tuple[int, int, bool], Node] = {}
+_registry_lock = new_rlock()
+
+
+def open_node(
+    base: Path,
+    *,
+    create: bool,
+    read_only: bool,
+    exclusive: bool,
+    keys: KeySource | None = None,
+    replication: Replication | None = None,
+    of_stopped_node: bool = False,
+) -> Node:
+    """The node of a directory, created if this process does not have it open."""
+    detect_fork()
+    with _registry_lock:
+        existing = _find(base, read_only=read_only)
+        if existing is not None:
+            if exclusive and not existing.exclusive:
+                raise _already_open_error(existing)
+            existing.keys.add(keys)
+            existing.handles += 1
+            return existing
+        twin = _find(base, read_only=not read_only)
+        if twin is not None and exclusive:
+            raise _already_open_error(twin)
+        if twin is not None and not read_only:
+            twin.beside_writer(there=True)
+        try:
+            node = Node(
+                base,
+                create=create,
+                read_only=read_only,
+                exclusive=exclusive,
+                twin=twin,
+                keys=keys,
+                replication=replication,
+                of_stopped_node=of_stopped_node,
+            )
+        except BaseException:
+            if twin is not None and not read_only:
+                twin.beside_writer(there=False)
+            raise
+        _registry[_key(base, read_only=read_only)] = node
+        node.handles = 1
+        return node
+
+
+@contextmanager
+def closed_here(base: Path) -> Generator[None]:
+    """Ensure that this process does not have a directory open, and does not open it meanwhile.
+
+    Raises DatabaseLocked: opening and closing the lock file again would drop the node's lock.
+    """
+    detect_fork()
+    with _registry_lock:
+        node = _find(base, read_only=False) or _find(base, read_only=True)
+        if node is not None:
+            raise _already_open_error(node)
+        yield
+
+
+def open_memory(keys: KeySource | None = None) -> Node:
+    """A node in a private temporary directory, which is deleted at close and at exit."""
+    detect_fork()
+    base = Path(tempfile.mkdtemp(prefix="pyesdb-memory-"))
+    with _registry_lock:
+        node = Node(base, create=True, read_only=False, exclusive=True, keys=keys)
+        node.temporary = True
+        _registry[_key(base, read_only=False)] = node
+        node.handles = 1
+        return node
+
+
+def release(node: Node, keys: KeySource | None = None) -> None:
+    """Release one handle and the `keys` that it was opened with; the last one closes the node."""
+    detect_fork()
+    if isinstance(node.ended, Forked):
+        return  # the node belongs to the parent
+    with _registry_lock:
+        node.closing_handles += 1
+        is_last = node.closing_handles >= node.handles
+    try:
+        if is_last:  # without the lock: this may take seconds, and other handles open and close
+            close_members([runtime.changes.groups for runtime in node.runtimes()])
+    finally:
+        _release(node, keys)
+
+
+def _release(node: Node, keys: KeySource | None) -> None:
+    with _registry_lock:
+        node.closing_handles -= 1
+        node.handles -= 1
+        node.keys.drop(keys)
+        if node.handles > 0:
+            for runtime in node.runtimes():  # wakes calls that wait through the closed handle
+                runtime.changes.groups.leave()
+                runtime.changes.notify_all()
+            node.watch.changed.notify()
+            return
+        registry_keys = [key for key, registered in _registry.items() if registered is node]
+        for key in registry_keys:
+            del _registry[key]
+        lock = node.database_lock
+        is_last = not any(other.database_lock is lock for other in _registry.values())
+        node.shut(DatabaseClosed(), unlock=is_last)
+        for device, inode, read_only in registry_keys:
+            read_only_node = _registry.get((device, inode, True))
+            if read_only_node is not None and not read_only:
+                read_only_node.beside_writer(there=False)
+    if node.temporary:
+        shutil.rmtree(node.base, ignore_errors=True)
+
+
+def _key(base: Path, *, read_only: bool) -> tuple[int, int, bool]:
+    status = base.stat()
+    return status.st_dev, status.st_ino, read_only
+
+
+def _find(base: Path, *, read_only: bool) -> Node | None:
+    try:
+        return _registry.get(_key(base, read_only=read_only))
+    except OSError:
+        return None
+
+
+def _already_open_error(node: Node) -> DatabaseLocked:
+    return DatabaseLocked(
+        f"{node.base} is already open in this process: close it first",
+        pid=os.getpid(),
+        host=socket.gethostname(),
+        command=command_of(os.getpid()),
+    )
+
+
+def _after_fork(error: Forked) -> None:
+    global _registry_lock
+    _registry_lock = new_rlock()
+    for node in _registry.values():
+        node.abandon(error)
+    _registry.clear()
+
+
+in_child(_after_fork)
+
+
+def end() -> None:
+    """At exit: send the pending acknowledgements of all consumers.
+
+    Databases stay open, because other exit handlers may use them. The directories of ":memory:"
+    databases are deleted.
+    """
+    detect_fork()
+    runtimes = [runtime for node in list(_registry.values()) for runtime in node.runtimes()]
+    close_members([runtime.changes.groups for runtime in runtimes], of_all=True)
+    for node in list(_registry.values()):
+        if node.temporary and not isinstance(node.ended, Forked):
+            shutil.rmtree(node.base, ignore_errors=True)
+
+
+atexit.register(end)

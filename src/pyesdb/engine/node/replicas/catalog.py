@@ -1,0 +1,159 @@
+"""Rebuilds a cluster node's catalog if its file is missing, damaged or too old.
+
+The catalog is rebuilt from its log if the log still has all events, and otherwise copied from
+another node. A log lacks the first events after a take-over of a directory, after truncation, and
+after the end of a period. A node that has missed the end of a period copies the catalog, because
+only the file of another node says which stream is the current one.
+
+In a new cluster, entry 1 sets the catalog's first position. No command does that, so each node
+writes this entry itself and the log begins with entry 2. Nodes of earlier releases copy the catalog
+from another node instead, as after a take-over.
+"""
+
+from __future__ import annotations
+
+import shutil
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from pyesdb.engine.log.catalog_periods import has_missed_close, record_of
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.recovery import unpacking
+from pyesdb.engine.node.recovery.system_store import make_system
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.store.checking.repair import repaired
+from pyesdb.engine.store.offline import commit
+from pyesdb.model.errors import Unavailable
+from pyesdb.model.names import SYSTEM
+from pyesdb.model.system_entries import is_system_entry
+from pyesdb.runtime.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from pyesdb.engine.node.context import Context
+    from pyesdb.engine.node.replication import Replication
+
+_AGAIN_S = 0.5
+_OUTDATED = "outdated"
+"""An empty file beside the catalog, which disappears when the folder is replaced."""
+
+
+def mark_outdated(node: Context) -> None:
+    """Make the next start fetch the catalog, because a start cannot detect a gap inside the log."""
+    with suppress(OSError):
+        (node.layout.folder(SYSTEM) / _OUTDATED).touch(0o600)
+
+
+def renew_catalog(node: Context, timeout_s: float) -> bool:
+    """Rebuild the catalog's file if this node cannot continue with it.
+
+    Returns whether the stores of this node may be newer than the new file. Raises Unavailable if
+    the other nodes do not answer in time.
+    """
+    replication = node.replication
+    if replication is None:
+        return False
+    path = node.layout.file(SYSTEM)
+    if path.exists():
+        is_intact = bool(repaired(path))
+        try:
+            if is_intact and _copy_if_outdated(node, replication, path):
+                return False
+            first = _first_entry(replication, path) if is_intact else _first_to_replay(replication)
+        except Unavailable as error:
+            if not is_intact:
+                logger.error("%s is damaged, and cannot be rebuilt yet: %s", path, error)
+            return False
+        if is_intact and commit.last_entry(path, None) + 1 >= first:
+            return False
+        logger.error("%s is %s, and is being rebuilt", path, "too old" if is_intact else "damaged")
+        if first == 1:
+            reconcile.discard(node, SYSTEM)
+    has_stores = not all(is_system_entry(path.name) for path in node.layout.stores.iterdir())
+    has_log = _fetch_unless_replayable(node, replication, time.monotonic() + timeout_s)
+    return has_stores and has_log
+
+
+def _copy_if_outdated(node: Context, replication: Replication, path: Path) -> bool:
+    """Copy the catalog if it is marked, or its period has ended elsewhere. Raises Unavailable."""
+    if path.with_name(_OUTDATED).exists():
+        with suppress(Unavailable):  # another replica of the log may have the entry
+            _fetch(node, replication)
+            return True
+        path.with_name(_OUTDATED).unlink()
+    closes = replication.catalog_closes(commit.last_end(path).entry)
+    is_missed = has_missed_close(commit.last_entry(path, None), closes)
+    if is_missed:
+        _fetch(node, replication)
+    return is_missed
+
+
+def _first_entry(replication: Replication, path: Path) -> int:
+    """The first entry in the stream that a catalog's file follows. Raises Unavailable."""
+    return replication.first_entry(0, record_of(commit.last_end(path)))
+
+
+def _first_to_replay(replication: Replication) -> int:
+    """The first entry of the first stream; 0 if its period has ended. Raises Unavailable."""
+    return 0 if any(replication.catalog_closes(0)) else replication.first_entry(0)
+
+
+def _fetch_unless_replayable(node: Context, replication: Replication, deadline: float) -> bool:
+    """Copy the catalog from another node, unless its log has everything.
+
+    Returns whether the log is available. A lost log is replaced only while all nodes run.
+    """
+    while True:
+        try:
+            first = _first_to_replay(replication)
+            begins = replication.catalog_begins() if first == 2 else 0
+        except Unavailable:
+            first = begins = 0
+        if begins:
+            _reset_to_first_entry(node, begins)
+        elif first == 1 and _has_only_leftovers(node):
+            reconcile.discard(node, SYSTEM)
+        if begins or first == 1:
+            return True
+        try:
+            _fetch(node, replication)
+        except Unavailable as error:
+            if time.monotonic() >= deadline:
+                raise
+            logger.debug("the catalog cannot be copied yet: %s", error)
+            time.sleep(_AGAIN_S)
+            continue
+        with suppress(Unavailable):
+            return _first_entry(replication, node.layout.file(SYSTEM)) > 0
+        return False
+
+
+def _has_only_leftovers(node: Context) -> bool:
+    """True if the catalog's folder exists without its file. A new folder could not replace it."""
+    return node.layout.folder(SYSTEM).exists() and not node.layout.file(SYSTEM).exists()
+
+
+def _reset_to_first_entry(node: Context, begins: int) -> None:
+    """Replace the file by one that has only entry 1."""
+    if node.layout.folder(SYSTEM).exists():
+        reconcile.discard(node, SYSTEM)
+    make_system(node, node.layout.file(SYSTEM), begins)
+
+
+def _fetch(node: Context, replication: Replication) -> None:
+    draft = node.layout.stores / f".{SYSTEM}.0.new"
+    shutil.rmtree(draft, ignore_errors=True)
+    draft.mkdir(mode=0o700)
+    backup, path = draft / "backup", draft / "store.db"
+    replication.fetch(SYSTEM, 0, backup)
+    unpacking.unpack(backup, path)
+    backup.unlink()
+    if commit.incarnation_of(path, None, node.database) != 0:
+        shutil.rmtree(draft)
+        raise Unavailable("the catalog of the other nodes belongs to another database")
+    files.sync(path)
+    files.sync(draft)
+    reconcile.place_copy(node, SYSTEM, draft)
+    logger.info("the catalog was copied from another node")

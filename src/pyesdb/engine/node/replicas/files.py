@@ -1,0 +1,486 @@
+"""Creates, seals, replaces and deletes this node's replica of a store.
+
+A change in a store's lifecycle reaches the other nodes through two logs: the catalog's log, and
+the store's own. A seal is an entry in the store's log, so every replica has it at the same place.
+A replica is moved to the trash only after it has applied that entry.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Generator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from pyesdb.engine.log.contract import State
+from pyesdb.engine.log.periods import LogRecord
+from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.machine.forgetting import CLEAN
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.locking import locked
+from pyesdb.engine.node.recovery import drafts, unpacking
+from pyesdb.engine.node.replication import StoreElsewhere
+from pyesdb.engine.node.upkeep.file_states import FileState
+from pyesdb.engine.node.upkeep.stamps import content_stamp
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.store.leftovers import cleaned_here
+from pyesdb.engine.store.offline import commit
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading import answers, progress
+from pyesdb.model.administration import ListCopies
+from pyesdb.model.commands import Seal, required
+from pyesdb.model.error_text import message_of
+from pyesdb.model.errors import (
+    Corrupt,
+    Fault,
+    NewerFormat,
+    OutcomeUnknown,
+    PyesdbError,
+    StoreFailed,
+    StoreRemoved,
+    StoreStarting,
+    Unavailable,
+)
+from pyesdb.model.names import SYSTEM
+from pyesdb.model.results import CopyState
+from pyesdb.runtime.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.engine.node.context import Context
+    from pyesdb.engine.node.replication import Replication
+    from pyesdb.engine.store.runtime import StoreRuntime
+
+STEP_S = 15.0
+"""The timeout of one step on one store."""
+_MOVED_S = 0.01
+"""How long to wait for a file that is being moved."""
+
+
+def check_here(node: Context, record: c.Record) -> None:
+    """Raise StoreElsewhere if only other nodes keep a store, and this one has no replica."""
+    is_assigned = node.replication is None or node.replication.keeps(record.incarnation)
+    if not is_assigned and not is_here(node, record):
+        raise StoreElsewhere(
+            f"store {record.store_id!r} is on other nodes. Send the call to one of them",
+            incarnation=record.incarnation,
+        )
+
+
+def make_copy(node: Context, record: c.Record, deadline: float) -> None:
+    """Create this node's replica of a store that another node has created, unless it exists.
+
+    The replica is built from the log if that still has the first entry, and otherwise copied from
+    another node. A store recovered under another id is always copied, because its record lacks the
+    initial settings.
+    """
+    if node.replication is None:
+        return
+    former_ids = node.catalog.former_ids(record) if record.recovered else []
+    if former_ids:  # this node may still have it under one of them
+        for store_id in *former_ids, record.store_id:
+            reconcile.reconcile(node, store_id, deadline)
+        if is_here(node, record):
+            return
+    # During a replay of the catalog, a store may only seem empty.
+    if node.periods and is_empty(node, record):
+        node.periods.catch_up_once(STEP_S)
+    can_replay = record.begins is not None and not record.draft
+    if can_replay and node.replication.first_entry(record.incarnation) == 1:
+
+        def make() -> None:
+            if _is_missing(node, record):
+                reconcile.make_empty(node, record)
+
+        locked(node, record.store_id, deadline, make)
+        return
+    _fetch(node, record, deadline, again=False)
+
+
+def is_empty(node: Context, record: c.Record) -> bool:
+    """Whether a store's log has never had a period, as far as this node knows."""
+    return node.periods is not None and node.periods.records.of(record.incarnation).last == 0
+
+
+def check_copy(node: Context, store_id: str) -> None:
+    """Raise StoreStarting if this node must copy a store from another one, which may take long."""
+    record = node.catalog.get(store_id)
+    if node.replication is None or record is None or not record.ready or is_here(node, record):
+        return
+    check_here(node, record)
+    if _is_only_misplaced(node, record):
+        return
+    can_replay = record.begins is not None and not record.draft
+    if not can_replay or node.replication.first_entry(record.incarnation) > 1:
+        raise StoreStarting(
+            f"this node has no copy of store {store_id!r} yet. Send the call to another node"
+        )
+
+
+def _is_only_misplaced(node: Context, record: c.Record) -> bool:
+    """Whether this node has a replica of a recovered store that it has not moved into place yet.
+
+    The paths are checked in the order in which another thread may move the replica meanwhile.
+    """
+    if record.recovered and is_under_former_id(node, record):
+        return True
+    return not reconcile.matches(node, record) or is_here(node, record)
+
+
+def is_under_former_id(node: Context, record: c.Record) -> bool:
+    """Whether this node still has a replica under an id that the store had before a recovery."""
+    former_ids = node.catalog.former_ids(record)
+    return any(is_here(node, replace(record, store_id=store_id)) for store_id in former_ids)
+
+
+def is_here(node: Context, record: c.Record) -> bool:
+    """Whether this node has a replica. An unreadable replica also counts."""
+    runtime = node.running(record.store_id)
+    if runtime is not None and runtime.incarnation == record.incarnation:
+        return True
+    path, keys = node.layout.file(record.store_id), node.keys.of(record.store_id)
+    if node.file_states.get(record.incarnation, content_stamp(path)):  # saves opening the file
+        return True
+    return path.exists() and commit.incarnation_of(path, keys) in (record.incarnation, None)
+
+
+def make_room(node: Context, record: c.Record) -> None:
+    """Under the store's lock: move away the files of a previous store with the same id."""
+    if _exists(node, record) and not is_here(node, record):
+        reconcile.make_room(node, record.store_id)
+
+
+def _is_missing(node: Context, record: c.Record) -> bool:
+    """Whether a store exists and has no replica here. The caller holds the store's lock.
+
+    A store that it has replaced is moved to the trash.
+    """
+    if not _exists(node, record):
+        return False
+    if node.layout.folder(record.store_id).exists():
+        if is_here(node, record):
+            return False
+        reconcile.make_room(node, record.store_id)
+    return True
+
+
+def _exists(node: Context, record: c.Record) -> bool:
+    """Whether a store exists. It may have been removed, and another one made under its id."""
+    latest = node.catalog.get(record.store_id)
+    return latest is not None and latest.ready and latest.incarnation == record.incarnation
+
+
+def release(node: Context, record: c.Record, deadline: float) -> bool:
+    """Delete a replica that this node should not keep, once the other nodes have all its entries.
+
+    Returns whether it was deleted. Meanwhile the replica is marked as leaving. Otherwise, after a
+    change of placement, two nodes could each delete their replica because the other one has one.
+    """
+    if node.replication is None or node.replication.keeps(record.incarnation):
+        return False
+    node.leaving.add(record.incarnation)
+    try:
+        return _release(node, node.replication, record, deadline)
+    finally:
+        node.leaving.discard(record.incarnation)
+
+
+def _release(node: Context, replication: Replication, record: c.Record, deadline: float) -> bool:
+    replicas = list_copies(node, ListCopies(record.store_id, durable=True, marks=True))
+    if not replicas or not replication.is_kept(replicas[0]):
+        return False
+    error = StoreStarting(f"store {record.store_id!r} has moved to other nodes: try again")
+    node.close_removed(record, error)
+
+    def delete() -> None:
+        if _exists(node, record) and is_here(node, record):
+            reconcile.discard(node, record.store_id)
+
+    locked(node, record.store_id, deadline, delete)
+    node.close_removed(record, error)  # a call may have opened it meanwhile
+    node.file_states.forget(record.incarnation)
+    logger.info("store %s has moved to other nodes", record.store_id)
+    return True
+
+
+def renew(node: Context, record: c.Record, deadline: float) -> None:
+    """Replace this node's damaged or outdated replica with a copy from another node."""
+    logger.warning("store %s is being copied from another node", record.store_id)
+    _fetch(node, record, deadline, again=True)
+
+
+def _fetch(node: Context, record: c.Record, deadline: float, *, again: bool) -> None:
+    if node.replication is None:
+        return
+    store_id = record.store_id
+    with drafts.new_draft(node) as draft:
+        backup = draft.folder / "backup"
+        node.replication.fetch(store_id, record.incarnation, backup)
+        unpacking.unpack(backup, draft.file)
+        backup.unlink()
+        draft.sync()
+        error = StoreStarting(f"store {store_id!r} was copied from another node: try again")
+        if again:
+            _check_no_gap(node, record, node.replication.first_entry(record.incarnation), draft)
+            node.close_removed(record, error)
+
+        def place() -> None:
+            if _exists(node, record) if again else _is_missing(node, record):
+                reconcile.place_copy(node, store_id, draft.folder)
+
+        locked(node, store_id, deadline, place)
+        if again:  # a call may have opened the old replica meanwhile, and would keep using it
+            node.close_removed(record, error)
+
+
+def _check_no_gap(node: Context, record: c.Record, first: int, draft: drafts.Draft) -> None:
+    """Raise Unavailable if entries are missing between a copy and the log, which begins at `first`.
+
+    The replica that the copy would replace may be the only one that has these entries.
+    """
+    last = commit.last_entry(draft.file, node.keys.of(record.store_id))
+    if last + 1 < first:
+        raise Unavailable(
+            f"the copies of store {record.store_id!r} on the running nodes end with entry "
+            f"{last}, but its log begins with entry {first}. Start the other nodes"
+        )
+
+
+def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float) -> None:
+    """Seal a removed store through its log; returns when the entry is applied here.
+
+    Its period ends, too, because a replica in the trash follows no log.
+    """
+    store = node.database, record.incarnation
+    command = required(Seal, store, record.removal, sealed=True, revision=record.removal)
+    try:
+        if runtime.peek(answers.sealing) < record.removal:  # a repetition would wake the store
+            with suppress(StoreRemoved):  # another seal was first, and its period has ended
+                runtime.submit(command, max(0.0, deadline - time.monotonic()))
+        if node.periods and node.periods.is_on and not record.purge:
+            node.periods.end(runtime, deadline)
+    except StoreRemoved:
+        pass  # another thread has sealed it, and moves it now
+    except PyesdbError as error:
+        is_moved = runtime.ended is not None or not runtime.path.exists()
+        if is_moved and isinstance(error, (OutcomeUnknown, Unavailable)):
+            return  # another thread moved it while this call was in flight or opening the file
+        is_stuck = runtime.halted and runtime.log_state is not State.SHORT  # that gets repaired
+        if not (isinstance(error, Corrupt) or is_stuck):
+            raise
+        # the other nodes seal it, too, and this replica would never apply the seal
+        logger.warning("store %s is moved to the trash without a seal: %s", record.store_id, error)
+
+
+def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
+    """Unseal a recovered store through its log, unless that was done.
+
+    This is also necessary if the replica is not sealed yet, because the seal may still arrive.
+    """
+    if node.replication is None or runtime.unsealed >= record.recovered:
+        return
+    if runtime.peek(answers.sealing) < record.recovered:
+        store = node.database, record.incarnation
+        command = required(Seal, store, record.recovered, sealed=False, revision=record.recovered)
+        deadline = time.monotonic() + runtime.config.timeout
+        while True:
+            try:
+                runtime.submit(command, runtime.config.timeout)
+            except StoreStarting:  # another thread moves the file out of the trash now
+                if time.monotonic() >= deadline or runtime.needs_copy:
+                    raise
+                time.sleep(_MOVED_S)
+            except (StoreFailed, NewerFormat):
+                if not runtime.halted:
+                    raise
+                return  # it takes no entries anyway, and can still be read and backed up
+            else:
+                break
+    runtime.unsealed = record.recovered
+
+
+def list_copies(node: Context, wanted: ListCopies) -> list[CopyState]:
+    """List this node's replicas, of some stores or of all. The reconciler fetches missing ones."""
+    ids = wanted.store_ids if wanted.store_id is None else (wanted.store_id,)
+    states = [running_state(node, node.system, wanted)] if ids is None or SYSTEM in ids else []
+    records = node.catalog.records().values() if ids is None else map(node.catalog.get, ids)
+    local_states = [
+        _replica_state(node, record, wanted) for record in records if record and record.ready
+    ]
+    states += [_check_chain(node, copy) for copy in local_states if copy is not None]
+    if wanted.removed:
+        for id_ in [None] if wanted.store_ids is None else wanted.store_ids:
+            states += _trashed_replicas(node, id_, durable=wanted.durable)
+    return states
+
+
+def may_lack_runtime(node: Context, incarnation: int) -> bool:
+    """Whether a store of a cluster sleeps or shares a stream, so that it follows no own stream."""
+    if node.periods is None:
+        return False
+    period = node.periods.records.of(incarnation).current
+    return period is None or is_shared(period.stream)
+
+
+def _replica_state(node: Context, record: c.Record, request: ListCopies) -> CopyState | None:
+    """The state of a replica. An intact idle replica gets no runtime, and stays closed."""
+    runtime = node.running(record.store_id)
+    is_idle = runtime is None or not (runtime.open or runtime.halted or runtime.problem)
+    if is_idle and may_lack_runtime(node, record.incarnation):
+        state = resting_state(node, record, durable=request.durable)
+        if state is not None:
+            return replace(state, kept=_is_kept(node, record.incarnation))
+    if not node.layout.file(record.store_id).exists():
+        node.on_missing_file(record)
+    if not is_here(node, record):
+        return None
+    try:
+        with node.opened.visit(record.store_id):
+            return running_state(node, node.runtime(record.store_id, 0), request)
+    except PyesdbError as error:
+        return _unreadable(record.store_id, record.incarnation, error)
+
+
+def resting_state(node: Context, record: c.Record, *, durable: bool = False) -> CopyState | None:
+    """The state of a replica without a runtime; None if it is missing or cannot be read."""
+    try:
+        return _cached_state(node, record, node.layout.file(record.store_id), durable=durable)
+    except PyesdbError:
+        return None
+
+
+def _cached_state(
+    node: Context, record: c.Record, path: Path, *, durable: bool
+) -> CopyState | None:
+    """Unless the state must be `durable`, the file is read only if it has changed."""
+    stamp = content_stamp(path)
+    if not durable and (cached := node.file_states.get(record.incarnation, stamp)):
+        return cached.of(record.store_id, record.incarnation)
+    replica = _file_state(record, path, durable=durable) if path.exists() else None
+    if replica is not None and content_stamp(path) == stamp:
+        state = FileState(stamp, replica.entry, replica.marks[replica.entry], replica.is_clean)
+        node.file_states.put(record.incarnation, state)
+    return replica
+
+
+def remember_state(node: Context, runtime: StoreRuntime) -> None:
+    """Cache the state of a replica that was just closed, which saves opening it again."""
+    applier, stamp = runtime.applier, content_stamp(runtime.path)
+    entry, is_clean = applier.newest, applier.cleaned == cleaned_here(runtime.path)
+    chain = applier.chain_after(entry)
+    # the file of another store, or a new copy, may have taken the place of this one
+    is_same_file = applier.is_in_place() and runtime.ended is None
+    if chain and is_same_file and not (runtime.open or runtime.halted):
+        node.file_states.put(runtime.incarnation, FileState(stamp, entry, chain, is_clean))
+
+
+@contextmanager
+def reading_file(path: Path) -> Generator[Reader]:
+    """Open a replica's file without a runtime. Raises PyesdbError."""
+    with closing(Reader(path, read_only=False, keys=None)) as reader, typed_errors(path):
+        yield reader
+
+
+def _file_state(record: c.Record, path: Path, *, durable: bool) -> CopyState | None:
+    """Read the state of a replica from its file; None if the file belongs to another store."""
+    with reading_file(path) as reader:
+        meta = files.identity_of(reader.connection)
+        if meta.get("incarnation") != record.incarnation:
+            return None
+        marks = progress.marks(reader)
+        if durable:
+            with suppress(FileNotFoundError):
+                files.sync(Path(f"{path}-wal"))
+    last = max(marks)
+    names, is_clean = (
+        (record.store_id, record.incarnation),
+        meta.get(CLEAN, 0) == cleaned_here(path),
+    )
+    return CopyState(*names, last, marks[last].hex(), marks=marks, is_clean=is_clean)
+
+
+def _check_chain(node: Context, copy: CopyState) -> CopyState:
+    """Compare a replica with the chains that the catalog has recorded for the ends of periods."""
+    log = node.periods.records.of(copy.incarnation) if node.periods else LogRecord()
+    if copy.problem or not log.contradicts(copy.entry, bytes.fromhex(copy.chain)):
+        return copy
+    problem = f"its entry {copy.entry} differs from the one with which a period of its log ended"
+    return replace(copy, problem=problem, cause=CopyState.MISFIT)
+
+
+def _trashed_replicas(node: Context, store_id: str | None, *, durable: bool) -> list[CopyState]:
+    """The replicas in the trash that can be recovered."""
+    states: list[CopyState | None] = []
+    for record in node.catalog.trash(store_id):
+        path = reconcile.trash_folder(node, record) / "store.db"
+        try:
+            states.append(_cached_state(node, record, path, durable=durable))
+        except PyesdbError as error:
+            states.append(CopyState(record.store_id, record.incarnation, 0, "", _problem(error)))
+    return [copy for copy in states if copy is not None]
+
+
+def _is_kept(node: Context, incarnation: int) -> bool:
+    kept = node.replication is None or node.replication.keeps(incarnation)
+    return kept and incarnation not in node.leaving
+
+
+def set_aside(node: Context, store_id: str, incarnation: int) -> None:
+    """Move this node's replica to the trash, because most nodes have another history of the store.
+
+    The store is copied from another node once it has a log again. The catalog is copied when this
+    node restarts.
+    """
+    if store_id == SYSTEM:
+        if node.layout.folder(SYSTEM).exists():  # else the node is about to end because of that
+            reconcile.set_aside(node.layout, SYSTEM)
+        return
+    record = node.catalog.get(store_id)
+    if record is None or record.incarnation != incarnation or not is_here(node, record):
+        return
+    error = StoreStarting(f"store {store_id!r} is being copied from another node: try again")
+    node.close_removed(record, error)
+    deadline = time.monotonic() + STEP_S
+    locked(node, store_id, deadline, lambda: reconcile.set_aside(node.layout, store_id))
+    node.close_removed(record, error)  # a call may have opened it meanwhile
+
+
+def running_state(node: Context, runtime: StoreRuntime, wanted: ListCopies) -> CopyState:
+    """The state of a replica with a runtime. It has no chain if the file cannot be read."""
+    try:
+        state = runtime.peek(progress.last, is_brief=True)
+        marks = runtime.peek(progress.marks, is_brief=True) if wanted.marks else {}
+        if wanted.durable:
+            runtime.sync()
+    except PyesdbError as error:
+        return _unreadable(runtime.store_id, runtime.incarnation, error)
+    names = runtime.store_id, runtime.incarnation
+    kept = _is_kept(node, runtime.incarnation)
+    problem, _ = message_of(runtime.current_failure).split_advice()
+    cause = _cause(runtime) if problem else ""
+    closed = runtime.applier.end.entry if runtime is node.system else 0
+    return CopyState(*names, state.seq, state.chain.hex(), problem, marks, kept, cause, closed)
+
+
+def _problem(error: PyesdbError) -> str:
+    """The text of an error. For a fault, the cluster's status has advice of its own."""
+    return message_of(error).split_advice()[0] if isinstance(error, Fault) else str(error)
+
+
+def _unreadable(store_id: str, incarnation: int, error: PyesdbError) -> CopyState:
+    return CopyState(store_id, incarnation, 0, "", _problem(error), cause=error.code)
+
+
+def _cause(runtime: StoreRuntime) -> str:
+    """The kind of a replica's current failure."""
+    if runtime.damaged:
+        return Corrupt.code
+    if runtime.log_state is State.SHORT:
+        return CopyState.AHEAD
+    if runtime.log_state is State.DIVERGED:
+        return CopyState.MISFIT
+    return problem.code if (problem := runtime.problem) else ""

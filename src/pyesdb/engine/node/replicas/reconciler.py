@@ -1,0 +1,336 @@
+"""The thread that reconciles this node's replicas with the catalog."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import OrderedDict
+from queue import SimpleQueue
+from typing import TYPE_CHECKING
+
+from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.locking import locked
+from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.sqlite import replace_directory
+from pyesdb.engine.store import leftovers
+from pyesdb.model.errors import Corrupt, DatabaseClosed, PyesdbError, StoreNotFound, StoreRemoved
+from pyesdb.runtime.concurrency.signals import SyncWaiter
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from pyesdb.engine.node.context import Context
+    from pyesdb.engine.store.runtime import StoreRuntime
+
+_AGAIN_S = 5.0
+"""The pause before a failed step is retried."""
+_RUNNING_S = 1.0
+"""The minimum time between two checks of the unsettled replicas."""
+_ABANDONED_S = 30.0
+"""After this time another node finishes the creation of a store."""
+
+
+class Reconciler:
+    """A thread that creates, renews and deletes replicas whenever the catalog changes.
+
+    A replica is *settled* if it has all entries, and its store sleeps or may stay in a shared
+    stream. It needs no runtime then. It is visited once after the start, and again only after a
+    change in the catalog, an entry or an error.
+    """
+
+    def __init__(self, node: Context) -> None:
+        assert node.periods is not None
+        assert node.replication is not None
+        self._node = node
+        self._replication = node.replication
+        self._periods = node.periods
+        self._records = node.periods.records
+        self._position = 0
+        """The position in the catalog up to which changes were queued."""
+        self._queued: OrderedDict[str, None] = OrderedDict()
+        """The ids to reconcile. The last one is next, so that no new change waits for a backlog."""
+        self._asked: SimpleQueue[str] = SimpleQueue()
+        """The ids that other threads have added."""
+        self._unfinished: set[str] = set()
+        """The ids to try again later."""
+        self._known: dict[str, c.Record] = {}
+        """The records that are reconciled."""
+        self._kept: dict[str, StoreRuntime] = {}
+        """The unsettled replicas. The node has only weak references to them."""
+        self._settled: dict[int, int] = {}
+        """The last entry of each settled replica in a shared stream, by incarnation."""
+        self._indexed: dict[str, float | None] = {}
+        """`Replication.indexed_since` of each shared stream, at the last check."""
+        self._checked_at = 0.0
+        """When the unsettled replicas were last checked (monotonic seconds)."""
+        self._waiter = SyncWaiter()
+        self._stopped = False
+        self._thread = threading.Thread(target=self._run, name="pyesdb-reconciler", daemon=True)
+        self._records.listeners.append(self._on_logs_changed)
+        node.on_missing_file = self._on_missing
+        node.replication.report_entries(self._on_entry)
+
+    def start(self) -> None:
+        """Start the thread."""
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Stop the thread after it has finished the current store."""
+        self._stopped = True
+        self._waiter.wake()
+        self._thread.join(replica_files.STEP_S)
+
+    def _run(self) -> None:
+        head = self._node.system.changes.head
+        while not self._stopped:
+            head.add(self._waiter)
+            remaining_s = self._checked_at + min(_RUNNING_S, _AGAIN_S) - time.monotonic()
+            try:
+                self.reconcile_all(only_changed=remaining_s > 0)
+            except DatabaseClosed:
+                return
+            except Exception as error:  # noqa: BLE001  (this thread must continue)
+                logger.warning("the replicas could not be reconciled with the catalog: %r", error)
+            self._waiter.wait(remaining_s if remaining_s > 0 else _AGAIN_S)
+        head.discard(self._waiter)
+
+    def check_again(self, store_id: str) -> None:
+        """Reconcile a store although its record has not changed. Any thread may call this."""
+        self._asked.put(store_id)
+        self._waiter.wake()
+
+    def unsettled(self) -> list[StoreRuntime]:
+        """Return the replicas that are not known to be settled. Any thread may call this."""
+        return list(self._node.noticed.union(self._kept.copy().values()))
+
+    def _on_entry(self, incarnation: int) -> None:
+        """Give a settled replica a runtime if its log has changed. It never blocks a thread."""
+        entry = self._settled.get(incarnation)
+        if entry is not None and not self._is_current(incarnation, entry):
+            self._settled.pop(incarnation, None)
+            store_id = self._node.catalog.id_of(incarnation)
+            if runtime := self._node.running(store_id):
+                self._node.noticed.add(runtime)
+            else:
+                self.check_again(store_id)
+
+    def _is_current(self, incarnation: int, entry: int) -> bool:
+        """Whether a log ends with a replica's last entry, as far as this node knows.
+
+        If a stream has lost entries of the replica, only a runtime reports that.
+        """
+        log = self._records.of(incarnation)
+        if log.last is not None:
+            return entry >= log.last
+        is_indexed = self._replication.indexed_since(log.periods[-1].stream) is not None
+        last = self._replication.last_entry(incarnation)
+        return entry == last if is_indexed else entry >= last
+
+    def _compare_with_streams(self) -> None:
+        """Compare the settled replicas with a shared stream once for each of its leaders."""
+        previous, keys = self._indexed, self._records.shared_streams()
+        self._indexed = {key: self._replication.indexed_since(key) for key in keys}
+        for key, since in self._indexed.items():
+            if since not in (None, previous.get(key)):
+                for incarnation in self._records.stores_in(key):
+                    self._on_entry(incarnation)
+
+    def _on_missing(self, record: c.Record) -> None:
+        """Replace a replica whose file has disappeared. Any thread may call this.
+
+        A failed attempt is left to its retry. Otherwise two nodes that lack the same store would
+        trigger each other without a pause, because each attempt lists the other node's replicas.
+        """
+        if record.store_id in self._known and self._keeps(record):
+            self.check_again(record.store_id)
+
+    def _on_logs_changed(self, incarnations: set[int]) -> None:
+        self._node.catalog.count()  # reads the ids of new stores
+        for incarnation in incarnations:
+            self.check_again(self._node.catalog.id_of(incarnation))
+
+    def reconcile_all(self, *, only_changed: bool = False) -> None:
+        """Reconcile the stores that have changed, retry failed steps, and check running stores."""
+        if not only_changed:
+            self._checked_at = time.monotonic()
+            self._queued |= dict.fromkeys(self._unfinished)
+            self._unfinished.clear()
+            self._compare_with_streams()
+            reconcile.sweep(self._node)
+        while not self._stopped and (store_id := self._next()) is not None:
+            self._visit(store_id)
+        if not only_changed:
+            self._check_running()
+            self._release()
+
+    def _next(self) -> str | None:
+        """Remove the next id from the queue. A change during its visit queues it again."""
+        is_first = not self._position
+        changed, self._position = self._node.catalog.changed_after(self._position)
+        if is_first:  # stores with streams come first, because they have entries to apply
+            changed.sort(key=lambda record: bool(self._records.of(record.incarnation).periods))
+        ids = [record.store_id for record in changed]
+        while not self._asked.empty():
+            ids.append(self._asked.get())
+        for store_id in ids:
+            self._queued[store_id] = None
+            self._queued.move_to_end(store_id)
+        return self._queued.popitem()[0] if self._queued else None
+
+    def _visit(self, store_id: str) -> None:
+        self._known.pop(store_id, None)
+        self._unfinished.add(store_id)
+        record = self._node.catalog.get(store_id)
+        if record is not None and _is_being_created(record):
+            return
+        try:
+            if record is not None:
+                self._reconcile(record)
+                self._known[store_id] = record
+        except (StoreNotFound, StoreRemoved):  # its record has changed meanwhile
+            return
+        except DatabaseClosed:
+            raise
+        except Exception as error:  # noqa: BLE001  (the other stores must be reconciled)
+            logger.warning("the replica of store %s could not be reconciled: %r", store_id, error)
+            return
+        self._unfinished.discard(store_id)
+
+    def _check_running(self) -> None:
+        """Replace the replicas that cannot continue, and drop those that have settled."""
+        for runtime in self._node.noticed.copy():
+            if runtime is self._node.running(runtime.store_id):
+                self._kept[runtime.store_id] = runtime
+            else:
+                self._unfinished.add(runtime.store_id)
+            self._node.noticed.discard(runtime)
+        for store_id, runtime in list(self._kept.items()):
+            if runtime.ended is not None:  # it was set aside
+                del self._kept[store_id]
+                self._unfinished.add(store_id)
+            elif record := self._known.get(store_id):
+                self._settle(record)
+        for store_id, runtime in list(self._kept.items()):
+            if runtime.ended is None and runtime.problem and not runtime.halted:
+                runtime.follow()  # its file could not be opened
+            record = self._known.get(store_id)
+            if record and runtime.problem and self._has_lost_file(record):
+                self._on_missing(record)
+            elif runtime.needs_copy and record and record.ready and not self._stopped:
+                try:
+                    replica_files.renew(self._node, record, time.monotonic() + replica_files.STEP_S)
+                    self._kept[store_id] = self._node.runtime(store_id, replica_files.STEP_S)
+                except Exception as error:  # noqa: BLE001  (as above)
+                    logger.warning("store %s cannot be copied yet: %r", store_id, error)
+
+    def _release(self) -> None:
+        """Delete the replicas that this node should not keep, if the other nodes have them."""
+        for store_id in list(self._kept):
+            record = self._known.get(store_id)
+            if record is None or self._stopped or self._keeps(record):
+                continue
+            try:
+                if replica_files.release(
+                    self._node, record, time.monotonic() + replica_files.STEP_S
+                ):
+                    del self._kept[store_id]
+            except DatabaseClosed:
+                raise
+            except Exception as error:  # noqa: BLE001  (as above)
+                logger.warning("store %s cannot leave this node yet: %r", store_id, error)
+
+    def _settle(self, record: c.Record) -> bool:
+        """Stop visiting a replica if it is settled, and return whether it is."""
+        incarnation = record.incarnation
+        self._settled.pop(incarnation, None)
+        period = self._records.of(incarnation).current
+        if period and not (is_shared(period.stream) and self._periods.fits(incarnation, period)):
+            return False
+        entry = self._intact_entry(record) if self._keeps(record) else None
+        if entry is None or not self._is_current(incarnation, entry):
+            return False
+        self._drop_runtime(record.store_id)
+        if period:
+            self._settled[incarnation] = entry
+            self._on_entry(incarnation)  # an entry may have arrived meanwhile
+        return True
+
+    def _intact_entry(self, record: c.Record) -> int | None:
+        """Return the last entry of a replica; None if the replica is missing or needs work.
+
+        A replica with scavenged data keeps its runtime until `scavenging.clean_copies` rewrites it.
+        """
+        runtime = self._node.running(record.store_id)
+        if runtime is None:
+            state = replica_files.resting_state(self._node, record)
+            return state.entry if state is not None and state.is_clean else None
+        if runtime.incarnation != record.incarnation or runtime.halted or runtime.problem:
+            return None
+        entry, cleaned = runtime.applier.newest, runtime.applier.cleaned
+        return entry if cleaned == 0 or cleaned == leftovers.cleaned_here(runtime.path) else None
+
+    def _drop_runtime(self, store_id: str) -> None:
+        """Drop a settled replica. Its runtime ends with its open files and its last handle.
+
+        An active store keeps its files open, because it will probably get another entry soon.
+        """
+        runtime = self._kept.pop(store_id, None)
+        if runtime and runtime.is_idle_at(time.monotonic()):
+            self._node.opened.close(runtime, was_used=runtime.was_used)
+
+    def _has_lost_file(self, record: c.Record) -> bool:
+        """Whether the file of a store has disappeared while the store has a runtime."""
+        runtime = self._node.running(record.store_id)
+        if runtime is None or runtime.incarnation != record.incarnation or not record.ready:
+            return False
+        return not runtime.path.exists() and not replace_directory.wait(runtime.path)
+
+    def _keeps(self, record: c.Record) -> bool:
+        return self._replication.keeps(record.incarnation)
+
+    def _reconcile(self, record: c.Record) -> None:
+        node = self._node
+        if record.exists:
+            is_in_place = reconcile.matches(node, record)  # else it is in the trash here
+            if is_in_place and not self._keeps(record) and not replica_files.is_here(node, record):
+                if node.layout.folder(record.store_id).exists():  # of a previous store
+                    deadline = time.monotonic() + replica_files.STEP_S
+                    locked(
+                        node,
+                        record.store_id,
+                        deadline,
+                        lambda: replica_files.make_room(node, record),
+                    )
+                return
+            if is_in_place and self._has_lost_file(record):
+                replica_files.renew(node, record, time.monotonic() + replica_files.STEP_S)
+            if is_in_place and not record.recovered:  # a recovered store may still be sealed
+                is_new = replica_files.is_empty(node, record) and not replica_files.is_here(
+                    node, record
+                )
+                if is_new:
+                    replica_files.make_copy(node, record, time.monotonic() + replica_files.STEP_S)
+                if (is_new and replica_files.is_empty(node, record)) or self._settle(record):
+                    self._drop_runtime(record.store_id)
+                    return
+            try:
+                runtime = node.runtime(record.store_id, replica_files.STEP_S)
+            except PyesdbError as error:
+                running = node.running(record.store_id)
+                if not isinstance(error, Corrupt) and not (running and running.needs_copy):
+                    raise
+                replica_files.renew(node, record, time.monotonic() + replica_files.STEP_S)
+                runtime = node.runtime(record.store_id, replica_files.STEP_S)
+            self._kept[record.store_id] = runtime
+            return
+        self._kept.pop(record.store_id, None)
+        self._settled.pop(record.incarnation, None)
+        node.file_states.forget(record.incarnation)
+        reconcile.reconcile(node, record.store_id, time.monotonic() + replica_files.STEP_S)
+
+
+def _is_being_created(record: c.Record) -> bool:
+    """Whether another node, or this one, is creating a store now."""
+    return record.last == c.CREATED and now_us() - record.created < _ABANDONED_S * 1e6

@@ -1,0 +1,206 @@
+"""What a node needs to replicate its stores. The cluster implements it."""
+
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from types import MappingProxyType
+from typing import NamedTuple, Protocol
+
+from pyesdb.engine.log.contract import Log
+from pyesdb.engine.log.periods import FIRST, LogRecord, Period, Progress
+from pyesdb.engine.node.log_records import LogRecords
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model.administration import EraseTraces
+from pyesdb.model.errors import PyesdbError, StoreStarting
+from pyesdb.model.results import CopyState
+
+
+class StoreElsewhere(StoreStarting):
+    """Other nodes keep the store, and this one has no replica. Nothing was done."""
+
+    incarnation: int = 0
+
+
+StoreElsewhere.code = StoreStarting.code  # users see it as StoreStarting
+del PyesdbError.by_code["store_elsewhere"]
+
+
+class PlacementRules(NamedTuple):
+    """The catalog's rules for placing stores, which are the same on all nodes."""
+
+    drained: frozenset[str] = frozenset()
+    """The nodes that get no stores."""
+    zones: Mapping[str, str] = MappingProxyType({})
+    """The zone of each node that has one."""
+    replicas: Mapping[int, int] = MappingProxyType({})
+    """The setting `replicas` of each store that has it, by incarnation."""
+    raft_groups: Mapping[int, str] = MappingProxyType({})
+    """Each store's `raft_group`. The catalog updates this in place, so do not iterate over it."""
+
+
+class NewStream(NamedTuple):
+    """An empty stream that the catalog has not recorded."""
+
+    key: str
+    until: int
+    """The last time of the catalog's log (us) at which it may be recorded."""
+
+
+OnCreated = Callable[[NewStream | PyesdbError], None]
+ConfirmElsewhere = Callable[[str, int, float], int | None]
+"""Takes a barrier of a store on another node, given the store's id, its incarnation and a timeout.
+
+Returns an entry up to which the log has every acknowledged event, or None if the barrier fails.
+"""
+
+
+class Erasure(Protocol):
+    """Removes erased data from the logs and from the files of all nodes."""
+
+    def finish_scavenge(self, runtime: StoreRuntime, *, is_scheduled: bool) -> bool:
+        """After a scavenge has cleaned this node's replica: return True if no node has the data.
+
+        A scheduled scavenge retires no shared stream, because age does that within minutes.
+        """
+        ...
+
+    def finish_purge(self, store_id: str) -> bool:
+        """Return whether no node has data of the purged stores of an id."""
+        ...
+
+    def erase_traces(self, request: EraseTraces) -> str:
+        """Erase the data from this node. Returns what remains, or ""."""
+        ...
+
+
+class Replication(Protocol):
+    """The logs that the stores of a directory share with other nodes, `$system` included."""
+
+    @property
+    def default_replicas(self) -> int:
+        """The number of replicas of a store without the setting `replicas`."""
+        ...
+
+    @property
+    def replicas_max(self) -> int:
+        """The maximum number of replicas: one on each node that is not drained."""
+        ...
+
+    def create(self, store_id: str, incarnation: int, after: int = 0) -> None:
+        """Create the log of a new store, whose first entry has the number `after` + 1.
+
+        If there is one already, nothing changes.
+        """
+        ...
+
+    def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> Log:
+        """The stream of one period of a store's log. It is not started."""
+        ...
+
+    def follow_records(self, records: LogRecords) -> None:
+        """From now on, find the streams of a store in these records."""
+        ...
+
+    def report_progress(self, read: Callable[[str, int], Progress]) -> None:
+        """From now on, answer other nodes with `read(store_id, incarnation)`, which may block."""
+        ...
+
+    def new_stream(
+        self, replicas: int, previous: NewStream | None, on_created: OnCreated, *, is_shared: bool
+    ) -> None:
+        """Pass an empty stream to `on_created`. It does not block.
+
+        The stream `previous` is reused unless it no longer works, as after a loss of the logs.
+        """
+        ...
+
+    def discard_stream(self, key: str) -> None:
+        """Delete a new stream that the catalog has refused to record. It does not block."""
+        ...
+
+    def log_replicas(self, incarnation: int) -> int:
+        """How many replicas the streams of a store should have."""
+        ...
+
+    def raft_group(self, incarnation: int) -> str | None:
+        """A store's setting `raft_group`, if it has one. With one replica, it is always "own"."""
+        ...
+
+    def place_by(self, rules: PlacementRules) -> None:
+        """Place the stores by these rules from now on. It does not block."""
+        ...
+
+    def keeps(self, incarnation: int) -> bool:
+        """Whether placement assigns a replica of a store to this node."""
+        ...
+
+    def keeps_alone(self, incarnation: int) -> bool:
+        """Whether placement assigns the only replica of a store to this node."""
+        ...
+
+    def is_kept(self, copy: CopyState) -> bool:
+        """Whether all nodes that should keep a store have every entry of this node's replica.
+
+        If so, this replica is no longer needed.
+        """
+        ...
+
+    def stale_since(self, incarnation: int) -> int | None:
+        """Since when (us) this node may lack entries of a store, because no majority answers.
+
+        None while a majority answers. It does not block.
+        """
+        ...
+
+    def last_entry(self, incarnation: int) -> int:
+        """The newest entry of a store's log that this node knows of, even without a replica.
+
+        It does not block.
+        """
+        ...
+
+    def report_entries(self, on_entry: Callable[[int], None]) -> None:
+        """From now on, call `on_entry(incarnation)` whenever `last_entry` has changed."""
+        ...
+
+    def indexed_since(self, key: str) -> float | None:
+        """Since when this node has had all messages of a shared stream's leader (monotonic).
+
+        While it is None, `last_entry` may be far too low. It does not block.
+        """
+        ...
+
+    def first_entry(self, incarnation: int, record: LogRecord | None = None) -> int:
+        """The number of the first entry that the log of a store still has, or will have.
+
+        `record` describes the log before the catalog is open.
+        """
+        ...
+
+    def catalog_closes(self, after: int) -> list[int]:
+        """The last `Close` in the catalog of each other node that answers.
+
+        It may be empty if no period has ended after the entry `after`. Raises Unavailable.
+        """
+        ...
+
+    def catalog_begins(self) -> int:
+        """The position that entry 1 of the catalog sets; 0 if its log does not record one."""
+        ...
+
+    def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
+        """Write a backup of another node's replica of a store into a new file.
+
+        Raises Unavailable if no other node can provide one.
+        """
+        ...
+
+    def wait_for_copies(self, store_id: str, incarnation: int, wait_s: float) -> None:
+        """Wait until a majority of a store's nodes have a replica. Raises Unavailable.
+
+        If this node is one of them, it must have its replica already.
+        """
+        ...
+
+    def delete(self, incarnation: int) -> None:
+        """Delete the streams of an erased store that are still there, and not shared."""
+        ...

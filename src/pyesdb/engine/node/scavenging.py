@@ -1,0 +1,229 @@
+"""A scavenge: removes hidden events, then unused names and texts, then their bytes in the file.
+
+Commands remove the events in small steps. SQLite leaves their bytes in the file and its log until
+the file is rewritten, for which writers must wait. So a large file is rewritten only on request;
+otherwise its free pages are returned in small steps.
+
+Invariant: a result never reports data as erased that is still there. In a cluster, that includes
+the logs and the replicas of all nodes (`replication.Erasure`).
+"""
+
+import time
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+from weakref import WeakKeyDictionary
+
+from pyesdb.engine.node.backups.backup import check_identity
+from pyesdb.engine.node.full_disk import retry_with_room, using_reserve
+from pyesdb.engine.node.locking import while_quiet
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.reconcile import hook
+from pyesdb.engine.node.recovery import drafts
+from pyesdb.engine.node.recovery.redacting import clean_catalog_copy
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.compacting import Compacting
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.store import leftovers
+from pyesdb.engine.store.leftovers import cleaned_here, cleaned_mark
+from pyesdb.engine.store.reading.answers import hidden_events
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model.commands import Cleaned, Command, with_digest
+from pyesdb.model.errors import DiskFull, PyesdbError, Unavailable
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.outcomes import Outcome
+from pyesdb.model.results import ScavengeResult
+from pyesdb.runtime.telemetry.log import logger
+
+REWRITE_BYTES = 64 << 20
+"""Files up to this size are rewritten without a request: writers wait about a second."""
+
+GROWN_BYTES = 8 << 20
+"""From this size, old files are converted for stepwise shrinking, while that is still quick."""
+
+_QUIET_S = 15.0
+_LOG_S = 2.0
+"""How long to wait for readers that still need the log."""
+_PAUSE_S = 0.05
+
+
+def scavenge(
+    node: Node,
+    runtime: StoreRuntime,
+    timeout_s: float,
+    on_progress: Callable[[int, int], None] | None,
+    going: Callable[[], None],
+    *,
+    rewrite: bool | None,
+    is_scheduled: bool = False,
+) -> ScavengeResult:
+    """Remove hidden events from a store and its files; `going` is called between steps.
+
+    `rewrite`: whether to rewrite the file; None: only if at most `REWRITE_BYTES` are left in it.
+    """
+
+    def submit(command: Command, limit: float) -> Outcome:
+        return retry_with_room(node, runtime, lambda: runtime.submit(command, limit))
+
+    size_before = files.size_with_log(runtime.path)
+    with using_reserve(node.layout):
+        events = runtime.scavenge(timeout_s, on_progress, going, submit)
+        _erase_names(runtime, timeout_s, going)
+        erased = _Emptying(node, runtime, going, rewrite=rewrite).run()
+    freed_bytes = max(0, size_before - files.size_with_log(runtime.path))
+    held_by = runtime.ask(leftovers.holders)
+    is_done = erased and not held_by
+    is_kept = is_done and node.replication is not None
+    if is_kept and node.erasure is not None:
+        is_kept = not node.erasure.finish_scavenge(runtime, is_scheduled=is_scheduled)
+    return ScavengeResult(events, freed_bytes, held_by, is_done and not is_kept, is_kept)
+
+
+def is_worthwhile(runtime: StoreRuntime) -> bool:
+    """Hide the expired events, and return whether a default scavenge has anything to remove."""
+    runtime.expire_if_used()
+    if runtime.peek(hidden_events):
+        return True
+    is_clean = runtime.peek(leftovers.removed)[1]  # False after an interrupted scavenge
+    return not is_clean and files.size_with_log(runtime.path) <= REWRITE_BYTES
+
+
+def _erase_names(
+    runtime: StoreRuntime, timeout_s: float, check_cancelled: Callable[[], None]
+) -> None:
+    """Erase unused names, and texts in the recorded outcomes of commands."""
+    names: leftovers.Ids = 0, 0, 0
+    while True:
+        command, names = runtime.ask(partial(leftovers.unused_names, after=names))
+        if command is None:
+            break
+        check_cancelled()
+        runtime.submit(command, timeout_s)
+    after: leftovers.Key | None = b"", b""
+    is_clean = runtime.ask(leftovers.removed)[1]  # then only outcomes that name removed streams
+    while after is not None:
+        check_cancelled()
+        query = partial(leftovers.quoting_records, after=after, gone_only=is_clean)
+        command, after = runtime.ask(query)
+        if command is not None:
+            runtime.submit(command, timeout_s)
+
+
+_clean_at: WeakKeyDictionary[StoreRuntime, int] = WeakKeyDictionary()
+"""For each replica, the entry at which it was last found to have no erased events left."""
+
+
+def clean_copies(node: Node) -> None:
+    """Remove from this node's replicas, and from its catalog, what other nodes have erased."""
+    for runtime in node.unsettled():
+        try:
+            clean_copy(node, runtime)
+        except PyesdbError as error:  # the next run tries again
+            logger.warning("store %s still has erased events: %s", runtime.store_id, error)
+    clean_catalog_copy(node)
+
+
+def clean_copy(node: Node, runtime: StoreRuntime) -> bool:
+    """Erase from a replica what another node has scavenged. Returns whether it is clean.
+
+    The entries of a scavenge are replicated, but the rewrite of the file is not. A marker file
+    beside the store records how far this node has cleaned.
+    """
+    entry = runtime.applier.newest
+    if entry == _clean_at.get(runtime):
+        return True
+    # The applier's value is never behind the file, and reading it leaves a closed store closed.
+    if runtime.applier.cleaned == cleaned_here(runtime.path):
+        _clean_at[runtime] = entry
+        return True
+    cleaned = runtime.peek(leftovers.cleaned)  # that value may be unknown, or not committed yet
+    if cleaned == cleaned_here(runtime.path):
+        return True
+    if runtime.ended is None:
+        _Emptying(node, runtime, lambda: None, rewrite=True).run(cleaned)
+    return cleaned == cleaned_here(runtime.path)
+
+
+class _Emptying:
+    """Removes what SQLite keeps of removed events in a store's file and its log."""
+
+    def __init__(
+        self, node: Node, runtime: StoreRuntime, going: Callable[[], None], *, rewrite: bool | None
+    ) -> None:
+        self._node = node
+        self._runtime = runtime
+        self._check_cancelled = going
+        self._requested_rewrite = rewrite
+        self._removed = 0
+
+    def run(self, cleaned: int | None = None) -> bool:
+        """Returns whether nothing of the removed data is left.
+
+        `cleaned`: what another node has recorded as removed from its file.
+        """
+        runtime = self._runtime
+        with closing(Compacting(runtime.path, self._node.keys.of(runtime.store_id))) as file:
+            with typed_errors(runtime.path):
+                check_identity(files.identity_of(file.connection), runtime)
+            is_clean = runtime.ask(leftovers.removed)[1]
+            used_bytes = file.used_bytes
+            is_due = not is_clean or (used_bytes > GROWN_BYTES and not file.gives_back)
+            should_rewrite = (
+                is_due and used_bytes <= REWRITE_BYTES
+                if self._requested_rewrite is None
+                else self._requested_rewrite
+            )
+            rewritten = should_rewrite and self._rewrite(file)
+            while not rewritten and self._run_exclusively(file.give_back):
+                self._check_cancelled()
+            emptied = self._empty_log(file)
+        if rewritten and emptied:
+            if cleaned is None:
+                cleaned = self._removed
+                command = with_digest(Cleaned, uuid7_bytes(), cleaned)
+                runtime.submit(command, runtime.config.timeout)
+            if self._node.replication:  # not what is recorded now: more may have been removed since
+                cleaned_mark(runtime.path).write_bytes(b"%d" % cleaned)
+        return emptied and (is_clean or rewritten)
+
+    def _run_exclusively(self, step: Callable[[], bool]) -> bool:
+        """Run a step while no process writes and return its answer; False if the store is busy."""
+        deadline = time.monotonic() + _QUIET_S
+        try:
+            return while_quiet(self._node, self._runtime, deadline, step)
+        except Unavailable as error:
+            if self._requested_rewrite:
+                raise
+            logger.warning(
+                "the file of store %s could not be shrunk: %s", self._runtime.store_id, error
+            )
+            return False
+
+    def _rewrite(self, file: Compacting) -> bool:
+        """Rewrite the file; False if the disk has no room for that, or the store is busy."""
+
+        def step() -> bool:
+            self._removed = self._runtime.ask(leftovers.removed)[0]
+            file.rewrite(draft.file)
+            hook("written anew")
+            file.empty_log()  # before new entries are written to it
+            return True
+
+        try:
+            with drafts.new_draft(self._node) as draft:
+                return self._run_exclusively(step)
+        except DiskFull as error:
+            if self._requested_rewrite:
+                raise
+            logger.warning("store %s was not rewritten: %s", self._runtime.store_id, error)
+            return False
+
+    def _empty_log(self, file: Compacting) -> bool:
+        """Empty the log as soon as no reader needs it."""
+        deadline = time.monotonic() + _LOG_S
+        while not self._run_exclusively(file.empty_log):
+            self._check_cancelled()
+            if time.monotonic() >= deadline:
+                return False
+            time.sleep(_PAUSE_S)
+        return True

@@ -1,0 +1,102 @@
+"""The limits on a node's open stores, and the evictions that these limits cause."""
+
+import time
+from typing import Literal, NamedTuple
+
+from pyesdb.engine.node.upkeep.resources import descriptor_limit, memory_limit
+from pyesdb.runtime.telemetry.log import logger
+
+STORES_MAX = 20_000
+"""The default of `max_open_stores`. Each store maps memory, and Linux allows 65,530 mappings."""
+MEMORY_SHARE = 4
+"""The default budget is the process's memory limit divided by this."""
+LARGE_MAX = 64
+"""How many stores may have large caches."""
+LARGE_BYTES = 8 << 20
+"""The memory that is set aside for a store with large caches."""
+REOPENINGS_MAX, WINDOW_S = 600, 60.0
+"""Evictions are frequent if this many evicted stores open again within this time."""
+
+Limit = Literal["stores", "descriptors", "memory"]
+
+
+class Usage(NamedTuple):
+    """What open stores use of each limit."""
+
+    stores: int = 0
+    descriptors: int = 0
+    memory: int = 0
+
+
+class Budget:
+    """The limits, and how much of them is used. `OpenStores` changes it under its mutex."""
+
+    def __init__(self) -> None:
+        self.stores = STORES_MAX
+        self.descriptors = descriptor_limit() * 2 // 3
+        """The rest is for connections, and for the program's own files."""
+        self.memory = default_memory()
+        self.used = Usage()
+        self.evictions: dict[Limit, int] = {"stores": 0, "descriptors": 0, "memory": 0}
+        self._evicted: dict[int, Limit] = {}
+        """The incarnations that were evicted in this window of time."""
+        self._reopenings = 0
+        self._window_end = 0.0
+        self._has_warned = False
+
+    @property
+    def large_stores(self) -> int:
+        """How many stores may have large caches. They get half of the memory at most."""
+        return min(LARGE_MAX, self.memory // 2 // LARGE_BYTES)
+
+    def replace(self, old: Usage, new: Usage) -> None:
+        """Count the new usage of a store instead of its old usage."""
+        self.used = Usage(*[total - a + b for total, a, b in zip(self.used, old, new, strict=True)])
+
+    def exceeded(self) -> Limit | None:
+        """Return a limit that is exceeded."""
+        used = self.used
+        if used.stores > self.stores:
+            return "stores"
+        if used.descriptors > self.descriptors:
+            return "descriptors"
+        return "memory" if used.memory > self.memory else None
+
+    def on_evicted(self, incarnation: int, limit: Limit) -> None:
+        """Count a store that was closed because of a limit."""
+        self.evictions[limit] += 1
+        if (now := time.monotonic()) > self._window_end:
+            self._evicted, self._reopenings, self._window_end = {}, 0, now + WINDOW_S
+        self._evicted[incarnation] = limit
+
+    def on_opened(self, incarnation: int) -> None:
+        """Warn once if evicted stores keep opening again. One pass over all stores is harmless."""
+        limit = self._evicted.pop(incarnation, None)
+        if limit is None or time.monotonic() > self._window_end:
+            return
+        self._reopenings += 1
+        if self._reopenings >= REOPENINGS_MAX and not self._has_warned:
+            self._has_warned = True
+            logger.warning(
+                "More stores are active than can stay open (%s), so calls are slower: they must "
+                "close one store and open another. Raise %s.",
+                f"about {self.used.stores - 1:,}",
+                self._describe(limit),
+            )
+
+    def _describe(self, limit: Limit) -> str:
+        match limit:
+            case "stores":
+                return f"the setting max_open_stores, which is {self.stores:,}"
+            case "memory":
+                return f"the setting memory_budget_bytes, which is {self.memory / 1e6:,.0f} MB"
+            case "descriptors":
+                return (
+                    "the limit on open files (`ulimit -n`, or LimitNOFILE= of the service), which "
+                    f"is {descriptor_limit():,}"
+                )
+
+
+def default_memory() -> int:
+    """Return the budget in bytes if `memory_budget_bytes` is not set."""
+    return memory_limit() // MEMORY_SHARE

@@ -1,0 +1,136 @@
+"""Detects the commits of other processes from the stores' files, without opening a store.
+
+A commit changes the stamp of the files, but it becomes visible later: after its sync, and before
+its process releases the store's lock file. So a changed store stays unsettled while a commit may be
+in progress. It is reported at once, again at growing intervals, and once more when it has settled.
+
+A store that has just changed is polled at each call. Linux reports the next change of a settled
+store. All other stores are polled in rotation.
+
+Invariant: a store is reported after each of its commits has become visible.
+"""
+
+import math
+from collections.abc import Callable, Hashable, Iterator
+from dataclasses import dataclass
+from itertools import islice
+from os.path import dirname
+from pathlib import Path
+from typing import Generic, TypeVar
+
+from pyesdb.engine.node.upkeep.inotify import Notices
+from pyesdb.engine.node.upkeep.stamps import content_stamp
+from pyesdb.runtime.telemetry.clock import now_us
+
+K = TypeVar("K", bound=Hashable)
+
+BUSY_S = 1.0
+"""For this long after a change, an unsettled store is polled at each call."""
+ROTATION_S, ROTATION_MAX = 0.25, 500
+"""The rotation polls all its stores in this time, but at most this many: 1 or 2 % of a core."""
+REPEAT_MAX_S = 120.0
+"""The longest interval between two reports of an unsettled store."""
+_FINE_NS, _COARSE_NS = 20_000_000, 2_000_000_000
+"""The resolution of time stamps: on most file systems, and on those that store whole seconds."""
+_OLD_NS = 10_000_000_000
+"""A commit that was written this long ago is visible, unless its process or its disk hangs."""
+
+
+@dataclass(slots=True)
+class _Files:
+    """The files of one store. Times are monotonic seconds."""
+
+    path: str
+    is_locked: Callable[[], bool]
+    stamp: tuple[int, ...] | None = None
+    changed_at: float = -math.inf
+    is_busy: bool = False
+    report_at: float = math.inf
+    """The time of the next report; infinite if the store has settled."""
+
+    def poll(self, now: float, linger_s: float) -> bool:
+        """Return True if the store must be reported."""
+        stamp = content_stamp(self.path)
+        if stamp != self.stamp:
+            self.is_busy = self.stamp is not None or not _is_old(stamp)
+            self.stamp, self.changed_at = stamp, now
+            self.report_at = -math.inf if self.is_busy else now + BUSY_S
+        elif self.report_at == math.inf:
+            return False
+        age_s, has_log = now - self.changed_at, stamp[2] > 0
+        if not (age_s < linger_s or _is_recent(stamp) or (has_log and self.is_locked())):
+            self.is_busy, self.report_at = False, math.inf
+            return True
+        self.is_busy &= age_s < BUSY_S
+        if is_due := now > self.report_at:
+            self.report_at = now + min(0.9 * age_s, REPEAT_MAX_S)  # just before poll 2, 4, 8...
+        return is_due
+
+
+class Detector(Generic[K]):
+    """The files of some stores. Only one thread may use an object at a time."""
+
+    def __init__(self, linger_s: float = 0.0, notices_above: int = 0) -> None:
+        """A store settles `linger_s` after a change at the earliest, because another may follow.
+
+        Notices are a limited resource. They are used only for more than `notices_above` stores.
+        """
+        self._linger_s, self._notices_above = linger_s, notices_above
+        self._files: dict[K, _Files] = {}
+        self._notices = Notices[K]()
+        self._rotation: dict[K, None] = {}
+        """The least recently polled store comes first."""
+        self._rotated_at = -math.inf
+        self.busy: set[K] = set()
+        """The stores that each call of `changed` polls."""
+
+    def add(self, key: K, path: Path, is_locked: Callable[[], bool], now: float) -> bool:
+        """Watch a store, and poll it now. Returns True if it may have new commits.
+
+        `is_locked` returns True if another process holds the lock file, or if that is unknown.
+        """
+        self._files.setdefault(key, _Files(str(path), is_locked))
+        return self._poll(key, now)
+
+    def discard(self, key: K) -> None:
+        """Stop watching a store."""
+        self._notices.discard(key)
+        self._files.pop(key, None)
+        self._rotation.pop(key, None)
+        self.busy.discard(key)
+
+    def changed(self, now: float) -> Iterator[K]:
+        """Yield the stores that may have new commits since the last call."""
+        share, self._rotated_at = min(1.0, (now - self._rotated_at) / ROTATION_S), now
+        count = math.ceil(share * min(len(self._rotation), ROTATION_MAX))
+        due = dict.fromkeys([*self.busy, *self._notices.take(), *islice(self._rotation, count)])
+        return (key for key in due if self._poll(key, now))
+
+    def _poll(self, key: K, now: float) -> bool:
+        files = self._files[key]
+        has_notice = (  # before the stamp, so that no write falls between the two
+            len(self._files) > self._notices_above
+            and now - files.changed_at >= self._linger_s
+            and self._notices.add(key, dirname(files.path))
+        )
+        is_reported = files.poll(now, self._linger_s)
+        self._rotation.pop(key, None)
+        (self.busy.add if files.is_busy else self.busy.discard)(key)
+        if not files.is_busy and not (has_notice and files.report_at == math.inf):
+            self._rotation[key] = None
+        return is_reported
+
+    def close(self) -> None:
+        """Release the system's watches. A store is watched again only after another `add`."""
+        self._notices.close()
+
+
+def _is_recent(stamp: tuple[int, ...]) -> bool:
+    """Whether another write could still leave the files' time stamps unchanged."""
+    now = now_us() * 1000
+    return any(abs(now - ns) < (_FINE_NS if ns % 10**9 else _COARSE_NS) for ns in stamp[1::2])
+
+
+def _is_old(stamp: tuple[int, ...]) -> bool:
+    """Whether the store's file exists, and was last written long ago."""
+    return stamp[0] > 0 and now_us() * 1000 - max(stamp[1::2]) >= _OLD_NS

@@ -1,0 +1,351 @@
+"""The stores of a node that have files open: which of them close, and which get large caches.
+
+An *idle* store has its files closed, but its runtime lives as long as it has handles, and opens the
+files again at the next call. So a call never races with a close.
+
+Invariants: a store in use is not closed; no lock is held while a store opens or closes its files;
+an error of one store is not raised in a call of another one; opening a store takes constant time
+on average, however many are open; a store that is open but not used costs `resize` nothing.
+"""
+
+import time
+from collections.abc import Callable, Generator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+
+from pyesdb.engine.node.upkeep.budget import LARGE_BYTES, LARGE_MAX, Budget, Usage
+from pyesdb.engine.node.upkeep.resources import return_free_memory
+from pyesdb.engine.store.cache_sizes import LARGE, SMALL
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model.mutexes import new_lock
+from pyesdb.runtime.telemetry.log import logger
+
+BUSY = 20.0
+"""A store is busy if it averages this many commits and reads between two calls of `resize`."""
+_WEIGHT = 0.3
+"""The weight of the last interval in that average."""
+_HYSTERESIS = 4
+"""The rate of a store with large caches is multiplied by this, so that sizes rarely change."""
+CROWDED_S = 300.0
+"""How long quiet stores stay small after the last shortage of large caches."""
+_QUIET = 1.0
+"""Below this average, `resize` no longer examines a small store."""
+IDLE_CHECKS_MAX = 500
+"""A call of `close_idle` ends after this many stores of which none was idle."""
+_CLOSERS = 8
+"""Threads that close stores at shutdown. They mostly wait for the disk."""
+_NOTHING = Usage()
+
+
+@dataclass(slots=True)
+class _Account:
+    """What is known about one open store."""
+
+    operations: int
+    """Its count of commits and reads at the last `resize`."""
+    rate: float = 0.0
+    usage: Usage = _NOTHING
+    has_changed: bool = True
+    """Whether the next `resize` must examine the store, even if it was not used."""
+
+
+@dataclass(slots=True)
+class _Visit:
+    """The work of a periodic task on one store."""
+
+    began: float = field(default_factory=time.monotonic)
+    opened: StoreRuntime | None = None
+    """The store, if it was closed before."""
+
+
+def _take(stores: set[StoreRuntime], limit: int) -> list[StoreRuntime]:
+    """Remove some stores from a set, to which other threads may add meanwhile."""
+    return [stores.pop() for _ in range(min(limit, len(stores)))]
+
+
+class OpenStores:
+    """The set of stores that have files open; a store that just closed may still be in it."""
+
+    def __init__(self, *, read_only: bool) -> None:
+        self.budget = Budget()
+        self._read_only = read_only
+        self._mutex = new_lock()
+        self._open: dict[StoreRuntime, _Account] = {}
+        self._candidates: dict[StoreRuntime, float] = {}
+        """Stores to evict, from the end, each with its `last_active` when they were sorted."""
+        self._due: set[StoreRuntime] = set()
+        """The stores that the next `resize` examines. Stores add themselves without the mutex."""
+        self._unmeasured: set[StoreRuntime] = set()
+        """The stores whose caches may have grown since `close_idle` measured them."""
+        self._unchecked: set[StoreRuntime] = set()
+        """The rest of the current pass of `close_idle` over the open stores."""
+        self._freed = 0
+        """How many idle stores were closed since memory was last returned to the system."""
+        self.on_closed: Callable[[StoreRuntime], None] = lambda _: None
+        """Called after the files of a store were closed."""
+        self._visits: dict[str, _Visit] = {}
+        self._crowded_until = 0.0
+        """Until then, only busy stores are large. The number of open stores cannot decide that,
+        because shrinking closes stores that are still active."""
+        self._closed: set[StoreRuntime] = set()
+        """Stores that closed since the last expiry run, which must still expire their events."""
+        self._failed: set[StoreRuntime] = set()
+        """Closed stores with a fault. They are kept because their status must report it."""
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    def __contains__(self, runtime: StoreRuntime) -> bool:
+        return runtime in self._open
+
+    def all(self) -> list[StoreRuntime]:
+        """The open stores, the least recently used first."""
+        with self._mutex:
+            runtimes = list(self._open)
+        return sorted(runtimes, key=lambda runtime: runtime.last_active)
+
+    def add(self, runtime: StoreRuntime) -> bool:
+        """Register a store that opens a file; returns whether it is its first one.
+
+        If too many are open, the least recently used ones close. Called before the file is opened,
+        to make room, and again after, because a concurrent close may have removed the store again.
+        """
+        with self._mutex:
+            is_first, visit = runtime not in self._open, self._visits.get(runtime.store_id)
+            if is_first:
+                has_room = self.budget.used.stores < self.budget.large_stores
+                runtime.set_sizes(LARGE if has_room and not self._is_crowded() else SMALL)
+                self._open[runtime] = _Account(runtime.operations)
+                if visit is not None:
+                    visit.opened = runtime
+            self._open[runtime].has_changed = True
+            runtime.counted_in = self._due
+            self._due.add(runtime)
+            self._update_usage(runtime)
+        if is_first and visit is None:
+            self.budget.on_opened(runtime.incarnation)
+        self.trim(runtime)
+        return is_first
+
+    def _is_crowded(self) -> bool:
+        return time.monotonic() < self._crowded_until
+
+    def _is_visited(self, runtime: StoreRuntime) -> bool:
+        """Whether a store is open only for a periodic task, and so outside the budget."""
+        visit = self._visits.get(runtime.store_id)
+        return visit is not None and visit.opened is runtime
+
+    def _update_usage(self, runtime: StoreRuntime) -> None:
+        """Under the mutex: update what a store uses of the budget."""
+        account = self._open.get(runtime)
+        if account is not None and not self._is_visited(runtime):
+            usage = Usage(1, runtime.descriptors, runtime.memory)
+            if usage != account.usage:
+                self.budget.replace(account.usage, usage)
+                account.usage = usage
+
+    def _remove(self, runtime: StoreRuntime) -> None:
+        self._candidates.pop(runtime, None)
+        for stores in (self._due, self._unmeasured, self._unchecked):
+            stores.discard(runtime)
+        if (account := self._open.pop(runtime, None)) is not None:
+            self.budget.replace(account.usage, _NOTHING)
+
+    def trim(self, but: StoreRuntime | None = None) -> None:
+        """Evict idle stores, except `but`, until the limits are met."""
+        is_sorted = False
+        while (limit := self.budget.exceeded()) is not None:
+            try:
+                runtime, last_active = self._candidates.popitem()
+            except KeyError:
+                if is_sorted:
+                    return
+                self._candidates = {store: store.last_active for store in reversed(self.all())}
+                is_sorted = True
+                continue
+            if self._is_visited(runtime):  # closing it would free none of the budget
+                continue
+            if runtime is not but and runtime.last_active == last_active and self.close(runtime):
+                with self._mutex:
+                    self.budget.on_evicted(runtime.incarnation, limit)
+
+    @contextmanager
+    def visit(self, store_id: str, *, keep_if_used: bool = True) -> Generator[None]:
+        """Let a periodic task open a closed store without evicting another, and close it again.
+
+        A task passes `keep_if_used=False` if its own calls count as a use of the store.
+        """
+        visit = _Visit()
+        try:
+            self._visits.setdefault(store_id, visit)
+            yield
+        finally:
+            with self._mutex:
+                if self._visits.get(store_id) is visit:
+                    del self._visits[store_id]
+            if (runtime := visit.opened) is not None:
+                was_used = runtime.was_used and runtime.used >= visit.began
+                is_active = was_used or runtime.written >= visit.began
+                if (keep_if_used and is_active) or not self.close(runtime, was_used=was_used):
+                    with self._mutex:
+                        self._update_usage(runtime)
+                        self._due.add(runtime)
+                    self.trim(runtime)
+
+    def close(self, runtime: StoreRuntime, *, was_used: bool = True) -> bool:
+        """Close the files of a store if it is idle; returns whether all are closed now.
+
+        Only a store that `was_used` is opened once more to expire its events.
+        """
+        try:
+            runtime.close_if_idle()
+        except Exception as error:  # noqa: BLE001  (must not fail the call of another store)
+            logger.warning("closing the files of store %s failed: %s", runtime.store_id, error)
+        with self._mutex:
+            if runtime.open:
+                return False
+            was_open = runtime in self._open
+            self._remove(runtime)
+            if runtime.failure:
+                self._failed.add(runtime)
+            elif was_used and runtime.needs_expiry and not self._read_only:
+                self._closed.add(runtime)
+        if was_open:
+            self.on_closed(runtime)
+        return True
+
+    def discard(self, runtime: StoreRuntime) -> None:
+        """Drop a store that has ended."""
+        with self._mutex:
+            self._remove(runtime)
+            for stores in (self._closed, self._failed):
+                stores.discard(runtime)
+
+    def close_in_parallel(self) -> None:
+        """At shutdown: close idle stores on several threads, because each close syncs twice.
+
+        This does not take the mutex, because a signal handler may have interrupted its holder.
+        """
+        if len(self._open) > LARGE_MAX:
+            # Afterwards the node closes each store that is still open, for whatever reason.
+            with suppress(RuntimeError), ThreadPoolExecutor(_CLOSERS) as closers:
+                closers.map(StoreRuntime.close_if_idle, self._open.copy())
+
+    # -- periodic tasks
+
+    def resize(self) -> None:
+        """Give the large caches to the busiest stores, and count what all stores use now."""
+        accounts = self._take_due()
+        for runtime, account in accounts:
+            if operations := runtime.operations - account.operations:
+                account.operations += operations
+                account.has_changed = True
+            account.rate += _WEIGHT * (operations - account.rate)
+        large = self._choose_large(accounts)
+        for runtime, account in accounts:
+            sizes = LARGE if runtime in large else SMALL
+            if account.has_changed or sizes is not runtime.sizes:
+                account.has_changed, was_open = False, runtime.open
+                runtime.set_sizes(sizes)
+                try:
+                    if not runtime.shrink():
+                        account.has_changed = True
+                except Exception as error:  # noqa: BLE001  (the other stores must shrink)
+                    logger.warning("shrinking store %s failed: %s", runtime.store_id, error)
+                if was_open and not runtime.open:
+                    self.close(runtime)
+                with self._mutex:
+                    self._update_usage(runtime)
+                    if runtime in self._open:
+                        self._unmeasured.add(runtime)
+            if runtime.open and (account.has_changed or sizes is LARGE or account.rate >= _QUIET):
+                self._due.add(runtime)
+        self.trim()
+
+    def _take_due(self) -> list[tuple[StoreRuntime, _Account]]:
+        """Return the stores whose size may change. If few are open, all become large."""
+        with self._mutex:
+            if self.budget.used.stores > self.budget.large_stores:
+                self._crowded_until = time.monotonic() + CROWDED_S
+            due = _take(self._due, len(self._due))
+            return [
+                (runtime, self._open[runtime])
+                for runtime in (dict.fromkeys(due) if self._is_crowded() else self._open)
+                if runtime in self._open and not self._is_visited(runtime)
+            ]
+
+    def _choose_large(self, accounts: list[tuple[StoreRuntime, _Account]]) -> set[StoreRuntime]:
+        large_max, memory = self.budget.large_stores, self.budget.memory // 2
+        min_score = BUSY if self._is_crowded() else 0.0
+        scores = {
+            runtime: score
+            for runtime, account in accounts
+            if (score := account.rate * (_HYSTERESIS if runtime.sizes is LARGE else 1)) >= min_score
+        }
+        large: set[StoreRuntime] = set()
+        for runtime in sorted(scores, key=scores.__getitem__, reverse=True)[:large_max]:
+            if (needed := max(runtime.memory, LARGE_BYTES)) <= memory:
+                memory -= needed
+                large.add(runtime)
+            else:
+                self._crowded_until = time.monotonic() + CROWDED_S
+        return large
+
+    def close_idle(self, now: float | None = None) -> None:
+        """Close stores that were idle for their `idle_close_after`; `now` is monotonic.
+
+        Also measures the stores that have not committed since their caches last grew.
+        """
+        now = time.monotonic() if now is None else now
+        with self._mutex:
+            if not self._unchecked:
+                self._unchecked = set(self._open)
+                usages = [account.usage for account in self._open.values()]
+                # a signal may have interrupted a change of the sums
+                self.budget.used = Usage(*map(sum, zip(*usages, strict=True)))
+        while closed := self._close_next_idle(now):
+            self._freed += closed
+        with self._mutex:
+            unmeasured = _take(self._unmeasured, len(self._unmeasured))
+        for runtime in unmeasured:
+            self._measure(runtime)
+        self.trim()
+        if self._freed > LARGE_MAX:
+            self._freed = 0
+            return_free_memory()
+
+    def _close_next_idle(self, now: float) -> int:
+        """Check the next stores of the pass, and return how many were closed."""
+        with self._mutex:
+            runtimes = _take(self._unchecked, IDLE_CHECKS_MAX)
+        closed = 0
+        for runtime in runtimes:
+            if runtime.is_idle_at(now):
+                closed += self.close(runtime)
+            else:
+                self._measure(runtime)
+        return closed
+
+    def _measure(self, runtime: StoreRuntime) -> None:
+        if runtime.apply_sizes():
+            with self._mutex:
+                self._update_usage(runtime)
+
+    def expire(self) -> None:
+        """Apply max_age in the stores that were open since the last run.
+
+        Any process may do this, and repeating it changes nothing.
+        """
+        with self._mutex:
+            closed = self._closed.difference(self._open)
+            self._closed.clear()
+            expiring = [runtime for runtime in self._open if runtime.may_expire]
+        for runtime in [*expiring, *closed]:
+            try:
+                with self.visit(runtime.store_id):
+                    runtime.expire_if_used()
+            except Exception as error:  # noqa: BLE001  (only this store; the next run tries again)
+                logger.warning("the expiry check of store %s failed: %s", runtime.store_id, error)
+                if not runtime.open:
+                    self.close(runtime)

@@ -1,0 +1,165 @@
+"""Wakes the calls that wait for new events, after a commit of another process.
+
+One thread per node runs a `Detector`, and queries the position of each store that it reports.
+Stores that no call waits for are not polled, nor are those of a node that has its directory
+exclusively.
+
+Invariant: while a store counts as watched, the thread runs.
+"""
+
+import math
+import sys
+import threading
+import time
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+
+from pyesdb.engine.node.upkeep.detector import BUSY_S, ROTATION_MAX, ROTATION_S, Detector
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.model.mutexes import new_lock
+from pyesdb.runtime.telemetry.log import logger
+
+BUSY_POLL_S = 0.02
+POLL_ALL_S = 60.0
+"""How often all watched stores are polled, because some file systems omit notices."""
+LINGER_S = 10.0
+"""How long the idle thread lingers, because a follower of a busy store soon waits again."""
+
+Visit = Callable[[str], AbstractContextManager[object]]
+"""See `OpenStores.visit`."""
+
+
+class Poller:
+    """The watched stores of a node, and the thread that polls them."""
+
+    def __init__(self, *, needed: bool, visit: Visit = nullcontext) -> None:
+        self._visit = visit
+        self._needed = needed
+        self._watched: set[StoreRuntime] = set()
+        self._added: set[StoreRuntime] = set()
+        """The stores that the next poll passes to the detector."""
+        self._without_waiters: set[StoreRuntime] = set()
+        """The stores that no call waited for at the last sweep."""
+        self._detector = Detector[StoreRuntime](BUSY_S, notices_above=ROTATION_MAX)
+        self._polled_at = self._polled_all_at = self._swept_at = -math.inf
+        self._mutex = new_lock()
+        self._changed = threading.Condition(self._mutex)
+        self._stopped = False
+        self._running = False
+        self._thread: threading.Thread | None = None
+        """The thread that was started last; `_running` tells whether one runs."""
+
+    def watch(self, runtime: StoreRuntime) -> None:
+        """Poll a store from now on, until no call waits for it any more.
+
+        Raises Unavailable if no thread can be started, because then the call would never be woken.
+        """
+        if not self._needed or (self._running and runtime in self._watched):
+            return
+        with self._mutex:
+            if self._stopped:
+                return
+            self._watched.add(runtime)
+            self._added.add(runtime)
+            self._changed.notify()
+            if not self._running:
+                self._start()
+
+    def _start(self) -> None:
+        self._thread = threading.Thread(target=self._run, name="pyesdb-poll", daemon=True)
+        try:
+            self._thread.start()
+        except RuntimeError as error:
+            raise Unavailable(
+                f"The thread that checks for commits of other processes cannot start ({error}). "
+                "Stop some threads, then continue from the cursor."
+            ) from error
+
+    def poll(self, now: float) -> float:
+        """Poll what is due; returns the seconds until the next poll, or `LINGER_S`."""
+        detector = self._detector
+        with self._mutex:
+            added, self._added = self._added, set()
+            if now >= self._polled_all_at + POLL_ALL_S:
+                added, self._polled_all_at = set(self._watched), now
+        for runtime in added:
+            if detector.add(runtime, runtime.path, lambda own=runtime: own.may_be_written, now):
+                self.query(runtime)
+        if now >= self._next_poll_at():
+            self._polled_at = now
+            for runtime in detector.changed(now):
+                self.query(runtime)
+        idle_s = POLL_ALL_S if len(self._watched) > ROTATION_MAX else LINGER_S
+        if now >= self._swept_at + (BUSY_S if detector.busy else idle_s):
+            self._swept_at = now
+            self._sweep()
+        return self._next_poll_at() - now if self._watched else LINGER_S
+
+    def _next_poll_at(self) -> float:
+        return self._polled_at + (BUSY_POLL_S if self._detector.busy else ROTATION_S)
+
+    def query(self, runtime: StoreRuntime) -> None:
+        """Query a store's position, which wakes its waiting calls. A closed store stays closed."""
+        if self._stopped or runtime.ended is not None:
+            return
+        try:
+            with self._visit(runtime.store_id):
+                runtime.poll()
+        except PyesdbError:
+            runtime.changes.check_failed()  # the waiting call raises the error itself
+        except Exception:  # noqa: BLE001  (the other stores must be polled)
+            logger.exception("polling store %s for new events failed", runtime.store_id)
+            runtime.changes.check_failed()
+
+    def _sweep(self) -> None:
+        """Forget the stores that no call has waited for at two consecutive sweeps."""
+        unwatched = {
+            store for store in list(self._watched) if store.ended or not store.changes.watched
+        }
+        for runtime in unwatched & self._without_waiters:
+            self._detector.discard(runtime)
+            with self._mutex:
+                self._watched.discard(runtime)
+                self._added.discard(runtime)
+            if runtime.changes.watched:  # a call began to wait meanwhile, and found it watched
+                self.watch(runtime)
+        self._without_waiters = unwatched - self._without_waiters
+
+    def _run(self) -> None:
+        with self._mutex:  # several threads may have been started: the first one polls
+            if self._running or self._stopped:
+                return
+            self._running = True
+            self._added |= self._watched  # an earlier thread may have closed the detector
+        try:
+            while self._poll_and_wait():
+                pass
+        except BaseException:
+            self._detector.close()
+            self._running = False  # the next call that waits starts a new thread
+            raise
+
+    def _poll_and_wait(self) -> bool:
+        wait_s = self.poll(time.monotonic())
+        with self._mutex:
+            if not self._stopped and not self._added:
+                self._changed.wait(max(0.0, wait_s))
+            # after the main thread has ended, no new thread may be startable for a later call
+            is_needed = self._watched or not threading.main_thread().is_alive()
+            keeps_running = bool(is_needed) and not self._stopped
+            if not keeps_running:
+                self._detector.close()
+            self._running = keeps_running
+            return keeps_running
+
+    def stop(self) -> None:
+        """End the thread; a poll in progress has five seconds to finish."""
+        with self._mutex:
+            self._stopped = True
+            self._changed.notify()
+            thread = self._thread
+        if thread is None or thread is threading.current_thread() or sys.is_finalizing():
+            return  # while the interpreter shuts down, a daemon thread never runs again
+        if thread.is_alive():
+            thread.join(5.0)

@@ -1,0 +1,187 @@
+"""Records which stores were created, removed, frozen or written, for workers that serve many.
+
+Each change gets a higher number, and only the newest number of each store is kept. A reader's
+cursor is the number at its last report, so a slow reader costs no memory. A cursor of another
+process or node is answered with all stores.
+
+Invariant: after a change has become visible, listeners are called, and `report` includes the store.
+"""
+
+import os
+import sys
+import threading
+import time
+from collections.abc import Callable
+from functools import partial
+from itertools import takewhile
+
+from pyesdb.engine.node.catalog.catalog import Record, Template
+from pyesdb.engine.node.context import Context
+from pyesdb.engine.node.upkeep.detector import Detector
+from pyesdb.model.administration import ChangedStores
+from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.model.mutexes import new_lock
+from pyesdb.model.names import SYSTEM, check_tags
+from pyesdb.model.results import StoreReport, WatchedStore
+from pyesdb.runtime.concurrency.signals import Signal
+from pyesdb.runtime.telemetry.log import logger
+
+CHECK_S = 0.05
+"""How often the thread reads inotify's events and checks for a change of the catalog."""
+RETRY_S = 1.0
+
+Listener = Callable[[str], None]
+"""Called with the id of a changed store, on any thread. It must neither block nor raise."""
+
+
+class StoreWatch:
+    """The changes of all stores of a node. It starts with the first call of `report`."""
+
+    def __init__(self, node: Context) -> None:
+        self._node = node
+        self.on_commit: list[Listener] = []
+        """What the node's stores call after each commit. Empty until the watch has started."""
+        self.listeners: set[Listener] = set()
+        self.changed = Signal()
+        """Notified of a change in any store, and when the database closes."""
+        self._epoch = os.urandom(8)
+        self._mutex = new_lock()
+        self._numbers: dict[str, int] = {}
+        """The number of each store's last change, in ascending order."""
+        self._last = 0
+        self._catalog_changed = False
+        self._check_lock = new_lock()
+        """Guards the attributes below. It is held while files are read."""
+        self._records: dict[str, Record] = {}
+        self._ids: dict[int, str] = {}
+        """The ids of the existing stores, by incarnation."""
+        self._templates: list[Template] = []
+        self._position = -1
+        self._detector = Detector[str]()
+        self._thread: threading.Thread | None = None
+        self._stopped = threading.Event()
+
+    def report(self, request: ChangedStores, visible: Callable[[str], bool]) -> StoreReport:
+        """Describe the visible stores that changed after the request's cursor."""
+        tags = set(check_tags(request.tags))
+        with self._check_lock:
+            self._start()
+            self._follow_catalog()
+            records = self._records
+            complete = request.cursor[:8] != self._epoch
+            after = 0 if complete else int.from_bytes(request.cursor[8:])
+            with self._mutex:
+                numbers, last = self._numbers, self._next_number()
+                ids = list(takewhile(lambda id_: numbers[id_] > after, reversed(numbers)))
+        stores = [
+            self._describe(records[id_], tags)
+            for id_ in reversed(ids)
+            if id_ in records and id_.startswith(request.prefix) and visible(id_)
+        ]
+        if complete:
+            stores = [store for store in stores if store.state != "gone"]
+        return StoreReport(self._epoch + last.to_bytes(8), complete, stores)
+
+    def _describe(self, record: Record, tags: set[str]) -> WatchedStore:
+        node = self._node
+        if not record.ready or (tags and not tags.issubset(node.config_of(record).tags)):
+            return WatchedStore(record.store_id, record.incarnation, "gone")
+        entry = node.replication.last_entry(record.incarnation) if node.replication else 0
+        state = "frozen" if record.frozen else "running"
+        return WatchedStore(record.store_id, record.incarnation, state, entry)
+
+    def _next_number(self) -> int:
+        """Change numbers are times, because a counter would reveal how busy other tenants are."""
+        self._last = max(self._last + 1, time.monotonic_ns())
+        return self._last
+
+    def _record_change(self, store_id: str) -> None:
+        if store_id == SYSTEM:
+            self._catalog_changed = True
+            return
+        with self._mutex:
+            self._numbers.pop(store_id, None)
+            self._numbers[store_id] = self._next_number()
+        self.changed.notify()
+        for listener in list(self.listeners):
+            listener(store_id)
+
+    def _on_entry(self, incarnation: int) -> None:
+        if store_id := self._ids.get(incarnation):
+            self._record_change(store_id)
+
+    def _follow_catalog(self) -> None:
+        """Record the stores whose records have changed. A changed template may change any tags."""
+        catalog = self._node.catalog
+        _, position = catalog.count()
+        if position == self._position:
+            return
+        records, templates = catalog.records(), catalog.templates()
+        previous = self._records if templates == self._templates else {}
+        self._ids = {store.incarnation: id_ for id_, store in records.items() if store.ready}
+        for store_id, record in records.items():
+            if record is not previous.get(store_id):
+                (self._watch_files if record.ready else self._detector.discard)(store_id)
+                self._record_change(store_id)
+        self._records, self._templates, self._position = records, templates, position
+
+    def _watch_files(self, store_id: str) -> None:
+        if not self._node.exclusive:
+            path, is_locked = self._node.layout.file(store_id), partial(self._is_locked, store_id)
+            self._detector.add(store_id, path, is_locked, time.monotonic())
+
+    def _is_locked(self, store_id: str) -> bool:
+        lock = self._node.lock_file(store_id)
+        try:
+            return lock.holder() is not None
+        except (PyesdbError, OSError):  # too many open files, for example: check again
+            return True
+        finally:
+            lock.close_if_unused()
+
+    def _start(self) -> None:
+        if self._thread is not None or self._stopped.is_set():
+            return
+        self.on_commit[:] = [self._record_change]
+        if self._node.replication is not None:
+            self._node.replication.report_entries(self._on_entry)
+        self._watch_files(SYSTEM)
+        thread = threading.Thread(target=self._run, name="pyesdb-watch", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError as error:
+            raise Unavailable(
+                f"The thread that watches the stores cannot start ({error}). Stop some threads, "
+                "then try again."
+            ) from error
+        self._thread = thread
+
+    def _run(self) -> None:
+        pause = CHECK_S
+        while not self._stopped.wait(pause):
+            try:
+                with self._check_lock:
+                    self._check()
+                pause = CHECK_S
+            except Exception as error:  # noqa: BLE001  (readers get the error if it persists)
+                logger.debug("watching the stores failed: %s", error)
+                self._catalog_changed, pause = True, RETRY_S
+                self.changed.notify()
+        with self._check_lock:
+            self._detector.close()
+
+    def _check(self) -> None:
+        for store_id in list(self._detector.changed(time.monotonic())):
+            self._record_change(store_id)
+        if self._catalog_changed:
+            self._catalog_changed = False
+            self._follow_catalog()
+
+    def stop(self) -> None:
+        """End the thread, and wake the waiters. A check in progress has five seconds to finish."""
+        self._stopped.set()
+        self.changed.notify()
+        thread = self._thread
+        # while the interpreter shuts down, a daemon thread never runs again
+        if thread and thread is not threading.current_thread() and not sys.is_finalizing():
+            thread.join(5.0)

@@ -1,0 +1,171 @@
+"""Copies a snapshot of a store's file page by page, while others write to it.
+
+A read transaction stays open from the first page to the last, so all pages belong to one snapshot.
+Without it, SQLite's online backup would restart at every commit of another process. Meanwhile the
+write-ahead log cannot be reused, so it grows by what is written during the copy.
+
+Invariants: a copy has pages of one snapshot only, and no later commits; each page has its checksum.
+"""
+
+import os
+from collections.abc import Callable, Generator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+from pyesdb.engine.sqlite import cipher, files
+from pyesdb.engine.sqlite.errors import FAILURES, system_errno, translate, typed_errors
+from pyesdb.engine.sqlite.statements import statement
+from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
+from pyesdb.model.keys import Key
+
+Progress = Callable[[int, int], None]
+"""Called with (bytes done, bytes total)."""
+
+Steps = Generator[tuple[int, int]]
+"""Long work in steps; each yields (bytes done, bytes total)."""
+
+STEP_PAGES = 256
+"""Pages between two calls of a progress function: 1 MiB."""
+
+_DENSE = "-dense"
+_SUFFIXES = ("", "-journal", "-wal", "-shm", _DENSE)
+
+
+class FileSnapshot:
+    """A consistent snapshot of a store's file. Close it after use."""
+
+    def __init__(self, path: Path, *, read_only: bool, keys: cipher.Keys | None = None) -> None:
+        self.path = path
+        self._is_unlocked = read_only and files.never_written(path)
+        """The file is read without a lock, so a checkpoint may replace pages during the read."""
+        self.key: Key | None = None
+        """The key of the file, and of all copies of it."""
+
+        def open_with(key: Key | None) -> files.Connection:
+            self.key = key
+            return files.reader_with(path, key, read_only=read_only)
+
+        self.connection = cipher.opened(path, keys, open_with)
+        with typed_errors(path):
+            self.connection.execute("BEGIN").fetchall()
+            self.identity = files.identity_of(self.connection)
+
+    def all(self, name: str) -> list[tuple[Any, ...]]:
+        """The rows of a named statement."""
+        with typed_errors(self.path):
+            return self.connection.execute(statement(name)).fetchall()
+
+    def copy(self, target: Path) -> Steps:
+        """Copy the snapshot into a new file, step by step; raises DiskFull, Corrupt.
+
+        The copy has the same key and needs no write-ahead log. It is not synced.
+        """
+        errno = 0
+        try:
+            connection = _create_target(target, self.key)
+            try:
+                yield from self._copy(connection)
+                connection.execute("PRAGMA journal_mode=DELETE").fetchall()
+            finally:
+                errno = system_errno(connection)
+                connection.close()
+        except PyesdbError:
+            raise
+        except FAILURES as error:
+            translated = translate(error, target, errno)
+            if isinstance(translated, Corrupt):  # the damage is in the source
+                translated = translate(error, self.path)
+            raise translated from error
+
+    def _copy(self, target: files.Connection) -> Steps:
+        page_size = self.connection.pragma("page_size")
+        with closing(target.backup("main", self.connection, "main")) as backup:
+            while not backup.done:
+                backup.step(STEP_PAGES)
+                total = backup.page_count
+                yield (total - backup.remaining) * page_size, total * page_size
+
+    def check(self) -> None:
+        """Raise Unavailable if the pages that were read may be inconsistent. A retry succeeds."""
+        if self._is_unlocked and not files.never_written(self.path):
+            raise Unavailable(
+                f"{self.path} was being read when another process opened it for writing for the "
+                "first time: try again"
+            )
+
+    def close(self) -> None:
+        """End the snapshot."""
+        self.connection.close()
+
+
+def run_steps(steps: Steps, on_progress: Progress | None) -> None:
+    """Run all steps of some work. An exception of `on_progress` ends it and is raised unchanged."""
+    with closing(steps):
+        for done, total in steps:
+            if on_progress is not None:
+                on_progress(done, total)
+
+
+def _create_target(path: Path, key: Key | None) -> files.Connection:
+    """Create a file to copy into, and write its header, which enables page checksums."""
+    os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+    connection = files.open_new(path) if key is None else cipher.open_new(path, key)
+    # exclusive: in a child, the end of the write only releases locks and takes no new ones
+    pragmas = "journal_mode=OFF", "locking_mode=EXCLUSIVE", "synchronous=OFF", "cache_size=-2000"
+    try:
+        for pragma in pragmas:
+            connection.execute(f"PRAGMA {pragma}").fetchall()
+        connection.rollback_is_silent = True
+        connection.execute("CREATE TABLE header (one INTEGER)").fetchall()
+    except FAILURES as error:
+        translated = translate(error, path, system_errno(connection))
+        connection.close()
+        raise translated from error
+    return connection
+
+
+def back_to_wal(path: Path, keys: cipher.Keys | None = None) -> None:
+    """Switch a copy to WAL mode, which stores use."""
+    with (
+        typed_errors(path),
+        closing(files.open_writer(path, durability="os", keys=keys)) as connection,
+    ):
+        connection.execute("PRAGMA journal_mode=WAL").fetchall()
+
+
+def clean(path: Path, key: Key | None) -> None:
+    """Rewrite a copy, so that it holds no traces of removed data."""
+    with typed_errors(path), closing(files.reader_with(path, key, read_only=False)) as connection:
+        connection.execute("PRAGMA query_only=0").fetchall()
+        compact(connection, path, encrypted=key is not None)
+
+
+def compact(connection: files.Connection, path: Path, *, encrypted: bool) -> None:
+    """Rewrite a staging file without its free pages and their content; closes `connection`.
+
+    VACUUM writes pages before the header that enables checksums, so a second copy adds the
+    checksums. An encrypted file has no checksums and keeps its key.
+    """
+    dense = Path(f"{path}{_DENSE}")
+    os.close(os.open(dense, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+    connection.vacuum_into(dense)
+    connection.close()
+    for suffix in _SUFFIXES[:-1]:
+        Path(f"{path}{suffix}").unlink(missing_ok=True)
+    if encrypted:
+        os.rename(dense, path)
+        return
+    with (
+        closing(files.open_raw(dense)) as source,
+        closing(_create_target(path, None)) as target,
+        closing(target.backup("main", source, "main")) as backup,
+    ):
+        backup.step()
+    discard(dense)
+
+
+def discard(path: Path) -> None:
+    """Delete an incomplete copy and the files that SQLite creates beside it."""
+    for suffix in _SUFFIXES:
+        Path(f"{path}{suffix}").unlink(missing_ok=True)

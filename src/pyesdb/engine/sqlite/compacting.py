@@ -1,0 +1,146 @@
+"""Rewrites a store's file without removed data, and shortens it, while the store is in use.
+
+SQLite leaves removed rows in free pages, between the rows of other pages, and in the write-ahead
+log. So the file is rewritten: `VACUUM INTO` writes a compact temporary copy, and SQLite's online
+backup writes its pages over those of the store in one transaction. Readers keep their snapshot, a
+crash leaves the old or the new content, and every process keeps its open file, whatever its
+version. Writers wait.
+
+Free pages can also be released in small steps (`PRAGMA incremental_vacuum`). New files support
+that, at a small cost for each append. Files of older versions support it after their first rewrite.
+
+Invariants: every change to the file goes through its log; no content of an encrypted store is
+written to any file in plain text.
+"""
+
+import os
+from contextlib import closing
+from pathlib import Path
+from urllib.parse import quote
+
+import apsw
+
+from pyesdb.engine.sqlite import cipher, files
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.forking import in_sqlite, pause_for_fork
+from pyesdb.model.keys import Key
+
+STEP_PAGES = 1000
+"""Maximum number of pages that one step copies or frees."""
+_INCREMENTAL = 2
+_BUSY_MS = 200
+_LOG_HEADER, _FRAME_HEADER = 32, 24
+
+
+class Compacting:
+    """A connection that shrinks a store's file. Close it after use."""
+
+    def __init__(self, path: Path, keys: cipher.Keys | None) -> None:
+        self.path = path
+        self._key: Key | None = None
+
+        def open_with(key: Key | None) -> files.Connection:
+            self._key = key
+            return files.reader_with(path, key, read_only=False)
+
+        self.connection = cipher.opened(path, keys, open_with)
+        with typed_errors(path):
+            for pragma in (
+                "query_only=0",
+                "secure_delete=ON",
+                "fullfsync=1",
+                "checkpoint_fullfsync=1",
+                "journal_size_limit=0",
+            ):
+                self.connection.execute(f"PRAGMA {pragma}").fetchall()
+
+    def _int_pragma(self, pragma: str) -> int:
+        with typed_errors(self.path):
+            value = self.connection.execute(f"PRAGMA {pragma}").get
+        return value if isinstance(value, int) else 0
+
+    @property
+    def free_pages(self) -> int:
+        """Number of free pages in the file."""
+        return self._int_pragma("freelist_count")
+
+    @property
+    def used_bytes(self) -> int:
+        """Size of the file without its free pages."""
+        return (self._int_pragma("page_count") - self.free_pages) * self._int_pragma("page_size")
+
+    @property
+    def gives_back(self) -> bool:
+        """Whether `give_back` can shorten the file. An old file must be rewritten first."""
+        return self._int_pragma("auto_vacuum") == _INCREMENTAL
+
+    def rewrite(self, aside: Path) -> None:
+        """Rewrite the file; `aside` is the path of a temporary copy.
+
+        The caller must exclude all writers. Raises DiskFull; then nothing has changed.
+        """
+        connection = self.connection
+        with typed_errors(self.path):
+            try:
+                os.close(os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+                connection.execute(f"PRAGMA auto_vacuum={_INCREMENTAL}").fetchall()
+                connection.vacuum_into(aside, self._vacuum_target(aside))
+                with (
+                    closing(self._open_copy(aside)) as source,
+                    in_sqlite(),  # a child that was forked between two steps could not open it
+                    closing(connection.backup("main", source, "main")) as backup,
+                ):
+                    while not backup.done:
+                        backup.step(STEP_PAGES)
+                        pause_for_fork()
+            finally:
+                aside.unlink(missing_ok=True)
+
+    def _vacuum_target(self, copy_path: Path) -> str:
+        if self._key is None:
+            return str(copy_path)
+        return f"file:{quote(str(copy_path))}?{cipher.parameters(self._key)}"
+
+    def _open_copy(self, copy_path: Path) -> files.Connection:
+        if self._key is None:
+            return files.open_raw(copy_path)
+        return cipher.connect(copy_path, self._key, flags=apsw.SQLITE_OPEN_READONLY)
+
+    def give_back(self) -> bool:
+        """Cut free pages off the file in one short transaction; returns whether more are left."""
+        before = self.free_pages
+        if not before or not self.gives_back:
+            return False
+        with typed_errors(self.path):
+            self.connection.execute(f"PRAGMA incremental_vacuum({STEP_PAGES})").fetchall()
+        return 0 < self.free_pages < before
+
+    def empty_log(self) -> bool:
+        """Move the log into the file and truncate it; returns False if a reader still needs it."""
+        with typed_errors(self.path):
+            self.connection.set_busy_timeout(_BUSY_MS)
+            try:
+                busy = self.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()[0][0]
+            except (apsw.BusyError, apsw.LockedError):
+                return False
+            return not busy
+
+    def cut_log(self) -> bool:
+        """Truncate the log after its last commit, where writes that ran out of space leave frames.
+
+        The caller must exclude all writers. This needs no disk space.
+        """
+        with typed_errors(self.path):
+            frames = self.connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0][1]
+            log = Path(f"{self.path}-wal")
+            if not isinstance(frames, int) or frames <= 0:
+                return False
+            end = _LOG_HEADER + frames * (_FRAME_HEADER + self._int_pragma("page_size"))
+            if end >= log.stat().st_size:
+                return False
+            os.truncate(log, end)
+            return True
+
+    def close(self) -> None:
+        """Close the connection."""
+        self.connection.close()

@@ -1,0 +1,303 @@
+"""Connections to SQLite files that survive a fork. The library opens no others.
+
+They call SQLite under the lock of their thread (`forking.in_sqlite`), and a child can abandon them.
+Invariant: a child never ends a transaction of its parent.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Self
+
+import apsw
+
+from pyesdb.engine.sqlite import descriptor_locks, forking, formats
+from pyesdb.engine.sqlite.forking import in_sqlite
+from pyesdb.model.errors import Forked
+
+BUSY_MS = 5000
+"""How long a statement waits for a lock of SQLite."""
+_FORK_CHECK_STEPS, _RARE_FORK_CHECK_STEPS = 20_000, 1_000_000
+"""Number of SQLite's steps after which a statement checks whether a fork waits. The second value is
+for connections with short statements, because each check needs the interpreter's lock."""
+_VACUUM_RESTARTS = 3
+_BACKUP_STEP_PAGES = 1000
+
+_lost: set[tuple[int, int]] = set()
+"""Files that this process must not open, because SQLite assumes that it holds their locks."""
+
+
+def is_open(path: Path) -> bool:
+    """Whether this process has a connection to a file.
+
+    Then it must not be opened in another way: closing any descriptor of a file drops all locks of
+    the process on it.
+    """
+    stat = os.stat(path)
+    return descriptor_locks.in_use((stat.st_dev, stat.st_ino))
+
+
+class AdaptingCursor(apsw.Cursor):
+    """A cursor for a file that had format 1, and that any process may migrate at any moment."""
+
+    def execute(self, *args: Any, **named: Any) -> apsw.Cursor:
+        """Try again if the statement did not compile because the views do not fit the format."""
+        try:
+            return super().execute(*args, **named)
+        except apsw.SQLError:
+            if not formats.adapt(self.connection):
+                raise
+        return super().execute(*args, **named)
+
+
+class Cursor(AdaptingCursor):
+    """A cursor that holds the thread's lock only during a call."""
+
+    def execute(self, *args: Any, **named: Any) -> apsw.Cursor:
+        """See apsw."""
+        with in_sqlite():
+            return super().execute(*args, **named)
+
+    def executemany(self, *args: Any, **named: Any) -> apsw.Cursor:
+        """See apsw."""
+        with in_sqlite():
+            return super().executemany(*args, **named)
+
+    def fetchall(self) -> list[tuple[apsw.SQLiteValue, ...]]:
+        """See apsw."""
+        with in_sqlite():
+            return super().fetchall()
+
+    def __next__(self) -> Any:
+        with in_sqlite():
+            return super().__next__()
+
+    @property
+    def get(self) -> Any:
+        """See apsw."""
+        with in_sqlite():
+            return super().get
+
+
+class Copying:
+    """SQLite's online backup into a connection, in steps between which a fork can happen."""
+
+    def __init__(self, copy: apsw.Backup) -> None:
+        self._copy = copy
+
+    @property
+    def done(self) -> bool:
+        """Whether all pages are copied."""
+        return self._copy.done
+
+    @property
+    def page_count(self) -> int:
+        """Number of pages of the source."""
+        return self._copy.page_count
+
+    @property
+    def remaining(self) -> int:
+        """Number of pages that are still to be copied."""
+        return self._copy.remaining
+
+    def step(self, pages: int = -1) -> bool:
+        """Copy this many pages, or all that are left; returns whether all are copied."""
+        while True:
+            with in_sqlite():
+                self._copy.step(_BACKUP_STEP_PAGES if pages < 0 else pages)
+            if pages >= 0 or self._copy.done:
+                return self._copy.done
+
+    def close(self) -> None:
+        """End the backup."""
+        with in_sqlite():
+            self._copy.finish()
+
+
+class Connection(apsw.Connection):
+    """A connection to one of the library's files."""
+
+    def __init__(self, *args: Any, **named: Any) -> None:
+        self._is_abandoned = False
+        self._compile_count = self.statement_bytes = 0
+        """The memory of the cached statements, when it was last measured."""
+        self.may_migrate = True
+        """False if the file is known to have the newest format."""
+        self.rollback_is_silent = False
+        """Whether a rollback writes to no file, because there is no journal."""
+        with in_sqlite():
+            super().__init__(*args, **named)
+            self.cursor_factory = Cursor
+            self.set_progress_handler(forking.pause_for_fork, _FORK_CHECK_STEPS)
+            stat = os.stat(self.filename)
+            self.file = stat.st_dev, stat.st_ino
+            """Device and inode."""
+            forking.opened.add(self)
+            descriptor_locks.enter(self, self.file)
+        if self.file in _lost:
+            self._refuse_unusable_file()
+
+    def _refuse_unusable_file(self) -> None:
+        name = self.filename
+        self.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
+        self.close()
+        raise Forked(
+            f"this process cannot open {name}: its parent was in the middle of a write or a long "
+            "statement on it at the time of the fork. Fork again, or start a new process"
+        )
+
+    def held(self, *, adapting: bool = False) -> None:
+        """Leave it to the caller to be `in_sqlite`, so that cursors need not take the lock.
+
+        Without `adapting`, the caller also calls `formats.adapt` when the format may have changed.
+        """
+        self.cursor_factory = AdaptingCursor if adapting and self.may_migrate else apsw.Cursor
+        self.set_progress_handler(forking.pause_for_fork, _RARE_FORK_CHECK_STEPS)
+
+    def impatient(self, value_bytes: int) -> int:
+        """Fail on a lock or on a value above `value_bytes`. Returns the previous size limit."""
+        self.set_busy_timeout(0)
+        return self.limit(apsw.SQLITE_LIMIT_LENGTH, value_bytes)
+
+    def patient(self, value_bytes: int) -> None:
+        """Undo `impatient`."""
+        self.limit(apsw.SQLITE_LIMIT_LENGTH, value_bytes)
+        self.set_busy_timeout(BUSY_MS)
+
+    def hold(self) -> bool:
+        """Mark the file as in use by a store, with locks that other closes cannot drop.
+
+        Returns False if the system has no such locks, or the file has no log.
+        """
+        return descriptor_locks.hold(self.file, self.filename)
+
+    def vacuum_into(self, target: Path, name: str = "") -> None:
+        """Write the database into the empty file `target`. `name` is its URI, if it needs one.
+
+        A fork interrupts the statement, which then restarts. After a few restarts it is no longer
+        interrupted, and the child cannot open this file.
+        """
+        restarts_left, destination = _VACUUM_RESTARTS, name or str(target)
+
+        def on_progress() -> bool:
+            return (restarts_left > 0 and forking.wanted()) or forking.pause_for_fork()
+
+        self.set_progress_handler(on_progress, _FORK_CHECK_STEPS)
+        try:
+            while True:
+                try:
+                    self.execute("VACUUM INTO ?", (destination,), can_cache=False).fetchall()
+                except apsw.InterruptError:
+                    restarts_left -= 1
+                    os.truncate(target, 0)
+                else:
+                    return
+        finally:
+            self.set_progress_handler(forking.pause_for_fork, _FORK_CHECK_STEPS)
+
+    def backup(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, databasename: str, sourceconnection: apsw.Connection, sourcedatabasename: str
+    ) -> Copying:
+        """See apsw."""
+        with in_sqlite():
+            return Copying(super().backup(databasename, sourceconnection, sourcedatabasename))
+
+    shut: Callable[[], None]
+    """`close` in a single C call, so that no exception can precede it. Callers are `in_sqlite`."""
+
+    def close(self, force: bool = False) -> None:  # noqa: FBT001, FBT002  (as in apsw)
+        """See apsw."""
+        if self._is_abandoned:  # a child continues an operation of its parent
+            return
+        with in_sqlite():
+            self.release()
+            super().close(force)
+            self.released()
+            forking.opened.discard(self)
+
+    def keep_log(self) -> None:
+        """Do not move the log into the file when this connection closes."""
+        self.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
+
+    def empty_log(self) -> None:
+        """Move the log into the file and truncate it, as the last connection does when it closes.
+
+        apsw closes with the interpreter lock held, so all threads would wait for the two syncs.
+        This does not wait for readers, which may therefore keep the log from being truncated.
+        """
+        with in_sqlite():
+            if not self.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, -1):
+                try:
+                    self.set_busy_timeout(0)
+                    self.execute("PRAGMA wal_checkpoint(TRUNCATE)", can_cache=False).fetchall()
+                finally:
+                    self.set_busy_timeout(BUSY_MS)
+
+    def measure_statements(self, *, always: bool) -> None:
+        """Update `statement_bytes` if statements were compiled. The caller is `in_sqlite`.
+
+        `always` is for statements that may keep large parameters.
+        """
+        compile_count = self.cache_stats()["misses"]
+        if always or compile_count != self._compile_count:
+            self._compile_count = compile_count
+            self.statement_bytes = self.status(apsw.SQLITE_DBSTATUS_STMT_USED)[0]
+
+    def release(self) -> None:
+        """Call before `shut`: the last connection may need exclusive access to the file."""
+        descriptor_locks.leave(self, self.file)
+
+    def released(self) -> None:
+        """Call after `shut`."""
+        descriptor_locks.left(self.file)
+
+    def __enter__(self) -> Self:
+        with in_sqlite():
+            super().__enter__()
+        return self
+
+    def __exit__(
+        self,
+        t: type[BaseException] | None,
+        e: BaseException | None,
+        tb: TracebackType | None,
+    ) -> bool:
+        with in_sqlite():
+            return super().__exit__(t, e, tb)
+
+    # -- in a child
+
+    def leave(self, *, quiet: bool) -> None:
+        """Abandon a connection of the parent; see `forking.Inherited`."""
+        self._is_abandoned = True
+        try:
+            self.exec_trace = _refuse_statement
+        except apsw.ConnectionClosedError:
+            return
+        if quiet:
+            try:
+                is_writing = self.txn_state() == apsw.SQLITE_TXN_WRITE
+                if not is_writing or self.rollback_is_silent:
+                    self.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
+                    self.shut()
+                    return
+            except apsw.Error:  # a statement is running
+                pass
+        self.shut = _skip_close
+        _lost.add(self.file)
+        forking.immortal(self)
+
+
+Connection.shut = apsw.Connection.close  # pyright: ignore[reportAttributeAccessIssue]
+
+
+def _skip_close() -> None:
+    """Replaces a close that would roll back the transaction of the parent."""
+
+
+def _refuse_statement(*_: object) -> bool:
+    """Rejects statements when a child continues an operation of its parent."""
+    raise Forked

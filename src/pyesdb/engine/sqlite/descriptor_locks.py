@@ -1,0 +1,150 @@
+"""Locks on the files of an open store that nothing else in the process can drop.
+
+SQLite's locks belong to the process. If other code of the process opens and closes a store's file
+(the `sqlite3` module, a plain `open()`), all of them are dropped. Another program's connection then
+assumes that it is the last one, checkpoints the log and deletes it, so later commits go to a
+deleted file. Therefore an open store holds two more locks, which belong to a descriptor
+(F_OFD_SETLK): one on the bytes that every reader of the file locks, and one on the byte that every
+user of the log's index locks (sqlite.org/src/file/src/os_unix.c).
+
+Their descriptors are closed only when the process has no other connection to the file, because
+closing them drops SQLite's own locks. Invariant: no lock outlives the connections.
+"""
+
+import fcntl
+import os
+import struct
+import sys
+from contextlib import suppress
+
+from pyesdb.engine.sqlite.forking import Inherited, in_child
+from pyesdb.engine.sqlite.weak_connections import WeakConnections
+from pyesdb.model.mutexes import new_rlock
+
+Key = tuple[int, int]
+"""Device and inode of a database."""
+
+_SHARED, _SHARED_BYTES = 0x40000002, 510
+_INDEX_IN_USE_BYTE = 128
+_SET: int | None = getattr(fcntl, "F_OFD_SETLK", None)
+_IS_MACOS = sys.platform == "darwin"
+"""In `struct flock`, the range precedes the type on macOS, and follows it on Linux."""
+
+
+class _File:
+    """A database file that this process has open."""
+
+    def __init__(self) -> None:
+        self.connections: WeakConnections[Inherited] = WeakConnections()
+        self.descriptors: dict[str, int] = {}
+        """Descriptors by file name. They may be unlocked: see `leave`."""
+        self.held = False
+        """Whether `hold` was called since the last `leave` that released the locks."""
+        self.locked = False
+        """Whether both locks are held."""
+
+
+_files: dict[Key, _File] = {}
+_mutex = new_rlock()
+
+
+def enter(connection: Inherited, key: Key) -> None:
+    """Register a connection that was just opened and has no locks yet."""
+    with _mutex:
+        _files.setdefault(key, _File()).connections.add(connection)
+
+
+def in_use(key: Key) -> bool:
+    """Whether this process has a connection to a file."""
+    with _mutex:
+        file = _files.get(key)
+        return file is not None and bool(file.connections)
+
+
+def hold(key: Key, path: str) -> bool:
+    """Lock the files until their last connection is closed; returns whether both are locked."""
+    if _SET is None:
+        return False
+    with _mutex:
+        file = _files.get(key)
+        if file is None:
+            return False
+        if file.held:
+            return file.locked
+        # without a log, or without free descriptors, SQLite's own locks have to suffice
+        with suppress(OSError):
+            index = _get_descriptor(file, f"{path}-shm")
+            file.held = True
+            # A read-only connection reads an index without a lock if no process uses it, because a
+            # crash may have left it. A lock held here would make SQLite treat it as valid.
+            index_in_use = _is_locked(index, _INDEX_IN_USE_BYTE)
+            if index_in_use:
+                _lock(index, fcntl.F_RDLCK, _INDEX_IN_USE_BYTE, 1)
+            _lock(_get_descriptor(file, path), fcntl.F_RDLCK, _SHARED, _SHARED_BYTES)
+            file.locked = index_in_use
+        return file.locked
+
+
+def _get_descriptor(file: _File, name: str) -> int:
+    if name not in file.descriptors:
+        file.descriptors[name] = os.open(name, os.O_RDONLY | os.O_CLOEXEC)
+    return file.descriptors[name]
+
+
+def leave(connection: Inherited, key: Key) -> None:
+    """Release the locks before the last connection closes, as it may need exclusive access.
+
+    If another connection is opened before `left`, its `hold` locks the same descriptors again.
+    """
+    with _mutex:
+        file = _files.get(key)
+        if file is not None:
+            file.connections.discard(connection)
+            if not file.connections:
+                file.held = file.locked = False
+                # Unlock explicitly, because a child may have a copy of the descriptor.
+                for descriptor in file.descriptors.values():
+                    with suppress(OSError):  # a system without such locks has granted none
+                        _lock(descriptor, fcntl.F_UNLCK, 0, 0)
+
+
+def left(key: Key) -> None:
+    """Close the descriptors after the last connection was closed."""
+    with _mutex:
+        file = _files.get(key)
+        if file is not None and not file.connections:
+            del _files[key]
+            for descriptor in file.descriptors.values():
+                os.close(descriptor)
+
+
+def _lock(descriptor: int, kind: int, first: int, count: int) -> None:
+    if _SET is not None:
+        fcntl.fcntl(descriptor, _SET, _pack_flock(kind, first, count))
+
+
+def _is_locked(descriptor: int, byte: int) -> bool:
+    """Whether a byte is locked by any process, including SQLite in this one."""
+    command: int = fcntl.F_OFD_GETLK
+    flock = fcntl.fcntl(descriptor, command, _pack_flock(fcntl.F_WRLCK, byte, 1))
+    return struct.unpack_from("20xh" if _IS_MACOS else "h", flock)[0] != fcntl.F_UNLCK
+
+
+def _pack_flock(kind: int, first: int, count: int) -> bytes:
+    if _IS_MACOS:
+        return struct.pack("qqihh", first, count, 0, kind, os.SEEK_SET)
+    return struct.pack("hhqqi4x", kind, os.SEEK_SET, first, count, 0)
+
+
+def _close_in_child(_: object) -> None:
+    """In a child: close the descriptors; the parent keeps the locks."""
+    global _mutex
+    _mutex = new_rlock()
+    files = list(_files.values())
+    _files.clear()
+    for file in files:
+        for descriptor in file.descriptors.values():
+            os.close(descriptor)
+
+
+in_child(_close_in_child)

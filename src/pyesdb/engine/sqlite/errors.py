@@ -1,0 +1,156 @@
+"""Translates errors of SQLite and the system into errors of the library."""
+
+import os
+from collections.abc import Generator
+from contextlib import contextmanager
+from errno import EBADF, EDQUOT, EFBIG, ENOSPC
+from pathlib import Path
+
+import apsw
+
+from pyesdb.engine.sqlite.advice import advice_for
+from pyesdb.engine.sqlite.forking import inherited
+from pyesdb.model.error_text import advice
+from pyesdb.model.errors import (
+    AccessDenied,
+    Corrupt,
+    DiskFull,
+    Fault,
+    Forked,
+    PyesdbError,
+    Unavailable,
+)
+
+FAILURES = (apsw.Error, OSError, MemoryError)
+"""Errors that SQLite and the system raise; `translate` turns them into the library's errors."""
+
+ClosedError = apsw.ConnectionClosedError
+"""Raised when a closed connection is used."""
+
+
+class MovedError(Exception):
+    """The file at a store's path is not the one that was opened. The catalog knows why."""
+
+
+@contextmanager
+def typed_errors(path: Path | str) -> Generator[None]:
+    """Raise errors of SQLite and the system as errors of the library."""
+    try:
+        yield
+    except PyesdbError:  # some of the library's errors are subclasses of OSError
+        raise
+    except FAILURES as error:
+        # After Ctrl-C, shutil.rmtree of Python 3.11 can close a descriptor twice.
+        interrupt = error.__context__
+        if isinstance(interrupt, KeyboardInterrupt) and getattr(error, "errno", 0) == EBADF:
+            raise interrupt from None
+        raise translate(error, path) from error
+
+
+def system_errno(connection: apsw.Connection) -> int:
+    """The last system error of a connection; 0 if it is closed, as in a forked child."""
+    try:
+        return connection.system_errno
+    except apsw.ConnectionClosedError:
+        return 0
+
+
+def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> PyesdbError:  # noqa: PLR0911 (one closed match)
+    """Convert an error of SQLite or the system to a library error that names the file.
+
+    `system_errno` comes from the connection that failed. SQLite's own code reports only a full
+    disk, not a quota or a size limit.
+    """
+    match error:
+        case (
+            apsw.ConnectionClosedError() | apsw.CursorClosedError() | apsw.VFSFileClosedError()
+        ) if inherited():
+            return Forked()  # a child continued an operation of its parent
+        case _ if errno := _disk_full_errno(error, system_errno):
+            problem, remedy = _DISK_FULL[errno]
+            return DiskFull(f"{problem} at {path}: nothing was stored; {remedy}")
+        case apsw.CorruptError() | apsw.NotADBError():
+            restore = advice_for(path, "restore a backup of this store")
+            return Corrupt(f"{path} is damaged ({error})" + restore)
+        case apsw.IOError() if getattr(error, "extendedresult", 0) == apsw.SQLITE_IOERR_DATA:
+            restore = advice_for(path, "restore a backup")
+            return Corrupt(f"{path}: a page does not match its checksum" + restore)
+        case apsw.ReadOnlyError() if index_is_not_ready(error):
+            return Unavailable(
+                f"{path} is being opened for writing by another process: try again. If the error "
+                "persists, open the database once without read_only"
+            )
+        case apsw.ReadOnlyError() | apsw.PermissionsError() | apsw.AuthError() | PermissionError():
+            return AccessDenied(f"{path} cannot be written: check its owner and mode ({error})")
+        case apsw.CantOpenError() if unreadable_file := _find_unreadable_file(path):
+            return AccessDenied(
+                f"{unreadable_file} cannot be opened" + advice(": check its owner and mode")
+            )
+        case OSError(errno=30):
+            return AccessDenied(f"{path} is on a read-only file system: open with read_only=True")
+        case apsw.BusyError() | apsw.LockedError():
+            return Unavailable(f"{path} is in use by another program ({error}): try again")
+        case apsw.IOError() | apsw.CantOpenError() | OSError() | MemoryError() | apsw.NoMemError():
+            return Unavailable(f"{_describe_failure(error, path)}, then try again")
+        case _:
+            return Fault(f"{path}: {type(error).__name__}: {error}")
+
+
+def index_is_not_ready(error: BaseException | None) -> bool:
+    """Whether a read-only connection failed because no writer has built the log's index yet."""
+    codes = apsw.SQLITE_READONLY_RECOVERY, apsw.SQLITE_READONLY_CANTINIT
+    return getattr(error, "extendedresult", 0) in codes
+
+
+def _find_unreadable_file(path: Path | str) -> str:
+    """The first file of a store that this user may not read; "" if there is none."""
+    for name in (f"{path}", f"{path}-wal", f"{path}-shm"):
+        if os.path.exists(name) and not os.access(name, os.R_OK):
+            return name
+    return ""
+
+
+_DISK_FULL = {
+    ENOSPC: ("the disk is full", "free some space"),
+    EDQUOT: ("the disk quota is exceeded", "remove files of this user, or raise the quota"),
+    EFBIG: ("the file size limit is reached", "raise the limit (ulimit -f)"),
+}
+"""The problem and its remedy, by errno."""
+
+_SYNC_ERRORS = (apsw.SQLITE_IOERR_FSYNC, apsw.SQLITE_IOERR_DIR_FSYNC)
+"""Errors of a sync. What was written before it may be stored, so they never mean a full disk."""
+
+
+def _disk_full_errno(error: BaseException, system_errno: int) -> int:
+    """Return the error's key in `_DISK_FULL`, or 0 if it has none."""
+    match error:
+        case apsw.FullError():
+            return ENOSPC
+        case OSError():
+            errno = error.errno or 0
+        case apsw.IOError() | apsw.CantOpenError():
+            code = getattr(error, "extendedresult", 0)
+            if code == apsw.SQLITE_IOERR_SHMSIZE:  # for the index of the log
+                return system_errno if system_errno in _DISK_FULL else ENOSPC
+            errno = 0 if code in _SYNC_ERRORS else system_errno
+        case _:
+            return 0
+    return errno if errno in _DISK_FULL else 0
+
+
+def _describe_failure(error: BaseException, path: Path | str) -> str:
+    match error:
+        case OSError(errno=23 | 24):
+            problem = f"{path} cannot be opened ({error.strerror})"
+            remedy = "close files, or raise their limit (ulimit -n)"
+        case apsw.CantOpenError():
+            problem = f"{path} cannot be opened ({error})"
+            remedy = (
+                "check that the file exists, and check its mode and the limit of open files "
+                "(ulimit -n)"
+            )
+        case MemoryError() | apsw.NoMemError():
+            problem, remedy = f"there is no memory left to work with {path}", "free some"
+        case _:
+            problem, remedy = f"{path} could not be read or written ({error})", "check the disk"
+    return f"{problem}: nothing was stored; {remedy}"

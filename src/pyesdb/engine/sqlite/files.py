@@ -1,0 +1,453 @@
+"""Store files: created from a template, opened for writing or reading, with page checksums.
+
+Encrypted files (`cipher.py`) are created by a connection of their own; the cipher authenticates
+their pages.
+
+Invariants: opening a missing file never creates it; no connection deletes the write-ahead log of
+another file (`_persist_wal`).
+"""
+
+import ctypes
+import os
+import time
+from collections.abc import Generator, Mapping
+from contextlib import contextmanager
+from functools import lru_cache
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from urllib.parse import quote
+
+import apsw
+import apsw.sqlite_extra
+
+from pyesdb.engine.sqlite import cipher, formats
+from pyesdb.engine.sqlite.advice import advice_for
+from pyesdb.engine.sqlite.connection import BUSY_MS, Connection
+from pyesdb.engine.sqlite.errors import index_is_not_ready, typed_errors
+from pyesdb.engine.sqlite.flushing import flush
+from pyesdb.engine.sqlite.forking import in_sqlite
+from pyesdb.engine.sqlite.formats import FIRST_FORMAT, FORMAT
+from pyesdb.engine.sqlite.statements import statement
+from pyesdb.model.error_text import UPGRADE
+from pyesdb.model.errors import (
+    AccessDenied,
+    Corrupt,
+    NewerFormat,
+    Unavailable,
+)
+from pyesdb.model.keys import Key
+from pyesdb.model.mutexes import new_lock
+from pyesdb.runtime.telemetry.log import logger
+
+MACHINE = 2
+"""The machine version of a new file if the catalog records none. Older files get it at once.
+
+Later releases must not change this value, because nodes of all releases must create the same file.
+`Applier.due` upgrades the file: to the newest version outside a cluster, and otherwise to the
+version that `cluster.admin.upgrade` has set.
+"""
+
+VFS = "cksmvfs"
+CHECKSUM_BYTES = 8
+STATEMENTS = 400
+WRITER_KIB, READER_KIB = 2000, 1000
+"""The initial size of a connection's page cache."""
+LOG_PAGES = 4000
+"""Length of a log at which a checkpoint runs."""
+LOG_KEPT = 64 << 20
+"""Size of a log that is reused; a longer one is truncated when it restarts."""
+_LOG_HEADER = 32
+_INDEX_S, _INDEX_POLL_S = 2.0, 0.005
+"""How long a read-only connection waits while a writer fills the index of the log."""
+_WRITE, _IMMUTABLE = "mode=rw", "immutable=1"
+
+_vfs_lock = new_lock()
+_vfs_loaded = False
+
+
+def load_vfs() -> None:
+    """Register the checksum VFS without changing the process's default VFS."""
+    global _vfs_loaded
+    with in_sqlite(), _vfs_lock:
+        if not _vfs_loaded:
+            default = apsw.vfs_names()[0]
+            with apsw.Connection(":memory:") as memory:
+                apsw.sqlite_extra.load(memory, "cksumvfs")
+            apsw.set_default_vfs(default)
+            _vfs_loaded = True
+
+
+def _persist_wal(connection: Connection) -> None:
+    """Keep the log at a close. SQLite deletes it by path, which may now be another file's."""
+    keep = ctypes.c_int(1)
+    connection.file_control("main", apsw.SQLITE_FCNTL_PERSIST_WAL, ctypes.addressof(keep))
+
+
+def _stabilize_plans(connection: Connection) -> None:
+    """Make query plans independent of bound values; otherwise each new LIMIT is planned again."""
+    connection.config(apsw.SQLITE_DBCONFIG_ENABLE_QPSG, 1)
+
+
+@contextmanager
+def closed_on_error(connection: Connection) -> Generator[None]:
+    """Close a connection on an error; otherwise a kept traceback would keep the file open."""
+    try:
+        yield
+    except BaseException:
+        connection.close()
+        raise
+
+
+def open_writer(path: Path, *, durability: str, keys: cipher.Keys | None = None) -> Connection:
+    """The write connection of a store; the file must exist. With "fsync", a COMMIT is durable.
+
+    `keys` open an encrypted file; raises AccessDenied if none of them fits.
+    """
+    return cipher.opened(path, keys, lambda key: _connect_writer(path, key, durability))
+
+
+def _connect_writer(path: Path, key: Key | None, durability: str) -> Connection:
+    load_vfs()
+    flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_NOMUTEX
+    with typed_errors(path):
+        if key is None:
+            connection = Connection(str(path), flags=flags, vfs=VFS, statementcachesize=STATEMENTS)
+        else:
+            connection = cipher.connect(path, key, flags=flags, statements=STATEMENTS)
+        with closed_on_error(connection):
+            if connection.readonly("main"):  # SQLite falls back to this without write permission
+                raise AccessDenied(f"{path} cannot be written: check its owner and mode")
+            _persist_wal(connection)
+            _stabilize_plans(connection)
+            connection.set_busy_timeout(BUSY_MS)
+            synchronous = "FULL" if durability == "fsync" else "NORMAL"
+            set_pragmas(
+                connection,
+                f"synchronous={synchronous}",
+                "fullfsync=1",
+                "checkpoint_fullfsync=1",
+                f"wal_autocheckpoint={LOG_PAGES}",
+                f"journal_size_limit={LOG_KEPT}",
+                f"cache_size=-{WRITER_KIB}",
+                "temp_store=MEMORY",
+                "secure_delete=FAST",
+                "trusted_schema=0",
+            )
+            check_format(connection, path)
+            if key is None:
+                _require_checksums(connection, path)
+        return connection
+
+
+def ensure_log(connection: Connection, path: Path) -> None:
+    """Restore the write-ahead log mode of a file, if another program has changed it.
+
+    Without it, readers and the writer wait for each other. If the file is in use, this is tried
+    again later.
+    """
+    if connection.execute("PRAGMA journal_mode").get == "wal":
+        return
+    try:
+        connection.execute("PRAGMA journal_mode=WAL").fetchall()
+    except (apsw.BusyError, apsw.LockedError) as error:
+        logger.warning("%s has no write-ahead log and is in use (%s): trying later", path, error)
+    else:
+        logger.warning("%s: restored the write-ahead log that another program had removed", path)
+
+
+def set_pragmas(connection: Connection, *pragmas: str) -> None:
+    """Change settings of a connection, without keeping the statements in its memory."""
+    for pragma in pragmas:  # not as one script: if that is interrupted, `close` fails
+        connection.execute(f"PRAGMA {pragma}", can_cache=False).fetchall()
+
+
+def open_reader(
+    path: Path, *, read_only: bool = False, keys: cipher.Keys | None = None
+) -> Connection:
+    """A connection for reading; with `read_only` no file is created or changed, not even -shm.
+
+    `keys` open an encrypted file; raises AccessDenied if none of them fits.
+    """
+    return cipher.opened(path, keys, lambda key: reader_with(path, key, read_only=read_only))
+
+
+def never_written(path: Path) -> bool:
+    """Whether a file was never opened for writing since its creation: its log has no index.
+
+    If SQLite may not create the index, it reads such a file as one that never changes. It takes no
+    lock, does not see later writes, and may read inconsistent pages when a checkpoint
+    replaces them.
+    """
+    return not Path(f"{path}-shm").exists()
+
+
+def reader_with(path: Path, key: Key | None, *, read_only: bool) -> Connection:
+    """Open a read connection with the file's key, which is None for an unencrypted file."""
+    if not read_only:
+        return _connect_reader(path, key, _WRITE)
+    deadline = time.monotonic() + _INDEX_S
+    while True:  # SQLite's busy timeout does not wait for this
+        try:
+            return _connect_reader(path, key, _read_only_mode(path))
+        except Unavailable as error:
+            if not index_is_not_ready(error.__cause__) or time.monotonic() > deadline:
+                raise
+        time.sleep(_INDEX_POLL_S)
+
+
+def open_without_checkpoint(
+    path: Path, keys: cipher.Keys | None = None, *, checked: bool = True
+) -> Connection:
+    """A connection for reading that does not move the log into the file when it closes.
+
+    With `checked=False`, it also reads pages that do not match their checksums.
+    """
+    connection = cipher.opened(
+        path, keys, lambda key: _connect_reader(path, key, _WRITE, checked=checked)
+    )
+    connection.keep_log()
+    return connection
+
+
+def open_without_log(
+    path: Path, keys: cipher.Keys | None = None, *, checked: bool = True
+) -> Connection:
+    """A connection that reads a file as if it had no log."""
+    return cipher.opened(
+        path, keys, lambda key: _connect_reader(path, key, _IMMUTABLE, checked=checked)
+    )
+
+
+def _read_only_mode(path: Path) -> str:
+    """Choose the URI parameters with which SQLite reads without creating or changing any file."""
+    has_index = not never_written(path)
+    wal = Path(f"{path}-wal")
+    wal_bytes = wal.stat().st_size if wal.exists() else 0
+    # a log with only a header, beside an index left by a crash, blocks SQLite for ten seconds
+    if wal_bytes and (not has_index or wal_bytes == _LOG_HEADER):
+        raise Unavailable(
+            f"{path} has a write-ahead log without its index: open the database once without "
+            "read_only"
+        )
+    return "mode=ro&readonly_shm=1" if has_index else _IMMUTABLE
+
+
+def _connect_reader(path: Path, key: Key | None, mode: str, *, checked: bool = True) -> Connection:
+    load_vfs()
+    name = quote(str(path))
+    read_only = mode != _WRITE
+    access = apsw.SQLITE_OPEN_READONLY if read_only else apsw.SQLITE_OPEN_READWRITE
+    flags = access | apsw.SQLITE_OPEN_URI | apsw.SQLITE_OPEN_NOMUTEX
+    with typed_errors(path):
+        if key is None:
+            connection = Connection(
+                f"file:{name}?{mode}",
+                flags=flags,
+                vfs=VFS,
+                statementcachesize=100,
+            )
+        else:
+            connection = cipher.connect(path, key, flags=flags, uri=mode)
+        with closed_on_error(connection):
+            if not read_only:
+                _persist_wal(connection)
+            _stabilize_plans(connection)
+            connection.set_busy_timeout(BUSY_MS)
+            if not checked:
+                connection.execute("PRAGMA checksum_verification=OFF").fetchall()
+            set_pragmas(
+                connection, "query_only=1", f"cache_size=-{READER_KIB}", "temp_store=MEMORY"
+            )
+            check_format(connection, path)
+            if key is None and checked:
+                _require_checksums(connection, path)
+            if connection.may_migrate:
+                formats.adapt(connection)
+        return connection
+
+
+def empty_log_at_the_end(connection: Connection) -> None:
+    """Let a reader that closes last truncate the log, after SQLite has moved it into the file.
+
+    Otherwise each read of an idle store would move the same pages again. Only for a log that was
+    checked (`tail.check`): commits after a damaged frame are not moved, and truncation would lose
+    them.
+    """
+    connection.execute(f"PRAGMA journal_size_limit={LOG_KEPT}").fetchall()
+
+
+def check_format(connection: Connection, path: Path) -> None:
+    """Refuse a file of a newer format, or one that is not a store."""
+    format_ = connection.execute("PRAGMA user_version").get
+    if format_ in formats.FORMATS:
+        connection.may_migrate = format_ == FIRST_FORMAT
+        return
+    if isinstance(format_, int) and format_ > FORMAT:
+        raise NewerFormat(
+            f"{path} has format {format_}, but this pyesdb supports format {FORMAT}" + UPGRADE
+        )
+    advice = advice_for(path, "restore a backup")
+    raise Corrupt(f"{path} is not a pyesdb store (format {format_})" + advice)
+
+
+def _require_checksums(connection: Connection, path: Path) -> None:
+    """Refuse a file whose pages would not be checked: one byte of its header decides that."""
+    if connection.execute("PRAGMA checksum_verification").get != "1":
+        raise Corrupt(
+            f"{path} has no page checksums, because its header is damaged or another program has "
+            "rebuilt it" + advice_for(path, "restore a backup")
+        )
+
+
+def open_new(path: Path) -> Connection:
+    """A connection to an empty file, whose pages have room for checksums."""
+    load_vfs()
+    connection = Connection(str(path), vfs=VFS)
+    connection.execute("PRAGMA page_size=4096").fetchall()
+    connection.reserve_bytes(reserve=CHECKSUM_BYTES)
+    return connection
+
+
+@lru_cache(maxsize=1)
+def template() -> bytes:
+    """The content of an empty store file. Copying it is faster than creating tables.
+
+    It has no write-ahead log yet: writes to a copy go directly into the file.
+    """
+    with TemporaryDirectory(prefix="pyesdb-template-") as folder:
+        path = Path(folder, "template.db")
+        connection = open_new(path)
+        # allows returning free pages in small steps later (sqlite.compacting)
+        connection.execute("PRAGMA auto_vacuum=INCREMENTAL").fetchall()
+        _make_tables(connection)
+        connection.close()
+        return path.read_bytes()
+
+
+@lru_cache(maxsize=2)
+def _migrate_template(content: bytes, format_: int) -> bytes:
+    """Convert the template to a format. Copying it is faster than migrating each new file."""
+    if format_ == FIRST_FORMAT:
+        return content
+    with TemporaryDirectory(prefix="pyesdb-template-") as folder:
+        path = Path(folder, "template.db")
+        path.write_bytes(content)
+        connection = Connection(str(path), vfs=VFS)
+        connection.execute("PRAGMA synchronous=OFF").fetchall()
+        _migrate_empty(connection, format_)
+        connection.close()
+        return path.read_bytes()
+
+
+def _migrate_empty(connection: Connection, format_: int) -> None:
+    with connection:
+        connection.execute(statement("create_revisions")).fetchall()
+        formats.migrate(connection, format_)
+
+
+def open_raw(path: Path) -> Connection:
+    """A connection that reads a file without verifying checksums."""
+    return Connection(str(path), flags=apsw.SQLITE_OPEN_READONLY)
+
+
+def _make_tables(connection: Connection) -> None:
+    connection.execute(f"BEGIN; {statement('schema')}; COMMIT").fetchall()
+    connection.execute(f"PRAGMA user_version={FIRST_FORMAT}").fetchall()
+
+
+def create(path: Path, identity: Mapping[str, int | str], key: Key | None = None) -> None:
+    """Write a new store file with its identity and sync it. An existing file is overwritten.
+
+    With `key` it is encrypted from its first byte, and its key check is written beside it.
+    """
+    with typed_errors(path):
+        connection = draft(path, identity, key)
+        finish_draft(connection)
+        connection.close()
+        sync(path)
+
+
+def _write_new(path: Path, content: bytes) -> None:
+    """Write a file that only its owner may read. A file object could warn after an interrupt."""
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    try:
+        while content:
+            content = content[os.write(descriptor, content) :]
+    finally:
+        os.close(descriptor)
+
+
+def draft(
+    path: Path, identity: Mapping[str, int | str | bytes], key: Key | None = None
+) -> Connection:
+    """Write a new store file with its identity; after filling it call `finish_draft` and `sync`.
+
+    The file has the format of the machine version `identity["machine"]`, by default `MACHINE`.
+    """
+    format_ = formats.format_for(int(identity.get("machine", MACHINE)))
+    with typed_errors(path):
+        for suffix in ("-wal", "-shm"):
+            Path(f"{path}{suffix}").unlink(missing_ok=True)
+        _write_new(path, _migrate_template(template(), format_) if key is None else b"")
+        flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_NOMUTEX
+        if key is None:
+            connection = Connection(str(path), flags=flags, vfs=VFS)
+        else:
+            _make_encrypted(path, key)
+            connection = cipher.connect(path, key, flags=flags)
+        # a single connection needs no index of the log, and no sync before the file is complete
+        for pragma in ("locking_mode=EXCLUSIVE", "synchronous=OFF", "temp_store=MEMORY"):
+            connection.execute(f"PRAGMA {pragma}").fetchall()
+        if key is None:  # small content is written in place; `finish_draft` adds the log
+            connection.execute("PRAGMA journal_mode=MEMORY").fetchall()
+        elif format_ != FIRST_FORMAT:
+            _migrate_empty(connection, format_)
+        with connection:
+            for name, value in {"format": format_, "machine": MACHINE, **identity}.items():
+                connection.execute(statement("set_meta"), (name, value)).fetchall()
+        return connection
+
+
+def finish_draft(connection: Connection) -> None:
+    """Move everything into the staging file, so that no log is left when it is closed."""
+    if connection.execute("PRAGMA journal_mode").get == "wal":
+        connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+    else:
+        connection.execute("PRAGMA journal_mode=WAL").fetchall()
+
+
+def _make_encrypted(path: Path, key: Key) -> None:
+    """Create tables and key check of an encrypted file, and check that it is encrypted."""
+    connection = cipher.open_new(path, key)
+    connection.execute("PRAGMA journal_mode=WAL").fetchall()
+    _make_tables(connection)
+    connection.close()
+    cipher.check_encrypted(path)
+    cipher.write_check(path, cipher.new_check(key))
+
+
+def identity_of(connection: Connection) -> dict[str, int | str]:
+    """The identity that `create` has written into the file."""
+    return {str(k): v for k, v in connection.execute(statement("meta")).fetchall()}  # type: ignore[misc]
+
+
+def sync(path: Path) -> None:
+    """Fsync a file or a directory."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        flush(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def size_of(path: Path | str) -> int:
+    """The size of a file; 0 if it is missing or cannot be examined."""
+    try:
+        return os.stat(path).st_size
+    except OSError:
+        return 0
+
+
+def size_with_log(path: Path) -> int:
+    """The size of a store's file and its write-ahead log."""
+    return size_of(path) + size_of(f"{path}-wal")

@@ -1,0 +1,71 @@
+"""The formats of a store's file, and the views that let the same statements read all of them.
+
+Format 1 is what directories of formats 1 and 2 contain; no file has format 2. Format 3 has recent
+events, which enter the large indexes later (`machine.transaction`).
+
+Invariant: a view of format 1 never answers from a file of a later format, where it would miss rows.
+"""
+
+from typing import Any
+
+import apsw
+
+from pyesdb.engine.sqlite.forking import in_sqlite
+from pyesdb.engine.sqlite.statements import statement
+
+FIRST_FORMAT = 1
+"""The format of a new file, unless the catalog records a machine version for it."""
+FORMAT = 4
+"""The newest format. From 3 on, a file gets a format together with that machine version."""
+_MIGRATIONS = {3: "format_3", 4: "format_4"}
+"""The statement that leads to each format from the previous one."""
+FORMATS = (FIRST_FORMAT, *_MIGRATIONS)
+
+
+def format_of(connection: apsw.Connection) -> int:
+    """The format of a connection's file."""
+    return _query_int(connection, "PRAGMA user_version")
+
+
+def format_for(machine: int) -> int:
+    """The format of a file that follows a machine version."""
+    return max(number for number in FORMATS if number <= machine)
+
+
+def migrate(connection: apsw.Connection, target: int) -> None:
+    """Raise the format of a file to `target` in the open transaction. It reads no event."""
+    try:
+        _run(connection, statement("format_1_views_dropped"))
+        for number, name in _MIGRATIONS.items():
+            if format_of(connection) < number <= target:
+                _run(connection, statement(name))
+    except BaseException:
+        _run(connection, "PRAGMA writable_schema=RESET")
+        raise
+
+
+def adapt(connection: apsw.Connection) -> bool:
+    """Create or drop the temporary views of format 1, as the file needs; returns whether it did."""
+    needed = format_of(connection) == FIRST_FORMAT
+    if needed == bool(_query_int(connection, statement("format_1_views_exist"))):
+        return False
+    query_only = _query_int(connection, "PRAGMA query_only")
+    _run(connection, "PRAGMA query_only=0")
+    try:
+        _run(connection, statement("format_1_views_dropped"))
+        if needed:
+            _run(connection, statement("format_1_views"))
+    finally:
+        _run(connection, f"PRAGMA query_only={query_only}")
+    return True
+
+
+def _run(connection: apsw.Connection, text: str) -> list[tuple[Any, ...]]:
+    """Execute statements with a plain cursor, because the connection's cursors call `adapt`."""
+    with in_sqlite():
+        return apsw.Cursor(connection).execute(text, can_cache=False).fetchall()
+
+
+def _query_int(connection: apsw.Connection, text: str) -> int:
+    value = _run(connection, text)[0][0]
+    return value if isinstance(value, int) else 0

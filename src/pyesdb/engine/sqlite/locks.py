@@ -1,0 +1,300 @@
+"""Lock files: which process may write to a store (POSIX record locks, fcntl(2)).
+
+A lock file has two bytes. Byte 1 is the lock, and byte 0 a gate in front of it. A process that
+waits holds the gate, and every process must pass the gate to lock again, so a busy process cannot
+starve the others. The kernel releases both when a process ends. Record locks belong to the process:
+there is one `LockFile` per path and process, and nothing else may open and close the file.
+"""
+
+import errno
+import fcntl
+import os
+import struct
+import sys
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+from weakref import WeakSet
+
+from pyesdb.engine.sqlite.errors import translate, typed_errors
+from pyesdb.engine.sqlite.forking import in_child
+from pyesdb.model.errors import PyesdbError
+from pyesdb.model.mutexes import new_lock
+
+_GATE, _LOCK = 0, 1
+_BUSY_ERRNOS = (errno.EACCES, errno.EAGAIN)
+_POLL_S = 0.05
+"""How often a thread checks whether another thread of its process has released the lock."""
+
+
+class LockFile:
+    """One lock file: opened at first use, closed when its store is idle.
+
+    Calls raise the library's errors if it cannot be opened.
+    """
+
+    def __init__(self, path: Path, *, writable: bool = True) -> None:
+        self.path = path
+        self.writable = writable
+        self._fd = -1
+        self._closed = False
+        self._owner: object = None
+        # `with` on the lock itself: a signal can interrupt the `with` of a Condition half-way
+        self._mutex = new_lock()
+        self._release_condition: threading.Condition | None = None
+        """Created at the first wait, because a process keeps a lock file for every store."""
+        self._queue: list[object] = []
+        """Threads of this process that wait in `acquire`, in order of arrival."""
+        self._opening = new_lock()
+        _all.add(self)
+
+    def _open(self) -> int:
+        with self._opening:
+            if self._closed:
+                raise OSError(errno.EBADF, "the lock file was closed")
+            if self._fd < 0:
+                flags = os.O_RDWR | os.O_CREAT if self.writable else os.O_RDONLY
+                with typed_errors(self.path):
+                    self._fd = os.open(self.path, flags | os.O_CLOEXEC, 0o600)
+            return self._fd
+
+    def _lock(self, byte: int, kind: int, count: int = 1) -> bool:
+        while True:
+            descriptor = self._fd
+            try:
+                fcntl.lockf(self._open() if descriptor < 0 else descriptor, kind, count, byte)
+            except PyesdbError:  # the open failed; some of these errors subclass OSError
+                raise
+            except OSError as error:
+                if error.errno in _BUSY_ERRNOS:
+                    return False
+                if error.errno == errno.EBADF:  # closed meanwhile
+                    raise
+                if error.errno != errno.EDEADLK:
+                    raise translate(error, self.path) from error
+                # The kernel sees processes, not stores: two processes that wait for each other's
+                # *different* stores appear deadlocked, but are not.
+                time.sleep(0.001)
+            else:
+                return True
+
+    def try_acquire(self, owner: object) -> bool:
+        """Take the lock for `owner` if no process or thread holds it or waits for it.
+
+        A signal handler may raise an exception in here, which leaves the lock taken or not.
+        `release(owner)` is correct in both cases.
+        """
+        with self._mutex:
+            if self._owner is not None or self._queue:
+                return False
+            self._owner = owner
+        if self._lock(_GATE, fcntl.LOCK_EX | fcntl.LOCK_NB, 2):  # both bytes, or none
+            self._lock(_GATE, fcntl.LOCK_UN)
+            return True
+        self._clear_owner()
+        return False
+
+    def acquire(self, owner: object) -> None:
+        """Wait for the lock in order of arrival. Not for event loops or the main thread."""
+        ticket = object()
+        with self._mutex:
+            self._queue.append(ticket)
+            try:
+                while self._owner is not None or self._queue[0] is not ticket:
+                    self._release_condition = self._release_condition or threading.Condition(
+                        self._mutex
+                    )
+                    self._release_condition.wait(_POLL_S)
+                self._owner = owner
+            finally:
+                self._queue.remove(ticket)
+        try:
+            self._lock(_GATE, fcntl.LOCK_EX)
+            self._lock(_LOCK, fcntl.LOCK_EX)
+            self._lock(_GATE, fcntl.LOCK_UN)
+        except BaseException:
+            self.release(owner)
+            raise
+
+    def in_place(self) -> bool:
+        """Whether the locked file is still the one at its path."""
+        try:
+            path_stat = os.stat(self.path)
+        except FileNotFoundError:
+            return False
+        open_stat = os.fstat(self._fd)
+        return (path_stat.st_dev, path_stat.st_ino) == (open_stat.st_dev, open_stat.st_ino)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the file has a descriptor."""
+        return self._fd >= 0
+
+    def owned(self, owner: object) -> bool:
+        """Whether `owner` has the lock."""
+        return self._owner is owner
+
+    def release(self, owner: object) -> None:
+        """Release the lock, and the gate if it is still held; no effect for another owner."""
+        if self._owner is owner:
+            try:
+                if self._fd >= 0:
+                    fcntl.lockf(self._fd, fcntl.LOCK_UN, 2, _GATE)
+            except (OSError, ValueError):  # closed meanwhile: no lock is held any more
+                if not self._closed:
+                    raise
+            self._clear_owner()
+
+    def close_if_unused(self) -> None:
+        """Close the descriptor unless a thread of this process holds the lock or waits for it.
+
+        The thread that holds it or waits for another process is the owner, so closing drops no
+        lock.
+        """
+        with self._mutex:
+            if self._owner is None:
+                self._close_descriptor()
+
+    def release_and_close(self, owner: object) -> None:
+        """`release`, then `close_if_unused`."""
+        self.release(owner)
+        self.close_if_unused()
+
+    def _clear_owner(self) -> None:
+        with self._mutex:
+            self._owner = None
+            if self._queue and self._release_condition:
+                self._release_condition.notify_all()
+
+    def try_shared(self) -> bool:
+        """Take the lock in shared mode (used for the lock file of the database)."""
+        return self._lock(_LOCK, fcntl.LOCK_SH | fcntl.LOCK_NB)
+
+    def share(self, owner: object) -> None:
+        """Downgrade the lock of `owner` to shared mode atomically."""
+        self._lock(_LOCK, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        self._clear_owner()
+
+    def make_writable(self) -> None:
+        """Reopen a read-only lock file for writing, and take its shared lock again.
+
+        The lock is free for a moment, because record locks end when the process closes any
+        descriptor of the file.
+        """
+        if self.writable:
+            return
+        with self._opening:
+            self.writable = True
+            previous_fd, self._fd = self._fd, -1
+        if previous_fd >= 0:
+            os.close(previous_fd)
+            self.try_shared()
+
+    def holder(self) -> int | None:
+        """The pid that holds the lock, if another process does (F_GETLK)."""
+        return self._conflicting_pid(fcntl.F_WRLCK)
+
+    def exclusive_holder(self) -> int | None:
+        """The pid of another process that holds the lock exclusively; 0 if it is unknown."""
+        return self._conflicting_pid(fcntl.F_RDLCK)
+
+    def _conflicting_pid(self, lock_type: int) -> int | None:
+        """The pid of a process whose lock conflicts with a lock of this type."""
+        is_linux = sys.platform.startswith("linux")
+        layout = "hhqqi4x" if is_linux else "qqihh"
+        values = (lock_type, os.SEEK_SET, _LOCK, 1, 0)
+        if not is_linux:
+            values = (_LOCK, 1, 0, lock_type, os.SEEK_SET)
+        with self._mutex:  # so that it is not closed meanwhile
+            flock = fcntl.fcntl(self._open(), fcntl.F_GETLK, struct.pack(layout, *values))
+        fields = struct.unpack(layout, flock)
+        kind, pid = (fields[0], fields[4]) if is_linux else (fields[3], fields[2])
+        return None if kind == fcntl.F_UNLCK else pid
+
+    def holders(self) -> list[int]:
+        """The pids of all other processes that hold the lock, as far as the system lists them."""
+        first = self.holder()
+        if first is None:
+            return []
+        pids = {first}
+        with suppress(OSError, ValueError, IndexError), open("/proc/locks", "rb") as file:
+            inode = os.stat(self.path).st_ino
+            for line in file:  # 1: POSIX  ADVISORY  READ 4711 08:01:1234 1 1
+                words = line.split()
+                if words[1] == b"POSIX" and int(words[5].split(b":")[2]) == inode:
+                    pids.add(int(words[4]))
+        return [first, *sorted(pids - {first, os.getpid()})]
+
+    def read(self) -> bytes:
+        """The content of the file, which describes the holder to people."""
+        with self._mutex:  # if it were closed meanwhile, its number might be another file's
+            return os.pread(self._open(), 4096, 0).rstrip(b" ")
+
+    def write(self, content: bytes) -> None:
+        """Replace the content of the file; a concurrent reader never finds it empty."""
+        with self._mutex:
+            descriptor = self._open()
+            os.pwrite(descriptor, content.ljust(os.fstat(descriptor).st_size), 0)
+            os.ftruncate(descriptor, len(content))
+
+    def close(self) -> None:
+        """Release all locks and close the file permanently."""
+        self._closed = True
+        self._close_descriptor()
+
+    def _close_descriptor(self) -> None:
+        descriptor, self._fd = self._fd, -1  # first: another file may get the number at once
+        if descriptor >= 0:
+            os.close(descriptor)
+
+
+class NoLockFile(LockFile):
+    """A lock that does nothing, for a store to which no other process may write."""
+
+    def __init__(self) -> None:
+        super().__init__(Path())
+
+    def try_acquire(self, owner: object) -> bool:
+        """There is nothing to take."""
+        return True
+
+    def acquire(self, owner: object) -> None:
+        """There is nothing to wait for."""
+
+    def release(self, owner: object) -> None:
+        """There is nothing to release."""
+
+    def holder(self) -> None:
+        """No other process holds it."""
+
+
+_all: WeakSet[LockFile] = WeakSet()
+
+
+def _close_in_child(_: object) -> None:
+    """In a child: close all descriptors before it takes a lock, which a later close would drop.
+
+    The parent keeps its locks.
+    """
+    for lock in list(_all):
+        lock.close()
+
+
+in_child(_close_in_child)
+
+
+def command_of(pid: int) -> str:
+    """The command line of a process as one line; "unknown" if it cannot be read.
+
+    If it has more than 80 characters, paths lose their folders, so that the program can be
+    recognized however deep it is installed, and then the end is cut.
+    """
+    try:
+        words = Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode().split()
+    except (OSError, UnicodeDecodeError):
+        return "unknown"
+    if len(" ".join(words)) > 80:  # for `python -c` one argument is a whole program
+        words = [Path(word).name if word.startswith("/") else word for word in words]
+    line = " ".join(words)
+    return line if len(line) <= 80 else f"{line[:77]}..."

@@ -1,0 +1,57 @@
+"""A new file at a path that a user gave: it appears complete and durable, or not at all.
+
+Invariant: no file is overwritten.
+"""
+
+import errno
+import os
+from os import PathLike
+from pathlib import Path
+
+from pyesdb.config.mistyped_addresses import check_local_file
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.model.errors import RequestError
+
+_NO_LINKS = (errno.EPERM, errno.ENOTSUP, errno.EOPNOTSUPP, errno.EMLINK)
+"""Errors of file systems that have no hard links."""
+
+
+def checked_path(path: object) -> Path:
+    """Validate a user's path and make it absolute. Raises RequestError."""
+    text: object = path.__fspath__() if isinstance(path, PathLike) else path
+    if not isinstance(text, str):
+        raise RequestError(f"path must be a str or a path, not {path!r:.60}")
+    if not text or "\0" in text:
+        raise RequestError(f"path {text!r:.60} does not name a file. Specify the path of a file")
+    check_local_file(text)
+    return Path(os.path.abspath(text))
+
+
+def check_new(target: Path) -> None:
+    """Raise RequestError if `target` exists, or its directory does not."""
+    if os.path.lexists(target):
+        raise taken(target)
+    if not target.parent.is_dir():
+        raise RequestError(f"{target.parent} is not a directory. Create it, or use another path")
+
+
+def put(part: Path, target: Path) -> None:
+    """Rename a complete file to its final name, unless that is taken."""
+    with typed_errors(target):
+        try:
+            os.link(part, target)  # never overwrites, as a rename would
+        except FileExistsError:
+            raise taken(target) from None
+        except OSError as error:
+            if error.errno not in _NO_LINKS:
+                raise
+            if os.path.lexists(target):
+                raise taken(target) from None
+            os.rename(part, target)
+        files.sync(target.parent)
+
+
+def taken(target: Path) -> RequestError:
+    """The error for a path that exists."""
+    return RequestError(f"{target} exists, and a backup overwrites nothing. Use another path")

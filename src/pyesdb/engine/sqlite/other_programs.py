@@ -1,0 +1,278 @@
+"""Distinguishes pages that another SQLite program wrote from damage, and repairs their checksums.
+
+Such a program does not know page checksums. It writes pages into the file at a commit, at a
+checkpoint or when it closes last, and each page keeps the checksum of its previous content, or has
+none. `store.checking.repair` proves that the content is valid. This module changes only the last
+eight bytes of a page, which SQLite does not use. So a write that is torn, repeated or concurrent
+with a checkpoint leaves at worst a wrong checksum, as before.
+
+Invariant: no plain `open()` of a file in use, because its close would drop SQLite's locks on the
+file in this process.
+"""
+
+import re
+import struct
+from collections.abc import Collection, Generator, Mapping
+from contextlib import closing, contextmanager
+from enum import IntEnum
+from functools import lru_cache
+from hashlib import blake2b
+from operator import mul
+from pathlib import Path
+from typing import NamedTuple, cast
+
+import apsw
+
+from pyesdb.engine.sqlite import cipher, formats, pages
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.files import CHECKSUM_BYTES, VFS, Connection, load_vfs
+from pyesdb.engine.sqlite.forking import below, in_sqlite
+from pyesdb.engine.sqlite.statements import statement, texts
+
+_MODULUS = 1 << 32
+_READ = apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_MAIN_DB
+_WRITE = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_MAIN_DB
+_LEAF_OF_TABLE = 13
+_SMALLEST_PAGE = 512
+_CHECKSUM = struct.Struct("<II")
+_LAST_WRITER_FIELDS = struct.Struct(">24xI64xII")
+_CREATED_NAME = re.compile(r"CREATE (?:UNIQUE )?(?:TABLE|INDEX) (?:IF NOT EXISTS )?(\w+)")
+_WORDS = (4096 - CHECKSUM_BYTES) // 4
+
+
+class Pages(IntEnum):
+    """Result of examining a file that was reported as damaged."""
+
+    DAMAGED = 0
+    FIT = 1
+    """All checksums are correct: another process repaired them, or the damage is elsewhere."""
+    REPAIRED = 2
+
+
+class Misfit(NamedTuple):
+    """A page whose checksum does not match its content."""
+
+    digest: bytes
+    """Digest of the content, to recognize it later."""
+    sums: tuple[int, int]
+    """The correct checksum."""
+    found: tuple[int, int]
+
+    def byte_changed(self) -> bool:
+        """Whether a single changed byte explains the checksum. Then the page is damaged."""
+        first, second = (
+            correct - stored for correct, stored in zip(self.sums, self.found, strict=True)
+        )
+        return not first or not second or _is_one_byte_change(first, second)
+
+
+def misfits(path: Path) -> dict[int, Misfit]:
+    """All pages of a file (from 1) with a wrong checksum; empty for an encrypted file."""
+    if cipher.check_path(path).exists():
+        return {}
+    load_vfs()
+    with (
+        typed_errors(path),
+        _open_raw_file(path, VFS, _READ) as checksum_file,
+        _open_raw_file(path, "", _READ) as plain_file,
+    ):
+        size, total = pages.sizes(checksum_file)
+        with in_sqlite():
+            total = min(total, plain_file.xFileSize() // size)
+        return {
+            number: _misfit(_read_page(plain_file, size, number))
+            for number in range(1, total + 1)
+            if pages.wrong(checksum_file, number, size)
+        }
+
+
+def has_checksums(path: Path) -> bool:
+    """Whether the header reserves the end of each page for a checksum; no program changes that."""
+    with typed_errors(path), _open_raw_file(path, "", _READ) as file:
+        return pages.asks_for_checksums(_read_page(file, _SMALLEST_PAGE, 1))
+
+
+def fit(path: Path, found: Mapping[int, Misfit]) -> None:
+    """Write correct checksums into pages whose content is unchanged since `misfits`. Durable."""
+    with typed_errors(path), _open_raw_file(path, "", _WRITE) as file:
+        size, _ = pages.sizes(file)
+        for number, page in found.items():
+            with in_sqlite():
+                if _digest(_read_page(file, size, number)) == page.digest:
+                    file.xWrite(_CHECKSUM.pack(*page.sums), number * size - CHECKSUM_BYTES)
+        with in_sqlite():
+            file.xSync(apsw.SQLITE_SYNC_FULL)
+
+
+def rows_of(path: Path, numbers: list[int]) -> list[tuple[int, int]]:
+    """The first and last rowid of each page that is a leaf of a table."""
+    ranges: list[tuple[int, int]] = []
+    with typed_errors(path), _open_raw_file(path, "", _READ) as file:
+        size, _ = pages.sizes(file)
+        for number in numbers:
+            page = _read_page(file, size, number)
+            count = int.from_bytes(page[3:5])
+            if page[0] == _LEAF_OF_TABLE and 0 < count <= size // 4:
+                ranges.append((_rowid(page, 0), _rowid(page, count - 1)))
+    return ranges
+
+
+@contextmanager
+def _open_raw_file(path: Path, vfs: str, flags: int) -> Generator[apsw.VFSFile]:
+    with in_sqlite():
+        raw_file = apsw.VFSFile(vfs, str(path), [flags, 0])
+    with below(raw_file) as file:
+        yield file
+
+
+def _read_page(file: apsw.VFSFile, size: int, number: int) -> bytes:
+    with in_sqlite():
+        return file.xRead(size, (number - 1) * size)
+
+
+def same_schema(connection: Connection) -> bool:
+    """Whether tables, indexes and views are those of a store, and there are no triggers.
+
+    An index, a table or statistics that a person has added do not affect the store.
+    """
+    with in_sqlite(), closing(apsw.Connection(":memory:")) as reference:
+        reference.execute(statement("schema")).fetchall()
+        formats.migrate(reference, formats.format_of(connection))
+        expected = _schema(reference)
+    actual = _schema(connection)
+    return expected <= actual and not any(kind == "trigger" for kind, _, _ in actual)
+
+
+def added_roots(connection: Connection) -> dict[str, int]:
+    """The root page of each table and index that another program has added."""
+    # not the schema of a new store, because a store creates some tables at their first use
+    own_names = {name for text in texts().values() for name in _CREATED_NAME.findall(text)}
+    rows = connection.execute(
+        "SELECT name, iif(sql IS NULL, tbl_name, name), rootpage FROM sqlite_schema WHERE rootpage"
+    ).fetchall()
+    return {
+        str(name): cast(int, root) for name, declared, root in rows if declared not in own_names
+    }
+
+
+def added_pages(connection: Connection) -> set[object]:
+    """The numbers of the pages of the tables and indexes that another program has added."""
+    names = added_roots(connection)
+    rows = connection.execute(statement("repair_pages")).fetchall() if names else []
+    return {number for name, _, number in rows if name in names}
+
+
+def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bool:
+    """Whether a page would match its checksum with one or two pointers set back to these pages.
+
+    SQLite keeps root pages at the start of the file. So for a new table, it moves a page of the
+    store away, and changes the pointer to that page.
+    """
+    with typed_errors(path), _open_raw_file(path, "", _READ) as file:
+        size, total = pages.sizes(file)
+        content = _read_page(file, size, number)
+    misfit, weights = _misfit(content), _weights((size - CHECKSUM_BYTES) // 4)
+    changes: set[tuple[int, ...]] = {(0, 0)}
+    for start in range(size - CHECKSUM_BYTES - 3):
+        pointer = content[start : start + 4]
+        for root in roots:
+            if root < int.from_bytes(pointer) <= total:
+                places = zip(range(start, start + 4), pointer, root.to_bytes(4), strict=True)
+                words = [(at // 4, (new - old) << 8 * (at % 4)) for at, new, old in places]
+                changes.add(tuple(sum(w[at] * by for at, by in words) % _MODULUS for w in weights))
+    first, second = (
+        correct - stored for correct, stored in zip(misfit.sums, misfit.found, strict=True)
+    )
+    return any(((first - a) % _MODULUS, (second - b) % _MODULUS) in changes for a, b in changes)
+
+
+def has_header_of_other_sqlite(path: Path) -> bool:
+    """Whether the header validly names another release of SQLite as its last writer."""
+    with typed_errors(path), _open_raw_file(path, "", _READ) as file:
+        changes, valid_for, release = _LAST_WRITER_FIELDS.unpack_from(
+            _read_page(file, _SMALLEST_PAGE, 1)
+        )
+    is_valid = changes == valid_for and release // 1_000_000 == 3
+    return is_valid and release != apsw.SQLITE_VERSION_NUMBER
+
+
+def runs_nothing(connection: Connection) -> bool:
+    """Whether a file has no triggers and no virtual tables, which no store has.
+
+    They would run in the process that opens it, and the file may come from an untrusted source.
+    """
+    schema = _schema(connection)
+    return not any(
+        kind == "trigger" or sql.upper().startswith("CREATE VIRTUAL") for kind, _, sql in schema
+    )
+
+
+def _schema(connection: apsw.Connection) -> set[tuple[object, object, str]]:
+    rows = connection.execute("SELECT type, name, coalesce(sql, '') FROM sqlite_schema").fetchall()
+    return {(kind, name, _without_comments(str(sql))) for kind, name, sql in rows}
+
+
+def _without_comments(sql: str) -> str:
+    return " ".join(" ".join(line.partition("--")[0] for line in sql.splitlines()).split())
+
+
+def _misfit(content: bytes) -> Misfit:
+    return Misfit(_digest(content), _sums(content), _CHECKSUM.unpack(content[-CHECKSUM_BYTES:]))
+
+
+def _digest(content: bytes) -> bytes:
+    return blake2b(content[:-CHECKSUM_BYTES], digest_size=16).digest()
+
+
+def _rowid(page: bytes, cell: int) -> int:
+    """The rowid of a cell. It follows the size of the content; both are SQLite varints."""
+    offset = int.from_bytes(page[8 + 2 * cell : 10 + 2 * cell])
+    while page[offset] & 0x80:
+        offset += 1
+    value = 0
+    for byte in page[offset + 1 : offset + 10]:
+        value = value << 7 | byte & 0x7F
+        if not byte & 0x80:
+            break
+    return value
+
+
+# -- the checksum: two sums, both linear in the words of a page (sqlite.org/cksumvfs.html)
+
+
+@lru_cache(maxsize=1)
+def _weights(count: int) -> tuple[list[int], list[int]]:
+    """The factor of each word in the two sums."""
+    first, second = [0] * count, [0] * count
+    odd, even = (0, 1), (1, 1)
+    for word in range(count - 2, -1, -2):
+        first[word], second[word] = even
+        first[word + 1], second[word + 1] = odd
+        even, odd = _advance_sums(even), _advance_sums(odd)
+    return first, second
+
+
+def _advance_sums(sums: tuple[int, int]) -> tuple[int, int]:
+    """How two more words change the sums, apart from their own values."""
+    first = sum(sums) % _MODULUS
+    return first, (first + sums[1]) % _MODULUS
+
+
+def _sums(content: bytes) -> tuple[int, int]:
+    count = (len(content) - CHECKSUM_BYTES) // 4
+    words = struct.unpack_from(f"<{count}I", content)
+    first, second = _weights(count)
+    return sum(map(mul, words, first)) % _MODULUS, sum(map(mul, words, second)) % _MODULUS
+
+
+def _is_one_byte_change(first: int, second: int) -> bool:
+    """Whether one changed byte can cause these differences of the two sums."""
+    for first_weight, second_weight in zip(*_weights(_WORDS), strict=True):
+        if (first * second_weight - second * first_weight) % _MODULUS:
+            continue
+        weight, difference = (first_weight, first) if first_weight % 2 else (second_weight, second)
+        word = difference * pow(weight, -1, _MODULUS) % _MODULUS
+        for size in (word, _MODULUS - word):
+            if size.to_bytes(4).count(0) == 3:
+                return True
+    return False

@@ -1,0 +1,114 @@
+"""Reads every page of a store's file once, through the checksum VFS.
+
+It reads below SQLite's cache, so it also covers free pages and pages that no query would read.
+Invariant: no plain `open()` of a file in use, because its close would drop SQLite's locks on the
+file in this process.
+"""
+
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import apsw
+
+from pyesdb.engine.sqlite import cipher
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.files import CHECKSUM_BYTES, VFS, load_vfs
+from pyesdb.engine.sqlite.forking import below, in_sqlite
+
+UNREADABLE = "it cannot be read"
+_MAGIC = b"SQLite format 3\0"
+_STEP = 256
+_TRIES = 3
+_PAUSE_S = 0.01
+_FLAGS = apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_MAIN_DB
+
+
+def damaged(
+    path: Path,
+    on_pages: Callable[[int, int], None],
+    most: int,
+    settle: Callable[[], None] = lambda: None,
+) -> list[tuple[int, str]]:
+    """Damaged pages (numbered from 1), each with what is wrong; at most `most`.
+
+    `on_pages` is called with (done, total) pages. A page that a checkpoint is writing may look
+    damaged, and a page that a power cut tore during a checkpoint is intact in the log. So suspect
+    pages are read again after `settle` has run a checkpoint. Raises Unavailable, Corrupt. An
+    encrypted file has no checksums: the cipher authenticates each page that a query reads.
+    """
+    if cipher.check_path(path).exists():
+        return []
+    load_vfs()
+    with typed_errors(path):
+        with in_sqlite():
+            raw_file = apsw.VFSFile(VFS, str(path), [_FLAGS, 0])
+        with below(raw_file) as file:
+            size, total = sizes(file)
+            suspects: list[int] = []
+            for number in range(1, total + 1):
+                if len(suspects) >= most:
+                    break
+                if wrong(file, number, size):
+                    suspects.append(number)
+                if number % _STEP == 0:
+                    on_pages(number, total)
+            on_pages(total, total)
+            return _recheck(file, suspects, settle)
+
+
+def _recheck(
+    file: apsw.VFSFile, suspects: list[int], checkpoint: Callable[[], None]
+) -> list[tuple[int, str]]:
+    """Read the suspect pages again a few times, so that a running checkpoint can finish."""
+    problems: list[tuple[int, str]] = []
+    size, total = sizes(file)
+    if suspects or file.xFileSize() < total * size:
+        checkpoint()
+    for _ in range(_TRIES):
+        size, total = sizes(file)  # a scavenge may have shortened it
+        problems = [
+            (n, problem) for n in suspects if n <= total and (problem := wrong(file, n, size))
+        ]
+        missing = total - file.xFileSize() // size
+        if missing > 0:
+            problems = [(n, problem) for n, problem in problems if n <= total - missing]
+            problems.append((total, f"the file ends {missing} pages earlier than its header says"))
+        if not problems:
+            return []
+        time.sleep(_PAUSE_S)
+    return problems
+
+
+def sizes(file: apsw.VFSFile) -> tuple[int, int]:
+    """Page size and number of pages from the file's header; a default if the header is damaged."""
+    try:
+        with in_sqlite():
+            header = file.xRead(4096, 0)
+    except apsw.IOError:
+        header = b""
+    size = int.from_bytes(header[16:18])
+    if size < 512 or size & (size - 1):
+        return 4096, max(1, file.xFileSize() // 4096)
+    return size, max(1, int.from_bytes(header[28:32]))
+
+
+def wrong(file: apsw.VFSFile, number: int, size: int) -> str:
+    """Return the problem of a page (numbered from 1), or "". `file` must use the checksum VFS."""
+    try:
+        with in_sqlite():
+            content = file.xRead(size, (number - 1) * size)
+    except apsw.IOError as error:
+        if getattr(error, "extendedresult", 0) == apsw.SQLITE_IOERR_DATA:
+            return "it does not match its checksum"
+        return f"{UNREADABLE} ({error})"
+    if len(content) != size:
+        return "it is cut off"
+    if number == 1 and not asks_for_checksums(content):
+        return "its header is damaged"
+    return ""
+
+
+def asks_for_checksums(first_page: bytes) -> bool:
+    """Whether the header is SQLite's, with room for checksums. Else the VFS checks no page."""
+    return first_page.startswith(_MAGIC) and first_page[20] == CHECKSUM_BYTES

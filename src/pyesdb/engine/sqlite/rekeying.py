@@ -1,0 +1,62 @@
+"""Writes a store's file under another key.
+
+`PRAGMA rekey` would change pages in place under the open connections of others, and after a crash a
+rollback journal would have to restore a mixture. So a complete, durable file is written beside the
+old one, and replaces it afterwards. Invariants: the source is not changed; the new file is
+encrypted.
+"""
+
+import os
+from contextlib import closing
+from pathlib import Path
+from urllib.parse import quote
+
+from pyesdb.engine.sqlite import cipher, files
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.statements import statement
+from pyesdb.model.keys import Key
+
+_CHECK = "PRAGMA quick_check"
+
+
+def rewrite(source: Path, keys: cipher.Keys | None, target: Path, key: Key) -> None:
+    """Write a store's file (plain, or under one of `keys`) into a new one under `key`. Durable.
+
+    The key check is written beside it. Raises AccessDenied, DiskFull, Corrupt (the source).
+    """
+    with closing(files.open_reader(source, keys=keys)) as connection, typed_errors(target):
+        os.close(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+        name = f"file:{quote(str(target))}?{cipher.parameters(key)}"
+        connection.execute("PRAGMA query_only=0").fetchall()
+        connection.vacuum_into(target, name)
+    cipher.check_encrypted(target)
+    cipher.write_check(target, cipher.new_check(key))
+    with typed_errors(target):
+        with closing(files.open_writer(target, durability="fsync", keys=lambda: [key])) as writer:
+            writer.execute("PRAGMA journal_mode=WAL").fetchall()
+            writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        files.sync(target)
+        files.sync(target.parent)
+
+
+def rewrite_draft(path: Path, keys: cipher.Keys | None, key: Key) -> None:
+    """Change the key of a staging file, which no other process has open."""
+    temp_dir = path.parent / "rekeyed"
+    with typed_errors(path):
+        temp_dir.mkdir(mode=0o700)
+    rewrite(path, keys, temp_dir / path.name, key)
+    with typed_errors(path):
+        for name in (f"{path.name}-wal", f"{path.name}-shm"):
+            path.with_name(name).unlink(missing_ok=True)
+        for file in sorted(temp_dir.iterdir()):
+            os.rename(file, path.with_name(file.name))
+        temp_dir.rmdir()
+
+
+def summary(path: Path, keys: cipher.Keys | None) -> list[object]:
+    """Return the values that a file and its copy must share. Reads every page; raises Corrupt."""
+    with closing(files.open_reader(path, keys=keys)) as connection, typed_errors(path):
+        values: list[object] = [files.identity_of(connection)]
+        for query in (statement("last_state"), statement("last_event_state"), _CHECK):
+            values += connection.execute(query).fetchall()
+        return values

@@ -1,0 +1,91 @@
+"""Replaces a store's directory in two renames, and finishes or undoes that after a crash.
+
+    swap/<id>.new   complete and durable before the first rename
+    swap/<id>.old   the replaced directory; deleted in the end
+
+The write-ahead log and its index move with the directory, so a connection to the old file never
+sees the log of the new one. The process that replaces a directory holds the store's lock file.
+A reader that arrives between the two renames waits.
+
+Invariant: except after a crash, one of the two directories is always back in place within a moment.
+"""
+
+import os
+import shutil
+import time
+from collections.abc import Callable
+from functools import lru_cache
+from pathlib import Path
+
+from pyesdb.engine.sqlite import files
+from pyesdb.model.system_entries import is_system_entry
+
+_POLL_S = 0.002
+_TIMEOUT_S = 1.0
+
+
+@lru_cache(maxsize=256)  # building a path takes longer than looking it up
+def _swap_path(folder: Path, state: str) -> Path:
+    return folder.parent.parent / "swap" / f"{folder.name}.{state}"
+
+
+def begin(folder: Path) -> Path:
+    """Create an empty directory for the new files, after finishing an interrupted replacement."""
+    finish(folder)
+    new = _swap_path(folder, "new")
+    new.parent.mkdir(mode=0o700, exist_ok=True)
+    new.mkdir(mode=0o700)
+    return new
+
+
+def replace(folder: Path, hook: Callable[[str], None]) -> None:
+    """Replace `folder` by the new directory, which is durable, and delete the old one."""
+    new, old = _swap_path(folder, "new"), _swap_path(folder, "old")
+    files.sync(new.parent)
+    files.sync(new.parent.parent)
+    os.rename(folder, old)
+    hook("old one aside")
+    os.rename(new, folder)
+    hook("new one in place")
+    files.sync(folder.parent)
+    files.sync(new.parent)
+    shutil.rmtree(old)
+
+
+def pending(folder: Path) -> bool:
+    """Whether a replacement is in progress or was interrupted."""
+    return _swap_path(folder, "old").exists() or _swap_path(folder, "new").exists()
+
+
+def finish(folder: Path) -> None:
+    """Finish an interrupted replacement: put one directory in place and delete the other one."""
+    new, old = _swap_path(folder, "new"), _swap_path(folder, "old")
+    if old.exists() and not folder.exists():
+        os.rename(new if new.exists() else old, folder)
+        files.sync(folder.parent)
+        files.sync(new.parent)
+    for leftover in (new, old):
+        if leftover.exists():
+            shutil.rmtree(leftover)
+
+
+def unfinished(base: Path) -> list[str]:
+    """Ids of stores with an unfinished replacement."""
+    try:
+        names = os.listdir(base / "swap")
+    except FileNotFoundError:
+        return []
+    return sorted({name.rpartition(".")[0] for name in names if not is_system_entry(name)})
+
+
+def wait(file: Path) -> bool:
+    """Wait while a store is between the two renames; returns whether its file exists.
+
+    A directory that exists without the file is not being replaced: its file is lost.
+    """
+    deadline = time.monotonic() + _TIMEOUT_S
+    while not file.exists():
+        if not _swap_path(file.parent, "old").exists() or time.monotonic() >= deadline:
+            return file.exists()
+        time.sleep(_POLL_S)
+    return True

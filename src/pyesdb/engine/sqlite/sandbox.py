@@ -1,0 +1,232 @@
+"""The program that runs one SQL statement of a user, in a process of its own.
+
+`store.reading.sql` starts it, sends a `Request` to its stdin, and reads a `Reply` from its stdout.
+
+Invariants:
+- A statement reads only the views `events` and `streams`, and no hidden event.
+- The process changes no file, and its memory and CPU time are limited even if its parent is gone.
+"""
+
+import re
+import resource
+import signal
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import apsw
+import msgspec
+
+from pyesdb.engine.sqlite import files, formats
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.statements import statement
+from pyesdb.model import limits
+from pyesdb.model.encoding import is_json
+from pyesdb.model.errors import InvalidSql, PyesdbError, Unavailable
+from pyesdb.model.keys import Key
+from pyesdb.model.sql import VIEWS, Parameters, SqlResult
+
+OUT_OF_TIME = signal.SIGPROF
+"""The signal that ends the process when the statement has used its CPU time."""
+
+_TABLE_FUNCTIONS = ["json_each", "json_tree", "jsonb_each", "jsonb_tree"]
+_UNSAFE_FUNCTIONS = {"load_extension", "sqlite_log"}
+_NO_STATEMENT = re.compile(r"(?:[\s;]|--[^\n]*+|/\*(?>.*?(?:\*/|\Z)))*+", re.DOTALL)
+_ONE_SELECT = "Only one SELECT statement on the views `events` and `streams` is allowed."
+_STATEMENT_ERRORS = (
+    apsw.SQLError, apsw.BindingsError, apsw.MismatchError, apsw.RangeError, apsw.ConstraintError,
+)  # fmt: skip
+
+
+class Request(msgspec.Struct, frozen=True):
+    """A statement, and the store file on which to run it."""
+
+    path: bytes
+    key: bytes | None
+    identity: dict[str, int]
+    """The identity that the file must have, because another store may have replaced it."""
+    sql: str
+    parameters: Parameters
+    cpu_s: float
+
+
+class Reply(msgspec.Struct, frozen=True):
+    """The result, or the code and the message of an error."""
+
+    result: SqlResult | None = None
+    code: str = ""
+    message: str = ""
+
+
+def main(request_bytes: int) -> None:
+    """Answer the request on stdin."""
+    request = msgspec.msgpack.decode(sys.stdin.buffer.read(request_bytes), type=Request)
+    _limit_process(request.cpu_s)
+    try:
+        reply = Reply(run(request))
+    except PyesdbError as error:
+        reply = Reply(None, error.code, str(error))
+    signal.setitimer(signal.ITIMER_PROF, 0)
+    sys.stdout.buffer.write(msgspec.msgpack.encode(reply))
+    sys.stdout.buffer.flush()
+
+
+def _limit_process(cpu_s: float) -> None:
+    """Limit memory, and the CPU time from now on.
+
+    A signal also ends a single slow function call, which SQLite's progress handler cannot do.
+    Neither Python's start nor a busy machine uses up the time. The heap limit also works on macOS.
+    """
+    apsw.hard_heap_limit(limits.SQL_MEMORY_BYTES_MAX)
+    with suppress(ValueError, OSError):  # macOS may refuse this limit, or a lower one is set
+        max_bytes = 2 * limits.SQL_MEMORY_BYTES_MAX  # SQLite's heap, and Python's copy of a row
+        resource.setrlimit(resource.RLIMIT_DATA, (max_bytes, max_bytes))
+    signal.signal(OUT_OF_TIME, signal.SIG_DFL)  # the parent may ignore or block the signal
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [OUT_OF_TIME])
+    signal.setitimer(signal.ITIMER_PROF, cpu_s)
+
+
+def run(request: Request) -> SqlResult:
+    """Run the statement. Raises InvalidSql, or an error of the file."""
+    path = Path(request.path.decode(sys.getfilesystemencoding(), "surrogateescape"))
+    with typed_errors(path):
+        try:
+            columns = _check(request.sql, request.parameters)
+            return _read(path, request, columns)
+        except _STATEMENT_ERRORS as error:
+            raise InvalidSql(f"The statement failed: {error!s:.500}") from None
+        except UnicodeDecodeError:
+            raise InvalidSql(
+                "The statement produced text that is not UTF-8. Use hex() or CAST(... AS BLOB)."
+            ) from None
+        except apsw.TooBigError:
+            raise InvalidSql(
+                f"The statement produced a value of more than {limits.SQL_RESULT_BYTES_MAX:,} "
+                "bytes. Aggregate fewer rows, or shorten values with substr()."
+            ) from None
+        except (MemoryError, apsw.NoMemError):
+            raise InvalidSql(
+                f"The statement needs more than {limits.SQL_MEMORY_BYTES_MAX >> 20} MiB of memory. "
+                "Sort or group fewer rows: add a condition or a LIMIT."
+            ) from None
+
+
+def _check(sql: str, parameters: Parameters) -> tuple[str, ...]:
+    """Compile the statement in a database that has nothing but two empty views.
+
+    A statement that compiles there names no internal table. SQLite's authorizer cannot ensure that,
+    because it is not asked about the columns of USING or NATURAL JOIN, and a common table
+    expression can take the name of a trusted view. Returns the column names.
+    """
+    connection = apsw.Connection(":memory:")
+    for view, names in VIEWS.items():
+        nulls = ", ".join(f"NULL AS {name}" for name in names)
+        connection.execute(f"CREATE TEMP VIEW {view} AS SELECT {nulls}")
+    refusals = _restrict(connection)
+    columns: list[str] = []
+
+    def on_compiled(cursor: apsw.Cursor, first_statement: str, _: object) -> bool:
+        if not cursor.is_explain and _NO_STATEMENT.fullmatch(sql, len(first_statement)):
+            columns.extend(name for name, _ in cursor.get_description())
+        return False  # do not run it
+
+    connection.exec_trace = on_compiled
+    try:
+        connection.execute(sql, parameters)
+    except KeyError as error:
+        raise InvalidSql(f"The statement has the parameter {error}, but no value for it.") from None
+    except apsw.ExecTraceAbort:
+        pass
+    except apsw.Error:
+        if not refusals:
+            raise
+        raise InvalidSql(refusals[0]) from None
+    finally:
+        connection.close()
+    if not columns:
+        raise InvalidSql(_ONE_SELECT)
+    return tuple(columns)
+
+
+def _restrict(connection: apsw.Connection) -> list[str]:
+    """Allow only SELECT with SQLite's core functions. Returns a list that collects the refusals."""
+    rows = connection.execute("PRAGMA function_list").fetchall()
+    functions = {name for name, is_core, *_ in rows if is_core} - _UNSAFE_FUNCTIONS
+    functions.add("text_if_json")  # for the views; `_check` refuses a statement that names it
+    refusals: list[str] = []
+
+    def authorize(action: int, table: str | None, name: str | None, *_: object) -> int:
+        if action == apsw.SQLITE_FUNCTION:
+            if name in functions:
+                return apsw.SQLITE_OK
+            refusals.append(f"The function {name}() is not allowed.")
+        elif action in (apsw.SQLITE_SELECT, apsw.SQLITE_RECURSIVE) or (
+            action == apsw.SQLITE_READ and not str(table).lower().startswith(("sqlite_", "pragma_"))
+        ):
+            return apsw.SQLITE_OK
+        refusals.append(_ONE_SELECT)
+        return apsw.SQLITE_DENY
+
+    connection.drop_modules(_TABLE_FUNCTIONS)
+    connection.config(apsw.SQLITE_DBCONFIG_DQS_DML, 0)  # else a misspelt "column" is a string
+    connection.limit(apsw.SQLITE_LIMIT_LENGTH, limits.SQL_RESULT_BYTES_MAX)
+    connection.limit(apsw.SQLITE_LIMIT_COLUMN, limits.SQL_COLUMNS_MAX)
+    connection.authorizer = authorize
+    return refusals
+
+
+def _read(path: Path, request: Request, columns: tuple[str, ...]) -> SqlResult:
+    key = None if request.key is None else Key(request.key)
+    unlocked = files.never_written(path)
+    connection = files.reader_with(path, key, read_only=True)
+    try:
+        connection.held()
+        connection.execute("PRAGMA query_only=0")  # for temporary tables; the file stays read-only
+        connection.create_scalar_function("text_if_json", _text_if_json, 2, deterministic=True)
+        connection.execute("BEGIN")
+        definition = str(connection.execute(statement("sandbox_events")).get)
+        views = statement("sandbox_views")
+        if formats.format_of(connection) == formats.FIRST_FORMAT:
+            views = views.replace("e.recent", "NULL")
+        connection.execute(views)
+        connection.execute(definition.replace("CREATE VIEW", "CREATE TEMP VIEW", 1))
+        if not request.identity.items() <= files.identity_of(connection).items():
+            raise _file_changed_error(path)
+        head = connection.execute(statement("head")).get
+        _restrict(connection)
+        rows, truncated = _fetch(connection.execute(request.sql, request.parameters), columns)
+    finally:
+        connection.close()
+    if unlocked and not files.never_written(path):
+        raise _file_changed_error(path)
+    return SqlResult(columns, rows, truncated, head)
+
+
+def _text_if_json(*columns: Any) -> str | bytes:
+    """Return the data of an event as text if its content type is JSON, and otherwise as bytes."""
+    content_type, data = columns
+    try:
+        return data.decode() if is_json(content_type) else data
+    except UnicodeDecodeError:  # earlier releases accepted any bytes
+        return data
+
+
+def _file_changed_error(path: Path) -> Unavailable:
+    return Unavailable(f"{path} was replaced or opened for writing meanwhile. Try again.")
+
+
+def _fetch(cursor: apsw.Cursor, columns: tuple[str, ...]) -> tuple[list[tuple[Any, ...]], bool]:
+    """Return the rows that fit in a result, and whether there are more."""
+    rows: list[tuple[Any, ...]] = []
+    size = len(msgspec.msgpack.encode(columns))
+    if size > limits.SQL_TEXT_BYTES_MAX:
+        raise InvalidSql("The names of the result's columns are too long. Rename them with AS.")
+    for row in cursor:
+        size += len(msgspec.msgpack.encode(row))
+        if size > limits.SQL_RESULT_BYTES_MAX and not rows:
+            raise apsw.TooBigError
+        if size > limits.SQL_RESULT_BYTES_MAX or len(rows) == limits.SQL_ROWS_MAX:
+            return rows, True
+        rows.append(row)
+    return rows, False

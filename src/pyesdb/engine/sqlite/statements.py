@@ -1,0 +1,51 @@
+"""Named SQL statements, read once from the .sql files of this package."""
+
+import re
+from functools import lru_cache
+from importlib.resources import files
+
+_NAME = re.compile(r"^-- name: (\w+)$", re.MULTILINE)
+FILES = (
+    "schema",
+    "formats",
+    "machine",
+    "periods",
+    "read",
+    "columns",
+    "browse",
+    "verify",
+    "cut",
+    "sandbox",
+)
+ROWS = 64
+"""Rows per repeated statement. Each execution releases the interpreter lock, so few are better;
+more than 64 rows are no faster alone, and slower beside a busy thread (measured)."""
+
+
+@lru_cache(maxsize=1)
+def texts() -> dict[str, str]:
+    """The texts of all statements by name."""
+    statements: dict[str, str] = {}
+    for name in FILES:
+        parts = _NAME.split((files("pyesdb.engine.sqlite") / f"{name}.sql").read_text("utf-8"))
+        for key, text in zip(parts[1::2], parts[2::2], strict=True):
+            if key in statements:
+                raise KeyError(f"two statements are named {key}")
+            statements[key] = text.strip().rstrip(";")
+    return statements
+
+
+def statement(name: str) -> str:
+    """The text of a named statement."""
+    return texts()[name]
+
+
+@lru_cache(maxsize=1024)
+def rows(name: str, count: int) -> str:
+    """A statement whose last brackets, a row of values or `IN (?)`, are repeated `count` times."""
+    text = statement(name)
+    start, end = text.rindex("("), text.rindex(")") + 1
+    row = text[start:end]
+    if row == "(?)":
+        return f"{text[:start]}({', '.join('?' * count)}){text[end:]}"
+    return text[:start] + ", ".join([row] * count) + text[end:]

@@ -1,0 +1,289 @@
+"""Checks a write-ahead log for lost commits, and syncs its frames before new ones are appended.
+
+After a crash SQLite reads a log up to the first frame with a wrong checksum, and treats the rest as
+a write that the crash interrupted. In a log that is synced at every COMMIT, only the last write can
+be interrupted. So if a complete COMMIT follows a bad frame, and another frame follows that, the bad
+frame was valid once and was damaged later. SQLite would silently drop the acknowledged commits
+after it. (Format of the log: sqlite.org/fileformat2.html#walformat.)
+
+Limits: damage in the last COMMIT, or in the 24 bytes before the last page of the previous COMMIT,
+looks like an interrupted write. So does a log that was not synced before a power cut (durability
+"os"), if the store's durability is set to "fsync" before the next write.
+
+Invariant: a log is never reported as damaged because another process writes to it.
+"""
+
+import os
+import struct
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+import apsw
+
+from pyesdb.engine.sqlite.advice import advice_for
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.flushing import flush
+from pyesdb.engine.sqlite.forking import yield_to_fork
+from pyesdb.model.errors import Corrupt
+
+_HEADER, _FRAME = 32, 24
+_LITTLE, _BIG = 0x377F0682, 0x377F0683
+_MAX_GAP_FRAMES = 8
+"""How many successive frames may be damaged beyond recognition."""
+_CHUNK = 1 << 20
+_ZERO_BYTES = 256 << 10
+_ZEROS = bytes(4096)
+ZERO_PAGES = _ZERO_BYTES // len(_ZEROS)
+"""How many pages use up the zeros of one `write_zeros`."""
+PAGES_WRITTEN = apsw.SQLITE_DBSTATUS_CACHE_WRITE
+"""The counter of `Connection.status` for the pages that a connection has written."""
+
+
+class _Log(NamedTuple):
+    """An open log: its byte order, the size of a frame, and values of its header."""
+
+    descriptor: int
+    order: str
+    size: int
+    salts: bytes
+    checksum: bytes
+
+    def frame(self, number: int) -> bytes:
+        """A frame, numbered from 0; incomplete or empty at the end of the file."""
+        return os.pread(self.descriptor, self.size, _HEADER + number * self.size)
+
+    def mine(self, frame: bytes) -> bool:
+        """Whether a frame was written since the log last restarted."""
+        return len(frame) == self.size and frame[8:16] == self.salts
+
+    def follows(self, frame: bytes, before: bytes) -> bool:
+        """Whether a frame is complete and follows the one whose checksum is `before`."""
+        content = frame[:8] + frame[_FRAME:]
+        return self.mine(frame) and _checksum(content, self.order, before) == frame[16:24]
+
+
+def check(connection: apsw.Connection, path: Path) -> None:
+    """Raise Corrupt if acknowledged commits follow a damaged frame of the log.
+
+    The store's COMMITs must be synced, and `connection` must be outside a transaction. After any
+    error, the connection closes without a checkpoint, which would move the readable frames into the
+    file and discard the rest.
+    """
+    log = Path(f"{path}-wal")
+    connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
+    with typed_errors(path):
+        _check(path, log, lambda: _end(connection))
+    connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 0)
+
+
+def check_unused(path: Path) -> None:
+    """Like `check`, for a log that no process uses. It reads the whole log.
+
+    SQLite does not tell a read-only connection where the log ends.
+    """
+    log = Path(f"{path}-wal")
+    with typed_errors(path):
+        _check(path, log, lambda: _recovered_end(log))
+
+
+def _check(path: Path, log: Path, end_of_log: Callable[[], int]) -> None:
+    while True:
+        before = _header(log), end_of_log()
+        if not before[0]:  # without a header, a log that was written and emptied seems unchanged
+            return
+        if before[1] < 0 or not _damaged(log, before[1]):
+            return
+        end = end_of_log()
+        if before == (_header(log), end):  # the log was not written or restarted meanwhile
+            raise Corrupt(
+                f"{path}-wal is damaged in frame {end + 1}, and commits follow it"
+                + advice_for(path, "restore a backup of this store")
+            )
+
+
+def _header(log: Path) -> bytes:
+    """The log's header, which differs each time the log restarts."""
+    try:
+        with log.open("rb") as file:
+            return file.read(_HEADER)
+    except FileNotFoundError:
+        return b""
+
+
+def write_again(connection: apsw.Connection, path: Path) -> None:
+    """Rewrite and sync the frames that SQLite has read, which may never have reached the disk.
+
+    After a failed fsync, Linux marks the pages as clean: they are readable but never written, and
+    the next fsync succeeds. So the next process finds a COMMIT that failed, and appends to it;
+    after a power cut the new commits follow a hole. Writing the same bytes again marks the pages as
+    dirty. A checkpoint would not help: over a log with such a hole it leaves new pages in the file,
+    which older frames of the log hide. One case remains: a process that only reads the store and
+    closes it last makes such a checkpoint. (Rebello et al., "Can Applications Recover from fsync
+    Failures?", 2020.) For a store whose COMMITs are synced; raises the library's errors.
+    """
+    with typed_errors(path):
+        end = _end(connection)
+        if end <= 0:
+            return
+        connection.execute("BEGIN IMMEDIATE")  # no process can write to the log or restart it
+        try:
+            _copy_in_place(Path(f"{path}-wal"), end)
+        finally:
+            connection.execute("ROLLBACK")
+
+
+def _copy_in_place(path: Path, frames: int) -> None:
+    descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+    try:
+        log = _open(descriptor)
+        end, offset = 0 if log is None else _HEADER + frames * log.size, 0
+        while content := os.pread(descriptor, min(_CHUNK, end - offset), offset):
+            offset += os.pwrite(descriptor, content, offset)
+        flush(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def write_zeros(log: str, size: int) -> int:
+    """Write zeros past the end of a log of `size` bytes; returns its new size.
+
+    A file that grows is synced twice: its content, then its size. After this, COMMITs overwrite
+    zeros until they are used up. SQLite treats the zeros as the end of the log. Call this only
+    within a write transaction, because otherwise another program may write at the same offset.
+    """
+    descriptor = os.open(log, os.O_RDWR | os.O_CLOEXEC)
+    try:
+        # Write page by page. Linux may cache a large write as one unit, and then counts the whole
+        # unit as written at each later COMMIT into it.
+        for offset in range(size, size + _ZERO_BYTES, len(_ZEROS)):
+            os.pwrite(descriptor, _ZEROS, offset)
+        return size + _ZERO_BYTES
+    finally:
+        os.close(descriptor)
+
+
+def _end(connection: apsw.Connection) -> int:
+    """Number of frames that SQLite accepts; -1 without a log, or without write access to it."""
+    try:
+        _, frames, _ = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
+    except apsw.ReadOnlyError:
+        return -1
+    return frames if isinstance(frames, int) else -1
+
+
+def _recovered_end(path: Path) -> int:
+    """Number of frames that SQLite will accept when it recovers a log; -1 without a log."""
+    try:
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    except FileNotFoundError:
+        return -1
+    try:
+        log = _open(descriptor)
+        if log is None:
+            return -1
+        end = number = 0
+        last = log.checksum if _is_valid(os.pread(descriptor, _HEADER, 0)) else b""
+        while last and log.follows(frame := log.frame(number), last):
+            last, number = frame[16:24], number + 1
+            if any(frame[4:8]):
+                end = number
+            yield_to_fork()
+        return end
+    finally:
+        os.close(descriptor)
+
+
+def pages_in_log(connection: apsw.Connection, path: Path) -> set[int]:
+    """Pages that SQLite reads from the log, so that their content in the file does not matter."""
+    with typed_errors(path):
+        _, frames, checkpointed = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
+        if (
+            not isinstance(frames, int)
+            or not isinstance(checkpointed, int)
+            or frames <= checkpointed
+        ):
+            return set()
+        descriptor = os.open(f"{path}-wal", os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            log = _open(descriptor)
+            if log is None:
+                return set()
+            offsets = (_HEADER + number * log.size for number in range(checkpointed, frames))
+            return {int.from_bytes(os.pread(descriptor, 4, offset)) for offset in offsets}
+        finally:
+            os.close(descriptor)
+
+
+def _damaged(path: Path, end: int) -> bool:
+    try:  # closing it drops no lock: SQLite has none on a log
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    except FileNotFoundError:
+        return False
+    try:
+        log = _open(descriptor)
+        if log is None or os.fstat(descriptor).st_size <= _HEADER + end * log.size:
+            return False
+        return _commit_follows(log, end)
+    finally:
+        os.close(descriptor)
+
+
+def _commit_follows(log: _Log, end: int) -> bool:
+    """Whether a bad frame is followed by a COMMIT, and that COMMIT by another write."""
+    last, bad = log.frame(end - 1)[16:24] if end else log.checksum, end
+    while log.follows(frame := log.frame(bad), last):
+        if any(frame[4:8]):
+            return False  # SQLite could accept this COMMIT and does not: the log is restarting
+        last, bad = frame[16:24], bad + 1
+    nearby = ((n, log.frame(n)) for n in range(bad, bad + _MAX_GAP_FRAMES))
+    number, frame = next(((n, data) for n, data in nearby if log.mine(data)), (bad, b""))
+    while log.mine(frame):
+        number += 1
+        next_frame = log.frame(number)
+        if any(frame[4:8]) and log.follows(next_frame, frame[16:24]):
+            return True
+        frame = next_frame
+    return False
+
+
+def _open(descriptor: int) -> _Log | None:
+    header = _correct_header(os.pread(descriptor, _HEADER, 0))
+    if header is None:
+        return None
+    order = "<" if int.from_bytes(header[:4]) == _LITTLE else ">"
+    size = _FRAME + int.from_bytes(header[8:12])
+    return _Log(descriptor, order, size, header[16:24], header[24:32])
+
+
+def _correct_header(header: bytes) -> bytes | None:
+    """A header that matches its checksum, possibly after correcting one bit; else None.
+
+    Its sequence number (bytes 12-15) is not corrected: there a partially written header differs
+    from the one before it.
+    """
+    if len(header) < _HEADER or _is_valid(header):
+        return header if len(header) == _HEADER else None
+    for bit in (*range(96), *range(128, 256)):
+        candidate = bytearray(header)
+        candidate[bit // 8] ^= 1 << bit % 8
+        if _is_valid(bytes(candidate)):
+            return bytes(candidate)
+    return None
+
+
+def _is_valid(header: bytes) -> bool:
+    magic = int.from_bytes(header[:4])
+    if magic not in (_LITTLE, _BIG):
+        return False
+    return _checksum(header[:24], "<" if magic == _LITTLE else ">", bytes(8)) == header[24:32]
+
+
+def _checksum(content: bytes, order: str, before: bytes) -> bytes:
+    """Continue SQLite's checksum of a log from the value `before`; it is stored big-endian."""
+    first, second = struct.unpack(">II", before)
+    words = struct.unpack(f"{order}{len(content) // 4}I", content)
+    for even_word, odd_word in zip(words[::2], words[1::2], strict=True):
+        first = (first + even_word + second) & 0xFFFFFFFF
+        second = (second + odd_word + first) & 0xFFFFFFFF
+    return struct.pack(">II", first, second)

@@ -1,0 +1,1 @@
+"""One store at run time: writes, reads, checks, consumers. See DESIGN.md."""

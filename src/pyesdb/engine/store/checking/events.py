@@ -1,0 +1,350 @@
+"""Checks the events of a store: their digests, versions and positions, order, and states.
+
+Events are read by position, in pages that end where an append ends. Each page is one read
+transaction, so a scavenge that runs meanwhile takes effect between two pages, never inside one.
+"""
+
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+
+from pyesdb.engine.machine.append import payload_rows, stored_digest
+from pyesdb.engine.machine.state import State, decode_state
+from pyesdb.engine.machine.tidy import indexed
+from pyesdb.engine.sqlite.errors import FAILURES
+from pyesdb.engine.sqlite.statements import statement
+from pyesdb.engine.store.checking.problems import COPY, REINDEX, RESTORE, Findings, OnStep
+from pyesdb.engine.store.reader import Reader
+from pyesdb.model.commands import encoded_bytes, events_digest
+from pyesdb.model.encoding import decode_json, is_json
+from pyesdb.model.errors import PyesdbError
+from pyesdb.model.events import Record
+
+Row = tuple[Any, ...]
+_PAGE_BYTES = 4 << 20
+_ROWS = 2000
+_ROWS_MAX = 20_000
+POSITION, STREAM, VERSION, TYPE, ID, CREATED, TIME = range(7)
+CONTENT, DATA, METADATA, TAGS, DIGEST, ENTRY = range(7, 13)
+
+
+class Tally:
+    """What the check has counted."""
+
+    def __init__(self) -> None:
+        self.events = 0
+        self.bytes = 0
+        self.marks: dict[int, bytes] = {}
+        """The hash chain of every 1000th entry, by entry number."""
+        self.complete = True
+        """False if a part could not be read. Then the counters are not compared."""
+
+
+def array_bytes(count: int) -> int:
+    """The bytes of msgpack's array header. Each append counts them; a scavenge keeps the count."""
+    return 1 if count < 16 else 3 if count < 1 << 16 else 5
+
+
+class EventCheck:
+    """One pass over all events up to a position."""
+
+    def __init__(
+        self, reader: Reader, found: Findings, until: int, clock: int, begins: int = 0
+    ) -> None:
+        self.reader = reader
+        self.found = found
+        self.until = until
+        self.clock = clock
+        self.tally = Tally()
+        self.paths: tuple[str, ...] = ()
+        self._last_created = 0
+        self._state = State()
+        self._after = begins  # the store's first position is the next one
+        self._follows_damage = False  # whether the events before the next page were unreadable
+
+    def run(self, on_step: OnStep) -> Tally:
+        """Check all events; `on_step` gets the number of positions after each page."""
+        while self._after < self.until:
+            before = self._after
+            self._check_next_page()
+            on_step(self._after - before)
+        return self.tally
+
+    # -- pages
+
+    def _check_next_page(self) -> None:
+        with self.reader.transaction():
+            rows, damaged_after = self._fetch_rows()
+            if rows:
+                self._check(rows)
+                self._after = rows[-1][POSITION]
+                self._follows_damage = False
+            if damaged_after is not None:
+                self._skip_unreadable(damaged_after)
+            elif not rows:
+                self._check_gap(self._after, self.until + 1, 0)
+                self._after = self.until
+
+    def _fetch_rows(self) -> tuple[list[Row], int | None]:
+        """Return the next rows up to an append's end, and the last position before any damage."""
+        rows: list[Row] = []
+        size = 0
+        cursor = self.reader.connection.cursor()
+        try:
+            for row in cursor.execute(statement("verify_events"), (self._after, self.until)):
+                rows.append(row)
+                size += len(row[DATA]) + len(row[METADATA]) + len(row[TAGS])
+                is_full = size >= _PAGE_BYTES or len(rows) >= _ROWS
+                if (is_full and row[DIGEST] is not None) or len(rows) >= _ROWS_MAX:
+                    break
+        except FAILURES:
+            last = rows[-1][POSITION] if rows else self._after
+            while rows and rows[-1][DIGEST] is None:
+                rows.pop()
+            return rows, last
+        finally:
+            cursor.close()
+        return rows, None
+
+    def _skip_unreadable(self, start: int) -> None:
+        """Skip unreadable events: double the step until a row is readable, then bisect."""
+        step = 1
+        while start + step < self.until and not self._is_readable(start + step):
+            step *= 2
+        low, high = start + step // 2, min(start + step, self.until)
+        while low + 1 < high:
+            middle = (low + high) // 2
+            low, high = (low, middle) if self._is_readable(middle) else (middle, high)
+        self.tally.complete = False
+        self._follows_damage = True
+        self._after = high
+        where = f"position {start + 1}" if high <= start + 1 else f"positions {start + 1}-{high}"
+        self.found.add("unreadable events", where, "the events cannot all be read", RESTORE)
+
+    def _is_readable(self, after: int) -> bool:
+        cursor = self.reader.connection.cursor()
+        try:
+            cursor.execute(statement("verify_events"), (after, self.until)).fetchone()
+        except FAILURES:
+            return False
+        finally:
+            cursor.close()
+        return True
+
+    # -- one page
+
+    def _check(self, rows: list[Row]) -> None:
+        first, last = self._after, rows[-1][POSITION]
+        pruned = {row[0]: row[1:] for row in self._query("verify_pruned_of", first, last)}
+        payloads: list[tuple[str, str, int]] = []
+        self.paths = indexed(dict(self._query("meta")))
+        previous, partial = first, self._follows_damage
+        for group in _group_by_append(rows):
+            scavenged = self._check_append(group, pruned.get(group[-1][POSITION]), partial=partial)
+            if not partial:
+                self._check_gap(previous, group[0][POSITION], scavenged)
+            previous, partial = group[-1][POSITION], False
+            for row in group:
+                self._check_order(row)
+                payloads += self._payloads(row)
+        self.tally.events += len(rows)
+        self._check_versions(first, last)
+        self._check_indexes(first, last, payloads)
+
+    def _query(self, name: str, *args: Any) -> list[Row]:
+        """The rows of a statement. If they cannot be read, add a problem and return none."""
+        try:
+            return self.reader.all(name, *args)
+        except FAILURES as error:
+            self.tally.complete = False
+            self.found.add(
+                f"unreadable: {name}",
+                f"positions {self._after + 1}-{self.until}",
+                f"{_TABLES_BY_STATEMENT.get(name, 'a table')} cannot be read there ({error})",
+                RESTORE,
+            )
+            return []
+
+    def _check_append(self, group: list[Row], pruned: Row | None, *, partial: bool) -> int:
+        """Check one append; returns how many of its first events a scavenge has removed."""
+        digest, original_count = group[-1][DIGEST], len(group)
+        expected_digest = digest
+        if pruned is not None:
+            first, end, recorded_digest, expected_digest = pruned
+            original_count = end - first + 1
+            if recorded_digest != digest:
+                message = "the digest differs from the one that a scavenge recorded"
+                self.found.add("pruned", self._location(group), message, RESTORE)
+        records = self._records(group)
+        self.tally.bytes += sum(map(encoded_bytes, records)) + array_bytes(original_count)
+        if partial:
+            return 0
+        if digest is None:
+            message = "the end of this append is missing"
+            self.found.add("no digest", self._location(group), message, RESTORE)
+        elif not _is_one_append(group) or expected_digest != _digest_of(group, records):
+            message = "the events are not what was appended: their digest differs"
+            self.found.add("digest", self._location(group), message, RESTORE)
+        return original_count - len(group)
+
+    def _location(self, group: list[Row]) -> str:
+        first, last = group[0], group[-1]
+        return (
+            f"stream {self.reader.stream_name(first[STREAM])}, "
+            f"version {first[VERSION]}-{last[VERSION]}, "
+            f"position {first[POSITION]}-{last[POSITION]}"
+        )
+
+    def _records(self, group: list[Row]) -> list[Record]:
+        records: list[Record] = []
+        for row in group:
+            if row[TYPE] is None:
+                self.found.add(
+                    "type", f"position {row[POSITION]}", "the name of its type is missing", RESTORE
+                )
+            records.append(
+                (row[TYPE] or "", row[ID], row[TIME], row[CONTENT], row[DATA], row[METADATA],
+                 self._tags(row))
+            )  # fmt: skip
+        return records
+
+    def _tags(self, row: Row) -> tuple[str, ...]:
+        try:
+            return tuple(decode_json(row[TAGS], "tags")) if row[TAGS] else ()
+        except (PyesdbError, TypeError):
+            self.found.add("tags", f"position {row[POSITION]}", "its tags are not a list", RESTORE)
+            return ()
+
+    def _check_gap(self, before: int, after: int, lost: int) -> None:
+        """Check that the positions without an event are those that a scavenge recorded."""
+        missing = after - before - 1
+        if missing == lost:
+            return
+        pruned = self._query("verify_gone", before, after)
+        if pruned and pruned[0][0] != missing - lost:
+            self.found.add(
+                "missing events",
+                f"positions {before + 1}-{after - 1}",
+                f"{missing - lost - pruned[0][0]} events are missing, and no scavenge removed them",
+                RESTORE,
+            )
+
+    def _check_order(self, row: Row) -> None:
+        position, created, entry = row[POSITION], row[CREATED], row[ENTRY]
+        if not self._last_created <= created <= self.clock:
+            self.found.add("created", f"position {position}", "`created` is not in order", RESTORE)
+        self._last_created = max(self._last_created, min(created, self.clock))
+        if entry is None:
+            return
+        try:
+            state = decode_state(entry)
+        except msgspec.MsgspecError as error:
+            self.found.add("entry", f"position {position}", f"its state: {error}", RESTORE)
+            return
+        previous = self._state
+        if (
+            state.position != position
+            or state.clock != created
+            or state.seq <= previous.seq
+            or state.commands <= previous.commands
+            or state.streams < previous.streams
+        ):
+            self.found.add(
+                "entry",
+                f"position {position}, entry {state.seq}",
+                f"the state of the entry does not follow that of entry {previous.seq}",
+                RESTORE,
+            )
+        if state.seq % 1000 == 0:
+            self.tally.marks[state.seq] = state.chain
+        self._state = state
+
+    # -- streams and indexes that lead to the events
+
+    def _check_versions(self, first: int, last: int) -> None:
+        for position, stream, version, name, swept, previous_position in self._query(
+            "verify_streams_of", first, last
+        ):
+            location = f"stream {name!r}, version {version}, position {position}"
+            if name is None:
+                message = f"the row of its stream {stream} is missing"
+            elif version < swept:
+                message = f"a scavenge removed all versions below {swept}, but this one exists"
+            elif previous_position is None:
+                message = f"version {version - 1} is missing before it"
+            else:
+                message = f"version {version - 1} comes after it, at position {previous_position}"
+            self.found.add("versions", location, message, RESTORE)
+
+    def _check_indexes(self, first: int, last: int, payloads: list[tuple[str, str, int]]) -> None:
+        for name in ("verify_not_by_stream", "verify_not_by_type"):
+            for (position,) in self._query(name, first, last):
+                index = name.removeprefix("verify_not_")
+                self.found.add(
+                    f"index event_{index}", f"position {position}, index event_{index}",
+                    "the event is not in the index", COPY,
+                )  # fmt: skip
+        for position, tag in self._query("verify_not_by_tag", first, last):
+            self.found.add(
+                "index event_tag", f"position {position}, index event_tag",
+                f"the event is not found by its tag {tag!r}", COPY,
+            )  # fmt: skip
+        if payloads:
+            index_rows = {
+                key for row in payloads for key in self._query("verify_payload_row", *row)
+            }
+            for path, _, position in sorted(set(payloads) - index_rows):
+                self.found.add(
+                    "index event_payload", f"position {position}, index event_payload",
+                    f"the event is not found by its {path!r}", REINDEX,
+                )  # fmt: skip
+
+    def _payloads(self, row: Row) -> list[tuple[str, str, int]]:
+        if not self.paths or not (row[CONTENT] is None or is_json(row[CONTENT])):
+            return []
+        return payload_rows(self.paths, row[DATA], row[POSITION])
+
+
+_TABLES_BY_STATEMENT = {
+    "verify_streams_of": "the index event_by_stream or the table stream",
+    "verify_not_by_stream": "the index event_by_stream",
+    "verify_not_by_type": "the index event_by_type",
+    "verify_not_by_tag": "the table tag or event_tag",
+    "verify_pruned_of": "the table pruned",
+    "verify_gone": "the table pruned",
+    "verify_payload_row": "the table event_payload",
+    "meta": "the table meta",
+}
+
+
+def _group_by_append(rows: list[Row]) -> Iterator[list[Row]]:
+    """Group rows by append. Only the last event of an append has a digest."""
+    group: list[Row] = []
+    for row in rows:
+        group.append(row)
+        if row[DIGEST] is not None:
+            yield group
+            group = []
+    if group:
+        yield group
+
+
+def _is_one_append(group: list[Row]) -> bool:
+    """Whether the events are consecutive, of one stream, and stored at the same time."""
+    first = group[0]
+    return all(
+        row[STREAM] == first[STREAM]
+        and row[CREATED] == first[CREATED]
+        and row[VERSION] == first[VERSION] + offset
+        and row[POSITION] == first[POSITION] + offset
+        for offset, row in enumerate(group)
+    )
+
+
+def _digest_of(group: list[Row], records: list[Record]) -> bytes:
+    head = group[0]
+    content = events_digest(records)
+    return stored_digest(
+        content, head[STREAM], head[VERSION], head[POSITION], head[CREATED], len(group)
+    )

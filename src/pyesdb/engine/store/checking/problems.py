@@ -1,0 +1,82 @@
+"""The problems that `verify` found: where, what, and what the operator should do.
+
+Invariants:
+- Every problem comes with advice.
+- The number of listed problems is bounded, whatever the damage.
+"""
+
+from collections.abc import Callable
+from pathlib import Path
+
+from pyesdb.engine.sqlite.advice import remedy_for
+from pyesdb.model.results import Problem
+
+KEPT = 25
+"""Problems of one kind that are listed. Further ones are only counted."""
+
+RESTORE = (
+    "keep a copy of this directory, then restore the newest backup that verifies; events that the "
+    "backup lacks may still be readable in the copy"
+)
+COPY = (
+    "the events are intact, but an index of them is not: export the store and import it into a "
+    "new one, or restore the newest backup that verifies"
+)
+REINDEX = (
+    "the events are intact: rebuild their index, with update_store(store_id, indexed_payload=[]) "
+    "and then again with the paths"
+)
+COUNTERS = (
+    "the events are intact, but counters and quotas are wrong: export the store and import it "
+    "into a new one, or restore the newest backup that verifies"
+)
+FORGET = (
+    "the events are intact: delete the snapshot with delete_snapshot(); a new one is built from "
+    "the events"
+)
+SUBSCRIPTION = (
+    "the events are intact: call reset_subscription() with the position its consumers have reached"
+)
+IDENTITY = (
+    "this is the file of another store: put the right file back, or restore a backup of this store"
+)
+
+
+class Findings:
+    """The problems of one file, at most KEPT of each kind."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.unreadable = False
+        """True if the store's counters are unreadable. Then nothing is compared with them."""
+        self._problems: list[Problem] = []
+        self._counts: dict[str, int] = {}
+        self._advice: dict[str, str] = {}
+
+    @property
+    def any(self) -> bool:
+        """Whether anything was found."""
+        return bool(self._problems)
+
+    def add(self, kind: str, place: str, what: str, advice: str) -> None:
+        """Add a problem. `kind` groups problems of one cause; `place` is a place in the file."""
+        count = self._counts[kind] = self._counts.get(kind, 0) + 1
+        if count <= KEPT:
+            if advice in (RESTORE, COPY, COUNTERS, IDENTITY):  # these would replace the store
+                advice = remedy_for(self.path, advice)
+            self._advice[kind] = advice
+            where = f"{self.path}: {place}" if place else str(self.path)
+            self._problems.append(Problem(where, what, advice))
+
+    def problems(self) -> tuple[Problem, ...]:
+        """Return the listed problems, and a summary for each kind that has more than KEPT."""
+        summaries = [
+            Problem(str(self.path), f"{count - KEPT:,} more like it: {kind}", self._advice[kind])
+            for kind, count in self._counts.items()
+            if count > KEPT
+        ]
+        return (*self._problems, *summaries)
+
+
+OnStep = Callable[[int], None]
+"""Called after each page with the number of new steps. It may raise an error to stop the check."""

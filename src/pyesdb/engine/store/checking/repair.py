@@ -1,0 +1,302 @@
+"""Repairs a store's file after another SQLite program has written to it.
+
+Such a program writes pages without checksums (`sqlite.other_programs`), and the file then looks
+damaged. So a reader or writer that finds damage tries this repair first. The pages get checksums
+only if their content is proven intact: by the digests of their events, by SQLite's
+`integrity_check`, which compares tables with indexes, and by the checks of `verify`.
+
+Old snapshots, recorded outcomes and settings have no digest, so they can only be checked for
+plausibility. Two rules compensate for that. If one changed byte explains a page's wrong checksum,
+the page counts as damaged. And at least one page must be proven intact although its checksum
+belongs to other content, because only another program leaves such a page.
+
+A program may also write only to its own tables, as a backup tool does with a counter. If the
+checksums show that the store's tables are unchanged, those two rules have nothing to protect.
+
+Invariants:
+- Damaged content never gets a valid checksum.
+- No content is changed.
+"""
+
+import os
+import threading
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import TypeVar
+
+from pyesdb.engine.sqlite import files, other_programs, tail
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.other_programs import Misfit, Pages
+from pyesdb.engine.store.checking.events import EventCheck
+from pyesdb.engine.store.checking.problems import RESTORE, Findings
+from pyesdb.engine.store.checking.state import checked_head, last_state
+from pyesdb.engine.store.checking.tables import TableCheck
+from pyesdb.engine.store.reader import Reader
+from pyesdb.model.commands import RecordSnapshot, with_digest
+from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
+from pyesdb.model.mutexes import new_lock
+from pyesdb.runtime.telemetry.log import logger
+
+T = TypeVar("T")
+Stamp = tuple[int, ...]
+
+_PROVABLE = ("event", "event_by_stream", "event_by_type", "event_recent", "state")
+"""Tables and indexes that every entry writes to, and whose content can be proven."""
+_NEVER_UPDATED = ("command", "snapshot", "mark")
+"""Tables whose rows are only inserted and deleted, so that no single byte of a page changes."""
+
+_locks: dict[Path, threading.Lock] = {}
+"""One thread examines a file; others wait for its result."""
+_outcomes: dict[Path, tuple[Stamp, Pages]] = {}
+"""The last result for each file, valid while its stamp is the same."""
+os.register_at_fork(after_in_child=_locks.clear)
+
+
+def repairing(path: Path, action: Callable[[], T]) -> T:
+    """Run an action on a store's file. If it finds repairable damage, repair and run it again."""
+    try:
+        return action()
+    except Corrupt:
+        if not repaired(path):
+            raise
+    return action()
+
+
+def repaired(path: Path, *, read_only: bool = False) -> Pages:
+    """Repair a file if possible. A result other than 0 means that all checksums are valid now.
+
+    Raises Unavailable if the file could be repaired, but may not be changed here.
+    """
+    with _locks.setdefault(path, new_lock()):
+        try:
+            before = _stamp(path)
+            cached = _outcomes.get(path)
+            if cached is not None and cached[0] == before:
+                return cached[1]
+            result = _repair(path, read_only=read_only)
+            after = _stamp(path)
+            if result is Pages.REPAIRED or after == before:  # else it was written meanwhile
+                _outcomes[path] = after, result
+        except FileNotFoundError:
+            return Pages.DAMAGED
+        except Unavailable:
+            raise
+        except (PyesdbError, OSError) as error:
+            logger.warning("%s cannot be repaired: %s", path, error)
+            return Pages.DAMAGED
+        return result
+
+
+def _stamp(path: Path) -> Stamp:
+    stat = os.stat(path)
+    return stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns
+
+
+def _exclude_pages_in_log(path: Path, misfits: dict[int, Misfit]) -> dict[int, Misfit]:
+    """The pages that SQLite does not read from the log.
+
+    A power cut in a checkpoint leaves torn pages in the file. The log has them intact, and the next
+    checkpoint writes them again.
+    """
+    if not misfits:
+        return misfits
+    with closing(files.open_without_checkpoint(path, checked=False)) as connection:
+        logged = tail.pages_in_log(connection, path)
+    return {number: page for number, page in misfits.items() if number not in logged}
+
+
+def _are_foreign_pages(path: Path, misfits: dict[int, Misfit], *, read_only: bool) -> bool:
+    """Whether all of these pages belong to tables or indexes of another program."""
+    open_file = files.open_without_log if read_only else files.open_without_checkpoint
+    with suppress(PyesdbError), typed_errors(path), closing(open_file(path, checked=False)) as file:
+        return other_programs.added_pages(file).issuperset(misfits)
+    return False
+
+
+def _repair(path: Path, *, read_only: bool) -> Pages:
+    misfits = other_programs.misfits(path)
+    if not misfits:
+        return Pages.FIT
+    is_bit_rot = all(page.byte_changed() for page in misfits.values())
+    if is_bit_rot and not _are_foreign_pages(path, misfits, read_only=read_only):
+        return Pages.DAMAGED
+    if not other_programs.has_checksums(path):
+        return Pages.DAMAGED
+    if read_only:
+        raise Unavailable(
+            f"{path} has pages without valid checksums, which another SQLite program or a power "
+            "cut can cause. To repair them, open the database once without read_only=True."
+        )
+    misfits = _exclude_pages_in_log(path, misfits)
+    if not misfits:
+        return Pages.FIT
+    problem, evidence = _examine(path, misfits)
+    if problem:
+        logger.error("%s has pages that do not match their checksums: %s", path, problem)
+        return Pages.DAMAGED
+    # the evidence comes last, so that an interrupted repair can be completed
+    last = {evidence: misfits.pop(evidence)}
+    other_programs.fit(path, misfits)
+    other_programs.fit(path, last)
+    logger.warning(
+        "%s: another SQLite program wrote %d pages without their checksums. The data was "
+        "verified as intact, and the checksums were written. To avoid this, open the file of a "
+        "store read-only (file:...?mode=ro), use the command line (pyesdb read), or open a backup",
+        path,
+        len(misfits) + len(last),
+    )
+    return (
+        Pages.DAMAGED
+        if _exclude_pages_in_log(path, other_programs.misfits(path))
+        else Pages.REPAIRED
+    )
+
+
+def _examine(path: Path, misfits: dict[int, Misfit]) -> tuple[str, int]:
+    """Return why these pages cannot be proven intact, or "" if they can.
+
+    Also returns the number of a page that proves that another program wrote to the file.
+    """
+    with (
+        closing(files.open_without_checkpoint(path, checked=False)) as connection,
+        typed_errors(path),
+    ):
+        if not other_programs.same_schema(connection):
+            return "its tables differ from the tables of a store", 0
+        for (message,) in connection.execute("PRAGMA integrity_check").fetchall():
+            if message != "ok":
+                return str(message), 0
+        reader = Reader(path, read_only=False, connection=connection)
+        proof = _Proof(path, reader, misfits, tail.pages_in_log(connection, path))
+        if evidence := proof.evidence_outside_store(other_programs.added_roots(connection)):
+            return "", evidence
+        return proof.problem(), proof.evidence
+
+
+def _merge_ranges(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
+    """The ranges, with overlapping ones joined."""
+    merged: list[tuple[int, int]] = []
+    for begin, end in sorted(ranges):
+        if merged and begin <= merged[-1][1]:
+            merged[-1] = merged[-1][0], max(end, merged[-1][1])
+        else:
+            merged.append((begin, end))
+    return merged
+
+
+class _Proof:
+    """Compares the content of pages with the digests and rows that were recorded with it."""
+
+    def __init__(
+        self, path: Path, reader: Reader, misfits: dict[int, Misfit], logged: set[int]
+    ) -> None:
+        self._path = path
+        self._reader = reader
+        self._misfits = misfits
+        self._pages_in_log = logged
+        self._findings = Findings(path)
+        self._owners, self._leaves = self._find_owners()
+        proven = (number for number, owner in self._owners.items() if owner in _PROVABLE)
+        self.evidence = next((n for n in proven if not misfits[n].byte_changed()), 0)
+
+    def evidence_outside_store(self, added: dict[str, int]) -> int:
+        """A page that another program wrote, if the store's own data is unchanged. Else 0.
+
+        The caller has checked the schema, and the pages without an owner, such as the free list.
+        """
+        path, owners = self._path, self._owners
+        foreign_pages = [number for number, owner in owners.items() if owner in added]
+        if 1 not in self._misfits:  # a change of the schema would have changed the header
+            return foreign_pages[0] if foreign_pages and len(foreign_pages) == len(owners) else 0
+        # a dropped table leaves a trace only in the header
+        if not (foreign_pages or other_programs.has_header_of_other_sqlite(path)):
+            return 0
+        for number, owner in owners.items():
+            is_ours = owner not in added and owner != "sqlite_schema"
+            if is_ours and not other_programs.has_only_new_pointers(path, number, added.values()):
+                return 0
+        return 1
+
+    def problem(self) -> str:
+        """The first thing that contradicts the proof, or ""."""
+        for number, owner in self._owners.items():
+            if owner in _NEVER_UPDATED and self._misfits[number].byte_changed():
+                return f"a byte of page {number} changed, in table {owner}"
+        if not self.evidence:
+            return "nothing proves that another program wrote them"
+        with self._reader.transaction():
+            state = last_state(self._reader, self._findings)
+            until = checked_head(self._reader, state, self._findings)
+            (totals,) = self._reader.all("repair_totals")
+            (ids,) = self._reader.all("dictionary_ids")
+        if totals != (state.events, state.streams):
+            return f"the last state counts {state.events} events and {state.streams} streams"
+        for begin, end in self._ranges(until):
+            EventCheck(self._reader, self._findings, end, state.clock, begin).run(lambda _: None)
+        tables = TableCheck(self._reader, self._findings, lambda _: None, until)
+        for table, check in (
+            ("stream", lambda: tables.streams(ids[0], state.clock)),
+            ("pruned", tables.pruned),
+            ("mark", lambda: tables.marks({}, state.seq)),
+            ("snapshot", tables.snapshots),
+            ("snapshot", self._check_snapshots),
+            ("subscription", tables.subscriptions),
+            ("delivery", tables.subscriptions),
+            ("command", tables.commands),
+            ("event", tables.commands),
+            ("event_key", tables.event_keys),
+            ("event_tag", tables.tags),
+            ("recent_tag", tables.tags),
+            ("event_payload", tables.payloads),
+        ):
+            index_prefixes = f"{table}_", f"sqlite_autoindex_{table}_"
+            if any(
+                name == table or name.startswith(index_prefixes) for name in self._owners.values()
+            ):
+                check()
+        problems = self._findings.problems()
+        return f"{problems[0].where}: {problems[0].what}" if problems else ""
+
+    def _find_owners(self) -> tuple[dict[int, str], list[int]]:
+        """The table or index of each page, and the leaf pages whose events must be proven."""
+        owners: dict[int, str] = {}
+        numbers: dict[str, int] = {}
+        leaf_paths: set[str] = set()
+        for name, tree_path, number in self._reader.all("repair_pages"):
+            if name == "event":
+                numbers[tree_path] = number
+            if number in self._misfits:
+                owners[number] = name
+                if name == "event":  # "/000/1c2/" is a leaf, "/000/1c2/004+000000" an overflow
+                    leaf_paths.add(tree_path[: tree_path.rindex("/") + 1])
+        return owners, [numbers[tree_path] for tree_path in leaf_paths]
+
+    def _ranges(self, until: int) -> list[tuple[int, int]]:
+        """Return the position ranges (exclusive, inclusive] of the appends on these pages."""
+        # if the log has one of these pages, the file lacks its newest rows
+        if not self._pages_in_log.isdisjoint(self._leaves):
+            return [(self._start_position(), until)]
+        ranges: list[tuple[int, int]] = []
+        for first, last in sorted(other_programs.rows_of(self._path, self._leaves)):
+            begin = self._reader.all("repair_begin", first)
+            end = self._reader.all("repair_end", last)
+            ((begins,),) = begin or [(self._start_position(),)]
+            ranges.append((begins, end[0][0] if end else until))
+        return _merge_ranges(ranges)
+
+    def _start_position(self) -> int:
+        """The position after which the store begins."""
+        position = dict(self._reader.all("meta")).get("begins", 0)
+        return position if isinstance(position, int) else 0
+
+    def _check_snapshots(self) -> None:
+        """Compare snapshots with the digests of their calls, if these are still recorded."""
+        recorded: dict[int, set[bytes]] = {}
+        for time, digest in self._reader.all("repair_recorded"):
+            recorded.setdefault(time, set()).add(digest)
+        for *content, created in self._reader.all("repair_snapshots"):
+            digests = recorded.get(created)
+            if digests and with_digest(RecordSnapshot, b"", *content).digest not in digests:
+                place = f"snapshot of {content[1]!r} by {content[0]!r} at version {content[2]}"
+                self._findings.add("snapshot", place, "it is not what was recorded", RESTORE)

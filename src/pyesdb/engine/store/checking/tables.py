@@ -1,0 +1,294 @@
+"""Checks everything that refers to events: indexes, dictionaries, snapshots, deliveries.
+
+Each table is read once in the order of its key, page by page. A page that cannot be read ends the
+check of its table and is a problem. The other tables are still checked.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from pyesdb.engine.machine.append import payload_rows
+from pyesdb.engine.machine.state import ACTIVE, DELETED, TOMBSTONED
+from pyesdb.engine.machine.subscriptions import decode_clauses, decode_rules
+from pyesdb.engine.machine.tidy import indexed, unfinished_indexes
+from pyesdb.engine.sqlite.errors import FAILURES
+from pyesdb.engine.sqlite.statements import statement
+from pyesdb.engine.store.checking.problems import (
+    COPY,
+    FORGET,
+    REINDEX,
+    RESTORE,
+    SUBSCRIPTION,
+    Findings,
+    OnStep,
+)
+from pyesdb.engine.store.reader import Reader
+from pyesdb.model.encoding import decode_json, is_json
+from pyesdb.model.errors import PyesdbError
+from pyesdb.model.outcomes import Appended, decode_outcome
+
+Row = tuple[Any, ...]
+_ROWS = 2000
+_BYTES = 4 << 20
+_TABLES = (
+    "sqlite_schema", "meta", "state", "mark", "stream", "type", "tag", "pruned", "command",
+    "tracking", "snapshot", "subscription", "delivery", "stream_revision", "event_key",
+)  # fmt: skip
+"""Tables that SQLite's `integrity_check` checks. The tables of events are too large for one
+statement, and are checked here page by page."""
+
+
+class TableCheck:
+    """Checks all tables except the events, up to the bounds that `verify` read at its start."""
+
+    def __init__(self, reader: Reader, found: Findings, on_step: OnStep, until: int) -> None:
+        self.reader = reader
+        self.found = found
+        self.on_step = on_step
+        self.until = until
+        self.complete = True
+
+    def _walk(
+        self, name: str, key: tuple[Any, ...], bounds: tuple[int, ...], check: Callable[[Row], None]
+    ) -> int:
+        """Check a statement's rows page by page; returns how many there are.
+
+        The first columns of a row are its key, and the next page begins after it.
+        """
+        count, width = 0, len(key)
+        while True:
+            try:
+                rows = self.reader.all(name, *key, *bounds, _ROWS)
+            except FAILURES as error:
+                self._report_unreadable(name, error)
+                return count
+            for row in rows:
+                check(row)
+            count += len(rows)
+            self.on_step(len(rows))
+            if len(rows) < _ROWS or rows[-1][:width] <= key:
+                return count
+            key = rows[-1][:width]
+
+    def _report_unreadable(self, name: str, error: BaseException) -> None:
+        self.complete = False
+        table = name.removeprefix("verify_")
+        self.found.add(
+            f"unreadable: {table}",
+            f"while reading {table}",
+            f"a page cannot be read ({error}); the rows after it were not checked",
+            RESTORE,
+        )
+
+    # -- SQLite's own structure
+
+    def structure(self) -> None:
+        """Run `integrity_check` on the tables that do not grow with the events."""
+        for table in _TABLES:
+            try:
+                if table in ("stream_revision", "event_key") and not self._has_table(table):
+                    continue  # a file of an older format
+                messages = self.reader.execute(f"PRAGMA integrity_check({table})").fetchall()
+            except FAILURES as error:
+                self._report_unreadable(table, error)
+                continue
+            for (message,) in messages:
+                if message != "ok":
+                    self.found.add(f"table {table}", f"table {table}", str(message), RESTORE)
+            self.on_step(0)
+
+    def _has_table(self, table: str) -> bool:
+        return bool(self.reader.execute(f"PRAGMA table_info({table})").fetchall())
+
+    # -- indexes of events
+
+    def indexes(self) -> None:
+        """Check that each row of an index of events leads to an event with the same values."""
+        self._walk("verify_by_stream", (0, -1), (self.until,), self._check_stream_index_row)
+        self._walk("verify_by_type", (0, 0), (self.until,), self._check_type_index_row)
+        self.tags()
+        self.payloads()
+
+    def tags(self) -> None:
+        """Check that each row of the index of tags leads to an event with the tag."""
+        self._walk("verify_by_tag", (0, 0), (self.until,), self._check_tag_index_row)
+
+    def _check_stream_index_row(self, row: Row) -> None:
+        if row[3] is None:
+            name = self.reader.stream_name(row[0])
+            place = f"index event_by_stream, stream {name}, version {row[1]}, position {row[2]}"
+            self.found.add("index event_by_stream", place, "there is no such event", COPY)
+
+    def _check_type_index_row(self, row: Row) -> None:
+        if row[2] is None:
+            place = f"index event_by_type, type {row[0]}, position {row[1]}"
+            self.found.add("index event_by_type", place, "there is no such event", COPY)
+
+    def _check_tag_index_row(self, row: Row) -> None:
+        if not row[2]:
+            place = f"index event_tag, tag {row[0]}, position {row[1]}"
+            self.found.add("index event_tag", place, "there is no event with this tag", COPY)
+
+    def payloads(self) -> None:
+        """Check that each row of the index of payload values leads to an event with the value."""
+        key: Row = ("", "", 0)
+        while key:
+            try:
+                with self.reader.transaction():
+                    meta = dict(self.reader.all("meta"))
+                    rows = self._payload_page(key)
+            except FAILURES as error:
+                self._report_unreadable("event_payload", error)
+                return
+            paths, unfinished = indexed(meta), unfinished_indexes(meta)
+            for row in rows:
+                if row[0] not in unfinished and not _has_payload(paths, row):
+                    self.found.add(
+                        "index event_payload", f"index event_payload, {row[0]}, position {row[2]}",
+                        "there is no event with this value", REINDEX,
+                    )  # fmt: skip
+            self.on_step(len(rows))
+            key = rows[-1][:3] if rows else ()
+
+    def _payload_page(self, key: Row) -> list[Row]:
+        rows: list[Row] = []
+        size = 0
+        cursor = self.reader.connection.cursor()
+        try:
+            for row in cursor.execute(statement("verify_by_payload"), (*key, self.until)):
+                rows.append(row)
+                size += len(row[4] or b"")
+                if size >= _BYTES or len(rows) >= _ROWS:
+                    break
+        finally:
+            cursor.close()
+        return rows
+
+    # -- dictionaries and other tables
+
+    def streams(self, last: int, clock: int) -> int:
+        """Check the rows of streams; returns how many there are."""
+
+        def check(row: Row) -> None:
+            id_, name, created, touched, state, first, swept, version = row
+            end = swept - 1 if version is None else version
+            is_valid = (
+                state in (ACTIVE, DELETED, TOMBSTONED)
+                and 0 <= swept <= first <= end + 1
+                and (state == ACTIVE or first == end + 1)
+                and created <= min(touched, clock)
+            )
+            if not is_valid:
+                message = "its numbers contradict each other or its events"
+                self.found.add("stream", f"stream {name!r} (row {id_})", message, RESTORE)
+
+        return self._walk("verify_streams", (0,), (last,), check)
+
+    def pruned(self) -> None:
+        """Check the records of the appends from which a scavenge removed events."""
+
+        def check(row: Row) -> None:
+            position, stream, first, last, is_gone, name, swept, version, remaining = row
+            if is_gone:
+                is_valid = name is not None and last < swept and remaining == 0
+            else:
+                is_valid = name is not None and version == last and remaining == last - swept + 1
+            if not is_valid or first > last:
+                place = f"pruned append at position {position} (stream {name!r}, row {stream})"
+                self.found.add("pruned", place, "it contradicts the stream or its events", RESTORE)
+
+        self._walk("verify_pruned", (0,), (self.until,), check)
+
+    def marks(self, known: dict[int, bytes], last: int) -> None:
+        """Check the recorded chain of every 1000th entry."""
+        seen: set[int] = set()
+
+        def check(row: Row) -> None:
+            seq, chain = row
+            seen.add(seq)
+            if seq % 1000 or (seq in known and known[seq] != chain):
+                self.found.add(
+                    "mark", f"mark {seq}", "the chain differs from the entry's chain", RESTORE
+                )
+
+        self._walk("verify_marks", (0,), (), check)
+        for seq in range(1000, last + 1, 1000):
+            if self.complete and seq not in seen:
+                self.found.add("mark", f"mark {seq}", "it is missing", RESTORE)
+
+    def snapshots(self) -> None:
+        """Check that each snapshot belongs to a stream that exists, and not past its end."""
+
+        def check(row: Row) -> None:
+            _, source, stream, version, metadata, state, last = row
+            if state != ACTIVE or version > last or not _is_valid_metadata(metadata):
+                message = "its stream or its version does not exist, or its metadata is not JSON"
+                place = f"snapshot of {stream!r} by {source!r} at version {version}"
+                self.found.add("snapshot", place, message, FORGET)
+
+        self._walk("verify_snapshots", (0,), (), check)
+
+    def subscriptions(self) -> None:
+        """Check that subscriptions can be read, and that the events of their deliveries exist."""
+
+        def check(row: Row) -> None:
+            _, name, clauses, settings = row
+            try:
+                decode_clauses(clauses)
+                decode_rules(settings)
+            except msgspec.MsgspecError as error:
+                self.found.add(
+                    "subscription", f"subscription {name!r}", f"it cannot be read: {error}", RESTORE
+                )
+
+        def report_orphan(row: Row) -> None:
+            place = f"subscription row {row[0]}, position {row[1]}"
+            message = "its event does not exist, or it belongs to no subscription"
+            self.found.add("delivery", place, message, SUBSCRIPTION)
+
+        self._walk("verify_subscriptions", (0,), (), check)
+        self._walk("verify_deliveries", (0, 0), (), report_orphan)
+
+    def event_keys(self) -> None:
+        """Check that each key leads to an event, or to one that a scavenge has removed."""
+
+        def check(row: Row) -> None:
+            if not row[3]:
+                place = f"event key {row[0].hex()}, position {row[2]}"
+                self.found.add("event_key", place, "there is no such event", RESTORE)
+
+        if self._has_table("event_key"):
+            self._walk("verify_event_keys", (b"", b""), (), check)
+
+    def commands(self) -> int:
+        """Check that recorded outcomes can be read; returns the last position they mention."""
+        last = 0
+
+        def check(row: Row) -> None:
+            nonlocal last
+            try:
+                outcome = decode_outcome(row[3])
+                if isinstance(outcome, Appended):
+                    last = max(last, *(result[3] for result in outcome.results), 0)
+            except msgspec.MsgspecError as error:
+                message = f"its recorded outcome cannot be read: {error}"
+                self.found.add("command", f"command {row[0].hex()}", message, RESTORE)
+
+        self._walk("verify_commands", (b"", b""), (), check)
+        return last
+
+
+def _has_payload(paths: tuple[str, ...], row: Row) -> bool:
+    path, value, position, content, data = row
+    if path not in paths or data is None or not (content is None or is_json(content)):
+        return False
+    return (path, value, position) in payload_rows((path,), data, position)
+
+
+def _is_valid_metadata(metadata: bytes) -> bool:
+    try:
+        return not metadata or isinstance(decode_json(metadata, "metadata"), dict)
+    except PyesdbError:
+        return False

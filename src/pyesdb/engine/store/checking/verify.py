@@ -1,0 +1,210 @@
+"""`verify`: checks that a store's file still has what was written, and says what to do if not.
+
+It reads in short transactions while writers continue, up to the head at its start. It writes in two
+cases only. It adds checksums to pages that another program wrote (`repair`). And it runs a
+checkpoint before it rechecks a page that looks damaged, because a power cut during a checkpoint may
+tear a page that is intact in the write-ahead log. The next writer would run that checkpoint anyway.
+
+Invariants:
+- Nothing else is written.
+- Damage that can be reported raises no exception.
+- Memory does not grow with the store.
+"""
+
+from collections.abc import Callable, Mapping
+from contextlib import closing
+from pathlib import Path
+
+from pyesdb.engine.machine.state import State
+from pyesdb.engine.sqlite import formats, pages, tail
+from pyesdb.engine.sqlite.advice import advice_for
+from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.errors import FAILURES, translate
+from pyesdb.engine.sqlite.files import closed_on_error
+from pyesdb.engine.sqlite.forking import yield_to_fork
+from pyesdb.engine.store.checking.events import EventCheck, Tally, array_bytes
+from pyesdb.engine.store.checking.problems import COUNTERS, IDENTITY, KEPT, RESTORE, Findings
+from pyesdb.engine.store.checking.repair import repaired
+from pyesdb.engine.store.checking.state import ask, checked_head, last_state
+from pyesdb.engine.store.checking.tables import TableCheck
+from pyesdb.engine.store.reader import Reader
+from pyesdb.model.errors import Corrupt, DiskFull, StoreFailed
+from pyesdb.model.results import VerifyResult
+from pyesdb.runtime.telemetry.log import logger
+
+OnProgress = Callable[[int, int], None]
+
+
+def verify_file(
+    path: Path,
+    identity: Mapping[str, int | str] | None = None,
+    on_progress: OnProgress | None = None,
+    *,
+    keys: Keys | None = None,
+) -> VerifyResult:
+    """Verify a store's file at any path. `identity` has the expected rows of `meta`, if known.
+
+    Raises StoreFailed if there is no file, NewerFormat, and AccessDenied. All other problems are
+    reported in the result.
+    """
+    if not path.exists():
+        raise StoreFailed(f"{path} is missing" + advice_for(path, "restore it from a backup"))
+    try:
+        repaired(path)
+        reader = _open_checked(path, keys)
+    except Corrupt as error:
+        return unreadable(path, error, on_progress)
+    with closing(reader):
+        return verify(reader, path, identity or {}, on_progress)
+
+
+def _open_checked(path: Path, keys: Keys | None) -> Reader:
+    """Open a reader; raises Corrupt if the log has commits that it cannot read."""
+    reader = Reader(path, read_only=False, keys=keys)
+    with closed_on_error(reader.connection):
+        tail.check(reader.connection, path)
+    return reader
+
+
+def unreadable(path: Path, error: Corrupt, on_progress: OnProgress | None) -> VerifyResult:
+    """The result for a file that SQLite cannot open. Only its pages are checked."""
+    findings = Findings(path)
+    findings.add("file", "", str(error), RESTORE)
+    progress = Progress(path.stat().st_size // 4096, on_progress)
+    _check_pages(path, findings, progress)
+    progress.end()
+    return VerifyResult(ok=False, events=0, streams=0, entries=0, problems=findings.problems())
+
+
+def verify(
+    reader: Reader,
+    path: Path,
+    identity: Mapping[str, int | str],
+    on_progress: OnProgress | None = None,
+) -> VerifyResult:
+    """Verify the file of a read connection. Progress is (done, total) in steps without a unit.
+
+    Pages that another SQLite program wrote are repaired first, because their data may be intact.
+    """
+    if not reader.read_only:
+        repaired(path)
+    findings = Findings(path)
+    with reader.transaction():
+        start = last_state(reader, findings)
+        until = checked_head(reader, start, findings)
+        (ids,) = ask(reader, findings, "dictionary_ids") or [(start.streams, 0, 0)]
+        begins = _check_identity(reader, identity, findings)
+    steps = path.stat().st_size // 4096 + until - begins + 2 * start.events + ids[0]
+    progress = Progress(steps, on_progress)
+    _check_pages(path, findings, progress, lambda: _checkpoint(reader))
+    tally = EventCheck(reader, findings, until, start.clock, begins).run(progress)
+    tables = TableCheck(reader, findings, progress, until)
+    tables.structure()
+    tables.indexes()
+    streams = tables.streams(ids[0], start.clock)
+    tables.pruned()
+    tables.marks(tally.marks, start.seq)
+    tables.snapshots()
+    tables.subscriptions()
+    tables.event_keys()
+    last_recorded = tables.commands()
+    with reader.transaction():  # it reads two rows, and an entry may update either
+        end = last_state(reader, findings)
+    if last_recorded > end.position and not findings.unreadable:
+        message = f"a command stored events up to position {last_recorded}, after the last entry"
+        findings.add("head", "the last state", message, RESTORE)
+    if tally.complete and tables.complete and not findings.unreadable:
+        _check_counters(reader, start, end, tally, streams, findings)
+    progress.end()
+    return VerifyResult(
+        ok=not findings.any,
+        events=tally.events,
+        streams=streams,
+        entries=start.seq,
+        problems=findings.problems(),
+    )
+
+
+class Progress:
+    """Reports steps of a total that was estimated at the start. The last call is (total, total)."""
+
+    def __init__(self, total: int, on_progress: OnProgress | None) -> None:
+        self.total = max(1, total)
+        self.done = 0
+        self._on_progress = on_progress
+
+    def __call__(self, steps: int) -> None:
+        """Add steps."""
+        self.done = min(self.total, self.done + steps)
+        if self._on_progress:
+            self._on_progress(self.done, self.total)
+        yield_to_fork()
+
+    def end(self) -> None:
+        """Report the end."""
+        self(self.total)
+
+
+def _checkpoint(reader: Reader) -> None:
+    """Move the write-ahead log into the file, as far as other connections allow it."""
+    try:
+        reader.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
+    except FAILURES as error:
+        translated = translate(error, "the write-ahead log")
+        if isinstance(translated, DiskFull):  # the file is incomplete now, but the log has the rest
+            raise translated from error
+        # a read-only handle cannot run a checkpoint
+        logger.info("verify could not run a checkpoint: %s", error)
+
+
+def _check_pages(
+    path: Path,
+    findings: Findings,
+    progress: Progress,
+    checkpoint: Callable[[], None] = lambda: None,
+) -> None:
+    """Check the checksum of each page."""
+    reported = 0
+
+    def on_pages(done: int, _: int) -> None:
+        nonlocal reported
+        progress(done - reported)
+        reported = done
+
+    for number, message in pages.damaged(path, on_pages, KEPT, checkpoint):
+        findings.add("page", f"page {number}", message, RESTORE)
+
+
+def _check_identity(reader: Reader, identity: Mapping[str, int | str], findings: Findings) -> int:
+    """Check the identity in the file; returns the position after which it begins (mostly 0)."""
+    meta = dict(ask(reader, findings, "meta"))
+    expected = {"format": formats.format_of(reader.connection), **identity} if meta else {}
+    for key, value in expected.items():
+        if meta.get(key) != value:
+            message = f"its {key} is {meta.get(key)!r}, and must be {value!r}"
+            findings.add("identity", "table meta", message, IDENTITY)
+    begins = meta.get("begins", 0)
+    return begins if type(begins) is int else 0
+
+
+def _check_counters(
+    reader: Reader, start: State, end: State, tally: Tally, streams: int, findings: Findings
+) -> None:
+    """Compare what was counted with the counters of the state.
+
+    If a scavenge ran meanwhile, the number of events may lie within bounds, and bytes are not
+    compared.
+    """
+    size = tally.bytes + sum(
+        array_bytes(length) * count
+        for length, count in reader.all("verify_gone_sizes", start.position)
+    )
+    reclaimed = start.events + end.position - start.position - end.events
+    for name, counted, recorded, tolerance in (
+        ("events", tally.events, start.events, reclaimed),
+        ("bytes", start.bytes if reclaimed else size, start.bytes, 0),
+        ("streams", streams, start.streams, 0),
+    ):
+        if not recorded - tolerance <= counted <= recorded:
+            message = f"the state counts {recorded:,} {name}, but there are {counted:,}"
+            findings.add("counters", f"counter of {name}", message, COUNTERS)

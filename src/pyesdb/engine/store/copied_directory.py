@@ -1,0 +1,124 @@
+"""Detects a directory that was copied while it was in use, before its stores are used.
+
+`cp` and `rsync` read one file after the other. If a checkpoint runs in between, the copy has the
+old file and the new write-ahead log. SQLite opens such a copy without an error, although events or
+index rows are missing. So the lock file of a store records the inodes of its files. If they differ
+and the write-ahead log is not empty, the store was copied in use, or restored from a snapshot of a
+file system. It is then verified once, and refused if it is inconsistent.
+
+Invariant: a consistent copy is never refused.
+"""
+
+import os
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.errors import FAILURES
+from pyesdb.engine.sqlite.locks import LockFile
+from pyesdb.engine.store.checking.problems import Findings
+from pyesdb.engine.store.checking.state import last_state
+from pyesdb.engine.store.checking.verify import verify
+from pyesdb.engine.store.reader import Reader
+from pyesdb.model.errors import Corrupt, PyesdbError
+from pyesdb.runtime.telemetry.log import logger
+
+_COPIED = b"copied"
+"""Recorded instead of the inodes while a copy is not verified, or if it is inconsistent."""
+_HEADER = 32
+"""The bytes of a write-ahead log without frames."""
+
+
+class CopyCheck:
+    """Compares a store's files with the inodes that its lock file recorded at the last use."""
+
+    def __init__(self, path: Path, lock: LockFile | None, keys: Keys | None) -> None:
+        self._path = path
+        self._lock = lock
+        self._keys = keys
+        self._last_result: tuple[int, Corrupt | None] = 0, None
+        """The inode of the file that was examined last, and its error if it is refused."""
+
+    def check(self) -> None:
+        """Raise Corrupt for an inconsistent copy. Called before a connection is opened."""
+        if self._lock is None:
+            return
+        try:
+            inode = os.stat(self._path).st_ino
+            checked_inode, corruption = self._last_result
+            if inode != checked_inode:
+                corruption = self._examine(self._lock, inode)
+                self._last_result = inode, corruption
+        except (*FAILURES, PyesdbError) as error:  # opening the file reports the error
+            logger.debug("%s: cannot tell whether it was copied: %s", self._path, error)
+            return
+        if corruption is not None:
+            raise corruption
+
+    def _examine(self, lock: LockFile, inode: int) -> Corrupt | None:
+        """The error of the file, or None. Several threads and processes may do this at once."""
+        recorded, current = lock.read(), self._inodes(inode, lock)
+        if recorded == _COPIED or (recorded not in (b"", current) and self._has_log()):
+            self._write(lock, _COPIED)
+            if problem := self._problem():
+                lock.close_if_unused()
+                return Corrupt(
+                    f"{self._path} was copied while it was in use, and the copy is inconsistent "
+                    f"({problem}): make another copy with `pyesdb store backup --all --dir "
+                    "DIRECTORY`, or while no process has the database open. To read the contents "
+                    "of this copy, open it with read_only=True"
+                )
+        if recorded != current:
+            self._write(lock, current)
+        lock.close_if_unused()
+        return None
+
+    def _write(self, lock: LockFile, content: bytes) -> None:
+        """Write into the lock file. If that fails, the next process examines the file itself."""
+        with suppress(OSError):
+            lock.write(content)
+
+    def _inodes(self, inode: int, lock: LockFile) -> bytes:
+        """The inodes of the file, its directory and its lock file.
+
+        A single inode could be the same on another file system.
+        """
+        others = os.stat(self._path.parent).st_ino, os.stat(lock.path).st_ino
+        return b"files %d %d %d" % (inode, *others)
+
+    def _has_log(self) -> bool:
+        try:
+            return os.stat(f"{self._path}-wal").st_size > _HEADER
+        except FileNotFoundError:
+            return False
+
+    def _problem(self) -> str:
+        """The first problem of the copy; "" if it is consistent."""
+        logger.info("%s was copied while it was in use: it is verified once", self._path)
+        try:
+            if self._last_entry_without_log() > self._last_entry(files.open_without_checkpoint):
+                return "its log is older than its file"
+            with closing(files.open_without_checkpoint(self._path, self._keys)) as connection:
+                reader = Reader(self._path, read_only=False, connection=connection)
+                result = verify(reader, self._path, {})
+        except Corrupt as error:
+            return str(error)
+        return "" if result.ok else result.problems[0].what
+
+    def _last_entry_without_log(self) -> int:
+        """The number of the last entry in the file alone, without its write-ahead log.
+
+        0 if that cannot be read: a power cut may have torn a page that the log still has.
+        """
+        try:
+            return self._last_entry(files.open_without_log)
+        except Corrupt:
+            return 0
+
+    def _last_entry(self, connect: Callable[[Path, Keys | None], files.Connection]) -> int:
+        """The number of the last entry that a connection made by `connect` sees."""
+        with closing(connect(self._path, self._keys)) as connection:
+            reader = Reader(self._path, read_only=False, connection=connection)
+            return last_state(reader, Findings(self._path)).seq

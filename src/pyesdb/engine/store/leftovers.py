@@ -1,0 +1,94 @@
+"""Finds what a scavenge leaves: unused names, texts in recorded answers, and events that a
+subscription still needs.
+
+This module only reads. The machine checks each item again before it erases it.
+"""
+
+from pathlib import Path
+
+from pyesdb.engine.machine.forgetting import CLEAN, FORGOTTEN, names_deleted_stream, quotes_text
+from pyesdb.engine.machine.scavenge import record_of
+from pyesdb.engine.machine.still_needed import NeededEvents
+from pyesdb.engine.store.reader import Reader
+from pyesdb.model.commands import Forget, with_digest
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.limits import POSITION_MAX
+
+_NAMES = 1000
+_RECORDS = 2000
+_STREAMS = 1000
+"""How many streams `holders` examines. Usually the same subscriptions hold back all streams."""
+Key = tuple[bytes, bytes]
+Ids = tuple[int, int, int]
+"""The ids of a stream, a type and a tag."""
+
+
+def unused_names(reader: Reader, after: Ids) -> tuple[Forget | None, Ids]:
+    """The command that erases the next unused names (None at the end), and where to continue."""
+    streams, types, tags = (
+        tuple(row[0] for row in reader.all(name, id_, _NAMES))
+        for name, id_ in zip(("unused_streams", "unused_types", "unused_tags"), after, strict=True)
+    )
+    next_ids = _resume_after(streams), _resume_after(types), _resume_after(tags)
+    if not (streams or types or tags):
+        return None, next_ids
+    return with_digest(Forget, uuid7_bytes(), streams, types, tags, ()), next_ids
+
+
+def _resume_after(ids: tuple[int, ...]) -> int:
+    """Where to continue: after the last id, or past all ids if there are no more."""
+    return ids[-1] if len(ids) == _NAMES else POSITION_MAX
+
+
+def quoting_records(
+    reader: Reader, after: Key, *, gone_only: bool
+) -> tuple[Forget | None, Key | None]:
+    """The command that erases texts in the next recorded answers, and where to continue.
+
+    `gone_only`: only in answers that name a removed stream.
+    """
+    rows = reader.all("verify_commands", *after, _RECORDS)
+    quotes = names_deleted_stream if gone_only else quotes_text
+    keys = tuple((id_, digest) for id_, digest, _, outcome in rows if quotes(outcome))
+    command = with_digest(Forget, uuid7_bytes(), (), (), (), keys) if keys else None
+    return command, rows[-1][:2] if len(rows) == _RECORDS else None
+
+
+def cleaned(reader: Reader) -> int:
+    """How much had been removed when the file was last rewritten after a scavenge."""
+    return int(dict(reader.all("meta")).get(CLEAN, 0))
+
+
+def cleaned_mark(path: Path) -> Path:
+    """The file in which a node of a cluster records `cleaned_here` for the store's file `path`."""
+    return path.with_name("cleaned")
+
+
+def cleaned_here(path: Path) -> int:
+    """How much had been removed from a store when this node last rewrote its own replica."""
+    try:
+        return int(cleaned_mark(path).read_bytes() or 0)
+    except (FileNotFoundError, ValueError):
+        return 0
+
+
+def removed(reader: Reader) -> tuple[int, bool]:
+    """How much was ever removed from a store, and whether its file was rewritten since then.
+
+    This is read from the streams, because the first release removed events without a counter.
+    """
+    with reader.transaction():
+        meta = dict(reader.all("meta"))
+        count = reader.all("reclaimed")[0][0] + meta.get(FORGOTTEN, 0)
+    return count, count == meta.get(CLEAN, 0)
+
+
+def holders(reader: Reader) -> tuple[str, ...]:
+    """The subscriptions that still need hidden events, so that a scavenge keeps them."""
+    names: dict[str, None] = {}
+    with reader.transaction():
+        needed = NeededEvents(reader.all)
+        for id_, name in reader.all("streams_to_sweep", 0, _STREAMS):
+            for row in reader.all("events_to_sweep", id_, 0, 1):
+                names.update(dict.fromkeys(needed.by(name, row[1], record_of(row))))
+    return tuple(sorted(names))

@@ -1,0 +1,100 @@
+"""Commits entries into a staging file, or into the file of a store that is being moved.
+
+Invariant: no other process has the file open. The caller holds the store's lock file, or the file
+is not at the store's path.
+"""
+
+from contextlib import closing
+from pathlib import Path
+
+from pyesdb.engine.log.periods import End
+from pyesdb.engine.machine.state import State, decode_state, newest_state
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.store.checking.repair import repairing
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.writing.applier import Applier, end_in
+from pyesdb.model.commands import Command
+from pyesdb.model.errors import PyesdbError
+from pyesdb.model.outcomes import Outcome, Refused
+
+
+def commit_into(
+    path: Path, commands: list[Command], keys: Keys | None, *, durability: str = "fsync"
+) -> None:
+    """Commit one entry durably into a file that is not open.
+
+    `durability` is the setting with which its write-ahead log was written.
+    """
+    applier = Applier(path, "fsync", keys=keys)
+    applier.synced = durability == "fsync"
+    try:
+        applier.commit(commands)
+    finally:
+        applier.close()
+
+
+def last_entry(path: Path, keys: Keys | None) -> int:
+    """The number of the last entry of a file that is not open."""
+    return last_state(path, keys).seq
+
+
+def last_state(path: Path, keys: Keys | None) -> State:
+    """The state after the last entry of a file that is not open."""
+    with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
+        return newest_state(reader.all)
+
+
+def last_end(path: Path) -> End:
+    """The last `Close` of a replica that is not open."""
+    return end_in(_identity_of(path, None))
+
+
+def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
+    """Whether a file has events that `other`, a file of the same store, lacks and will never get.
+
+    False if that is unknown: the file is damaged, the events were removed, or `other` is older.
+    """
+    try:
+        last = _newest_with_events(path, keys)
+        if last is None:
+            return False
+        with closing(Reader(other, read_only=False, keys=keys)) as reader, typed_errors(other):
+            newest = newest_state(reader.all)
+            if newest.seq < last.seq:
+                return False
+            states = [decode_state(row[0]) for row in reader.all("state_at", last.position)]
+            return newest.position < last.position or any(
+                state.chain != last.chain for state in states
+            )
+    except PyesdbError:
+        return False
+
+
+def _newest_with_events(path: Path, keys: Keys | None) -> State | None:
+    """The state after the last entry that has events."""
+    with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
+        rows = reader.all("recent_states", -1, 1)
+        return decode_state(rows[0][0]) if rows else None
+
+
+def refusals(outcomes: list[Outcome]) -> list[Refused]:
+    """The refusals among the outcomes of an entry."""
+    return [outcome for outcome in outcomes if isinstance(outcome, Refused)]
+
+
+def _identity_of(path: Path, keys: Keys | None) -> dict[str, int | str]:
+    with closing(files.open_reader(path, keys=keys)) as reader, typed_errors(path):
+        return files.identity_of(reader)
+
+
+def incarnation_of(path: Path, keys: Keys | None = None, database: str | None = None) -> int | None:
+    """The incarnation of a store file; None if it cannot be read, or is of another database."""
+    try:
+        identity = repairing(path, lambda: _identity_of(path, keys))
+    except PyesdbError:
+        return None
+    incarnation = identity.get("incarnation")
+    is_same_database = database in (None, identity.get("database"))
+    return incarnation if is_same_database and isinstance(incarnation, int) else None

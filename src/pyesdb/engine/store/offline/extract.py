@@ -1,0 +1,157 @@
+"""Copies selected events of a store into a new file, by applying them to the machine.
+
+The time of each entry in the new file is the `created` of its events. So ids, order, `created` and
+`time` stay the same, while versions and positions are renumbered.
+
+Invariants:
+- An event that its stream hides (deleted, truncated, expired) is not in the copy.
+- The order of events does not change.
+"""
+
+from collections.abc import Iterable
+from contextlib import closing
+from pathlib import Path
+
+from msgspec.structs import astuple, replace
+
+from pyesdb.engine.machine import Tx
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.forking import in_sqlite
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading.read import AllRead, OneConnection
+from pyesdb.engine.store.writing.applier import Applier
+from pyesdb.model import queries as q
+from pyesdb.model.commands import (
+    Command,
+    Entry,
+    SetStreamMetadata,
+    append_events,
+    stream_append,
+    with_digest,
+)
+from pyesdb.model.errors import Internal
+from pyesdb.model.events import Record, RecordedEvent
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.limits import EXPIRES_US
+from pyesdb.model.outcomes import Refused, error_of
+from pyesdb.model.selectors import Selector
+
+_APPEND_EVENTS = 1000
+_APPEND_BYTES = 1 << 20
+_BATCH_ENTRIES = 2000
+_BATCH_BYTES = 4 << 20
+
+
+def copy_selected(
+    source: OneConnection,
+    selector: Selector,
+    until: int | None,
+    target: Path,
+    keys: Keys | None = None,
+) -> None:
+    """Make a file of the visible selected events, up to a position.
+
+    Retention and custom metadata of their streams are copied. Snapshots, subscriptions and tracked
+    positions are not, because they refer to the source's versions and positions.
+    """
+    with closing(_Builder(target, keys)) as builder:
+        read = AllRead(source, q.ReadAll(select=selector, until=until, system=True))
+        first_versions: dict[str, int] = {}
+        page = read.open()
+        while page:
+            new_streams = list({event.stream for event in page} - first_versions.keys())
+            first_versions.update(source.reader.find("first_visible", new_streams))  # type: ignore[arg-type]
+            builder.add([event for event in page if event.version >= first_versions[event.stream]])
+            page = read.next_page()
+        builder.describe(source.reader)
+        builder.commit()
+    _forget_commands(target, keys)
+
+
+def _forget_commands(path: Path, keys: Keys | None) -> None:
+    """Delete the records of the commands that built the copy. No caller knows their ids."""
+    with (
+        typed_errors(path),
+        closing(files.open_writer(path, durability="os", keys=keys)) as connection,
+    ):
+        tx = Tx(connection)
+        tx.index_recent()
+        tx.run("forget_commands")
+
+
+class _Builder:
+    """Builds the new file: groups events into appends, entries and transactions."""
+
+    def __init__(self, path: Path, keys: Keys | None) -> None:
+        self._applier = Applier(path, "os", keys=keys)
+        with in_sqlite():
+            self._seq: int = self._applier.begin()[0]
+            self._applier.rollback()
+        self._time: int = 0
+        self._entries: list[Entry] = []
+        self._size = 0
+        self._pending_records: list[Record] = []
+        self._pending_bytes = 0
+        self._stream: str = ""
+        self._last_versions: dict[str, int] = {}
+
+    def add(self, events: Iterable[RecordedEvent]) -> None:
+        """Add the next events, in order."""
+        for event in events:
+            created = event._created  # pyright: ignore[reportPrivateUsage]
+            full = (
+                len(self._pending_records) >= _APPEND_EVENTS or self._pending_bytes >= _APPEND_BYTES
+            )
+            if event.stream != self._stream or created != self._time or full:
+                self._end_append()
+                self._stream, self._time = event.stream, created
+            self._pending_records.append(_to_record(event))
+            self._pending_bytes += len(event.data)
+
+    def _end_append(self) -> None:
+        if not self._pending_records:
+            return
+        last = self._last_versions.get(self._stream, -1)
+        self._last_versions[self._stream] = last + len(self._pending_records)
+        part = stream_append(self._stream, last, self._pending_records)
+        self._propose(append_events(uuid7_bytes(), [part]), part.size)
+        self._pending_records, self._pending_bytes = [], 0
+
+    def _propose(self, command: Command, size: int) -> None:
+        self._seq += 1
+        stamped = replace(command, expires=self._time + EXPIRES_US)
+        self._entries.append(Entry(self._seq, self._time, [stamped]))
+        self._size += size
+        if len(self._entries) >= _BATCH_ENTRIES or self._size >= _BATCH_BYTES:
+            self._deliver()
+
+    def _deliver(self) -> None:
+        outcomes = self._applier.deliver_together(self._entries) if self._entries else []
+        self._entries, self._size = [], 0
+        for outcome in outcomes:
+            if isinstance(outcome, Refused):
+                raise Internal(f"an event could not be copied: {error_of(outcome)}")
+
+    def describe(self, reader: Reader) -> None:
+        """Copy the retention and the custom metadata of the streams."""
+        self._end_append()
+        for name, max_age, max_count, custom in reader.all("described_streams"):
+            if name in self._last_versions:
+                changes = {"max_age": max_age, "max_count": max_count, "custom": custom}
+                self._propose(with_digest(SetStreamMetadata, uuid7_bytes(), name, changes), 200)
+
+    def commit(self) -> None:
+        """Commit everything added so far."""
+        self._end_append()
+        self._deliver()
+
+    def close(self) -> None:
+        """Close the file."""
+        self._applier.close()
+
+
+def _to_record(event: RecordedEvent) -> Record:
+    _, _, _, _, kind, data, content_type, id_, _, time, metadata, _ = astuple(event)
+    return kind, id_, time, content_type, data, metadata, event.tags

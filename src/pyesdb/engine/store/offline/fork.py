@@ -1,0 +1,158 @@
+"""Forks a store's history: removes a staging file's events after a position, in one transaction.
+
+The events up to the position keep their versions, positions, ids and digests. Data without a
+history of its own (deleted and truncated streams, their metadata, subscriptions) keeps its present
+state, if it existed at the position. Tracked positions are removed: they refer to removed events,
+and an importer that relied on them would skip events.
+
+Invariants:
+- No event after the position is left, and none up to it is lost.
+- If only a part of an append is left, it gets a digest of its own.
+- No removed content stays in free pages.
+"""
+
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+from pyesdb.engine.machine import Tx
+from pyesdb.engine.machine.append import stored_digest
+from pyesdb.engine.machine.state import DELETED, REVISIONS_SINCE, State, decode_state, encode_state
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.backup import compact
+from pyesdb.engine.sqlite.cipher import Keys, read_check
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.store.checking.events import array_bytes
+from pyesdb.model.commands import KEYS_SINCE, encoded_bytes, events_digest
+from pyesdb.model.encoding import decode_json
+from pyesdb.model.events import Record
+from pyesdb.model.outcomes import Appended, decode_outcome
+
+_PAGE = 1000
+_EVENTS = 64
+"""Events in memory at the same time. Each may have a megabyte."""
+Row = tuple[Any, ...]
+
+
+def cut(path: Path, position: int, keys: Keys | None = None) -> None:
+    """Remove all events of a staging file after `position`."""
+    with (
+        typed_errors(path),
+        closing(files.open_writer(path, durability="os", keys=keys)) as connection,
+    ):
+        connection.execute("BEGIN IMMEDIATE")
+        tx = Tx(connection)
+        if tx.state.position <= position:
+            connection.execute("ROLLBACK")
+            return
+        _cut(tx, position)
+        connection.execute("COMMIT")
+        compact(connection, path, encrypted=read_check(path) is not None)
+
+
+def _cut(tx: Tx, position: int) -> None:
+    tx.index_recent()
+    split_events = _events_of_split_append(tx, position)
+    size = _tail_bytes(tx, split_events, position)
+    split = tx.all("cut_pruned", position)
+    for name in ("cut_events", "cut_event_tags", "cut_event_payloads", "cut_prunings"):
+        tx.run(name, position)
+    if tx.meta["machine"] >= KEYS_SINCE:
+        tx.run("cut_event_keys", position)
+    new_digest = _digest(split_events) if split_events else None
+    if new_digest is not None:
+        tx.run("cut_digest", new_digest, position)
+        size -= array_bytes(len(split_events))
+    for end, stream, first, last, digest in split:  # the append that the cut divides, if any
+        last -= end - position
+        tx.run("set_pruned", position, stream, first, last, new_digest or digest, new_digest)
+        size += array_bytes(len(split_events)) if split_events else 0
+        size -= array_bytes(last - first + 1)
+    removed = _cut_streams(tx)
+    for name in ("cut_types", "cut_tags", "cut_tracking"):
+        tx.run(name)
+    tx.run("cut_cursors", position)
+    tx.run("cut_deliveries", position)
+    tx.run("cut_overdue")
+    _set_state(tx, position, size, removed)
+
+
+def _events_of_split_append(tx: Tx, position: int) -> list[Row]:
+    """The events up to `position` of an append that continues after it; else none."""
+    rows = tx.all("cut_event_at", position)
+    if not rows or rows[0][2] is not None:
+        return []
+    stream, version = rows[0][:2]
+    previous_end = tx.all("cut_whole_before", stream, version)[0][0]
+    return tx.all("cut_open_append", stream, -1 if previous_end is None else previous_end, version)
+
+
+def _tail_bytes(tx: Tx, split_events: list[Row], after: int) -> int:
+    """Count the bytes of the appends that end after a position, excluding `split_events`.
+
+    An append counts its events and the header of their array. A scavenge subtracts only the events.
+    """
+    original_counts: dict[int, int] = dict(tx.all("cut_partial_sizes", after))  # pyright: ignore[reportAssignmentType, reportArgumentType]
+    size = sum(array_bytes(length) * count for length, count in tx.all("cut_gone_sizes", after))
+    length = len(split_events)
+    while rows := tx.all("cut_tail", after, _EVENTS):
+        for row in rows:
+            length += 1
+            size += encoded_bytes(_to_record(row))
+            if row[8] is not None:
+                size += array_bytes(original_counts.get(row[0], length))
+                length = 0
+        after = rows[-1][0]
+    return size
+
+
+def _to_record(row: Row) -> Record:
+    tags = tuple(decode_json(row[7], "tags")) if row[7] else ()
+    return row[1], row[2], row[3], row[4], row[5], row[6], tags
+
+
+def _digest(append: list[Row]) -> bytes:
+    """The digest of the part of an append that is left."""
+    position, (created, stream, version) = append[0][0], append[0][9:]
+    content = events_digest([_to_record(row) for row in append])
+    return stored_digest(content, stream, version, position, created, len(append))
+
+
+def _cut_streams(tx: Tx) -> int:
+    """Remove the streams that began after the cut, and return their number. Shorten the others."""
+    after = removed = 0
+    states = [decode_state(row[0]).streams for row in tx.all("cut_state")]
+    existing = max([tx.all("cut_last_stream")[0][0], *states])
+    while rows := tx.all("cut_streams", after, _PAGE):
+        for id_, name, state, first, swept, max_age, max_count, touched, last in rows:
+            if id_ > existing:
+                tx.run("cut_stream", id_)
+                removed += 1
+            elif last < 0:  # at the cut, it had only metadata or a tombstone
+                tx.run("set_stream", touched, state or DELETED, 0, 0, max_age, max_count, id_)
+            elif first > last + 1:
+                first, swept = last + 1, min(swept, last + 1)
+                tx.run("set_stream", touched, state, first, swept, max_age, max_count, id_)
+            tx.run("cut_snapshots", name, last)
+        after = rows[-1][0]
+    if tx.meta["machine"] >= REVISIONS_SINCE:
+        tx.run("cut_revisions", existing)
+    return removed
+
+
+def _set_state(tx: Tx, position: int, size: int, removed: int) -> None:
+    """Reset the state to the last complete entry, with counters for the remaining data."""
+    rows = tx.all("cut_state")
+    state = decode_state(rows[0][0]) if rows else State()
+    state.clock = max(state.clock, tx.all("cut_last_created")[0][0])
+    state.position = position
+    state.events = tx.all("cut_count")[0][0]
+    state.bytes = max(0, tx.state.bytes - size)
+    state.streams = tx.state.streams - removed
+    tx.run("set_state", encode_state(state), position)
+    tx.run("cut_marks", state.seq)
+    tx.run("cut_records", state.clock)
+    for id_, digest, outcome in tx.all("cut_doubtful_records", state.clock):
+        decoded = decode_outcome(outcome)
+        if isinstance(decoded, Appended) and any(r[3] > position for r in decoded.results):
+            tx.run("drop_record", id_, digest)

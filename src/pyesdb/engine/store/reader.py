@@ -1,0 +1,134 @@
+"""One read connection, and a cache of the names of streams and types."""
+
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, TypeVar
+
+from pyesdb.engine.machine.erased import MARK, erased_name
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.errors import FAILURES, ClosedError
+from pyesdb.engine.sqlite.statements import ROWS, rows, texts
+from pyesdb.engine.store.cache_sizes import LARGE
+
+T = TypeVar("T")
+NAMES_MAX = 200_000
+"""The maximum number of cached stream names."""
+
+
+class Reader:
+    """One read connection."""
+
+    def __init__(
+        self,
+        path: Path,
+        *,
+        read_only: bool,
+        keys: Keys | None = None,
+        held: bool = False,
+        connection: files.Connection | None = None,
+    ) -> None:
+        """`held`: its users are always `in_sqlite`. `connection`: use one that is already open."""
+        # checked before opening, because another process may open the file meanwhile
+        self.immutable = read_only and files.never_written(path)
+        """Whether SQLite treats the file as immutable. Then this connection never sees a change."""
+        self.read_only = read_only
+        self.connection = connection or files.open_reader(path, read_only=read_only, keys=keys)
+        if held:
+            self.connection.held(adapting=True)
+        self.execute = self.connection.cursor().execute
+        self._texts = texts()
+        self.sizes = LARGE
+        self.inode: tuple[int, int] | None = None
+        """Device and inode of the file, if the file can be replaced."""
+        self.reusable = not self.immutable and (read_only or not self.connection.readonly("main"))
+        """Whether the connection may be kept open.
+
+        A connection to a file that can only be read keeps the index of the write-ahead log
+        read-only for all connections of this process, the writer's too, until it is closed."""
+
+    def torn(self, path: Path) -> bool:
+        """Whether another process may have written meanwhile, so that a read was torn."""
+        return self.immutable and not files.never_written(path)
+
+    def at_once(self, question: Callable[["Reader"], T], value_bytes: int) -> T:
+        """Run a query without blocking. It fails on a lock, or on a value above `value_bytes`."""
+        previous_limit = self.connection.impatient(value_bytes)
+        try:
+            return question(self)
+        finally:
+            self.connection.patient(previous_limit)
+
+    def all(self, name: str, *args: Any) -> list[tuple[Any, ...]]:
+        """All rows of a named statement with these parameters."""
+        return self.execute(self._texts[name], args).fetchall()
+
+    def close(self) -> None:
+        """Close the connection."""
+        self.connection.close()
+
+    def find(self, name: str, keys: Sequence[Any]) -> list[tuple[Any, ...]]:
+        """All rows of a named statement that ends in `IN (?)`, for any number of keys."""
+        result: list[tuple[Any, ...]] = []
+        for start in range(0, len(keys), ROWS):
+            chunk = keys[start : start + ROWS]
+            result += self.execute(rows(name, len(chunk)), chunk).fetchall()
+        return result
+
+    def erased(self, name: str, stream: str) -> list[tuple[Any, ...]]:
+        """Run a named statement for a stream whose name was erased. Its id and its end remain."""
+        placeholder = erased_name(stream, dict(self.all("meta")))
+        return [] if placeholder is None else self.all(name, placeholder)
+
+    def stream_name(self, id_: int) -> str:
+        """A stream's name for a message, or its number when the name cannot be read."""
+        try:
+            return repr(self.find("stream_names", [id_])[0][1])
+        except (*FAILURES, IndexError):
+            return str(id_)
+
+    @contextmanager
+    def transaction(self) -> Generator[None]:
+        """A read transaction, for several statements that must see the same state.
+
+        Keep it short: while it is open, the write-ahead log cannot be reset.
+        """
+        self.execute("BEGIN").fetchall()
+        try:
+            yield
+        finally:
+            with suppress(ClosedError):  # closed because a signal handler raised in here
+                if self.connection.in_transaction:
+                    self.execute("ROLLBACK").fetchall()
+
+
+class NameCache:
+    """Names of streams and types by id. An id never gets another name."""
+
+    def __init__(self) -> None:
+        self.streams: dict[int, str] = {}
+        self.types: dict[int, str] = {}
+        self.type_counts: dict[int, tuple[int, int, int]] = {}
+        """By type: the events that were scavenged, a position, and the type's events up to it."""
+
+    @property
+    def count(self) -> int:
+        """The number of cached names."""
+        return len(self.streams) + len(self.types)
+
+    def load(self, reader: Reader, stream_ids: set[int], type_ids: set[int]) -> None:
+        """Load the names of these streams and types only, because a store may have very many.
+
+        The placeholder of an erased name is not cached, because an append restores the name.
+        """
+        if len(self.streams) > NAMES_MAX:
+            self.streams = {}
+        missing = [id_ for id_ in stream_ids if id_ not in self.streams]
+        self.streams.update(_without_erased(reader.find("stream_names", missing)))
+        missing = [id_ for id_ in type_ids if id_ not in self.types]
+        self.types.update(_without_erased(reader.find("types_at", missing)))
+
+
+def _without_erased(name_rows: list[tuple[Any, ...]]) -> dict[int, str]:
+    return {id_: name for id_, name in name_rows if not name.startswith(MARK)}

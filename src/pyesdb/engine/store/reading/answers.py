@@ -1,0 +1,312 @@
+"""Answers to queries about a store, each read on one connection."""
+
+from collections.abc import Callable
+from datetime import datetime
+from typing import Any
+
+from msgspec.structs import asdict
+
+from pyesdb.engine.log.clock import LogClock
+from pyesdb.engine.machine.control import SEALING
+from pyesdb.engine.machine.erased import MARK
+from pyesdb.engine.machine.state import ACTIVE, REVISIONS_SINCE
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading.browsing import causes, deliveries, lists, previews, texts
+from pyesdb.engine.store.reading.plan import TOP
+from pyesdb.engine.store.reading.poll import events_at, poll
+from pyesdb.engine.store.reading.progress import applied, head, state
+from pyesdb.engine.store.reading.read import (
+    Source,
+    build,
+    examined,
+    first_page,
+    next_page,
+    position_at,
+)
+from pyesdb.engine.store.reading.subscriptions import (
+    subscription,
+    subscription_row,
+    subscriptions,
+    to_consume,
+)
+from pyesdb.model import browsing as b
+from pyesdb.model import queries as q
+from pyesdb.model.durations import to_datetime, to_us
+from pyesdb.model.encoding import decode_json, unless_equal
+from pyesdb.model.errors import (
+    NewerFormat,
+    SnapshotNotFound,
+    StreamNotFound,
+)
+from pyesdb.model.limits import POSITION_MAX
+from pyesdb.model.outcomes import Appended, Refused, decode_outcome
+from pyesdb.model.results import Snapshot, StoreStats, StreamInfo, snapshot_of
+from pyesdb.model.states import StreamVersion
+from pyesdb.model.subscriptions import (
+    ParkedEvent,
+)
+from pyesdb.model.versions import version_of
+from pyesdb.runtime.telemetry.log import logger
+
+
+def answer(store: Source, clock: LogClock, query: q.Query[Any], reader: Reader) -> Any:
+    """The answer to a query, of the type that the query's class names.
+
+    `clock` is the clock of the store's log.
+    """
+    handler = _ANSWERS.get(query.__class__)
+    if handler is None:
+        raise NewerFormat(f"this pyesdb does not know the query {query!r:.80}: upgrade pyesdb")
+    return handler(reader, store, clock, query)
+
+
+def sealing(reader: Reader) -> int:
+    """The revision with which the store was last sealed or unsealed, as far as its own log says."""
+    return dict(reader.all("meta")).get(SEALING, 0)
+
+
+def machine(reader: Reader) -> int:
+    """The machine version that the store follows."""
+    return dict(reader.all("meta"))["machine"]
+
+
+def version(reader: Reader, stream: str) -> StreamVersion:
+    """A stream's last version; NO_STREAM if it is missing, deleted or tombstoned."""
+    rows = reader.all("stream_at", stream)
+    if not rows or rows[0][1] != ACTIVE:
+        return version_of(-1)
+    return rows[0][3] - 1 if rows[0][4] is None else rows[0][4]
+
+
+def position_until(reader: Reader, as_of: int | datetime | None) -> int | None:
+    """The last position at `as_of`, which is a position itself or a moment of `created`."""
+    if isinstance(as_of, datetime):
+        return position_at(reader, to_us(as_of, "as_of"))
+    return as_of
+
+
+def streams(
+    reader: Reader, prefix: str, after: str, limit: int, *, system: bool
+) -> tuple[list[str], str]:
+    """The next names in order of code points, and the name to continue after ("" at the end)."""
+    rows = [row[0] for row in reader.all("streams_listed", after, prefix, prefix + TOP, limit)]
+    next_after = rows[-1] if len(rows) == limit else ""
+    names = [name for name in rows if system or name[0] != "$" or name == "$events"]
+    return names, next_after
+
+
+def stream_info(reader: Reader, stream: str) -> StreamInfo:
+    """The facts about a stream, deleted or not; raises StreamNotFound."""
+    with reader.transaction():
+        rows = reader.all("stream_info", stream) or reader.erased("stream_info", stream)
+        if not rows:
+            raise StreamNotFound(f"there is no stream {stream!r}: check the name")
+        revision = _revision(reader, rows[0])
+    custom = rows[0][8]
+    decoded: dict[str, Any] = decode_json(custom, "custom") if custom else {}
+    fields = asdict(lists.stream_row(stream, rows[0]))
+    stored = unless_equal(custom, decoded)
+    return StreamInfo(**fields, custom=decoded, _custom=stored, revision=revision)
+
+
+def _revision(reader: Reader, row: tuple[Any, ...]) -> int:
+    """Return the revision of a stream's metadata, for a row of `stream_info`.
+
+    In an older store, it is the revision that `first_revisions` will record. A directory is
+    upgraded by its next write, which may be the call that expects this revision.
+    """
+    if machine(reader) < REVISIONS_SINCE:
+        return int(row[1] != ACTIVE or row[6:9] != (None, None, None))
+    rows = reader.all("stream_revision", row[0])
+    return rows[0][0] if rows else 0
+
+
+def visible_from(reader: Reader, stream: str) -> int:
+    """The first visible version of a stream. It never decreases."""
+    rows = reader.all("visible_from", stream)
+    return rows[0][0] if rows else 0
+
+
+def last_touched(reader: Reader) -> int:
+    """When the row of any stream was last written (us); 0 if there are no streams."""
+    return reader.all("last_touched")[0][0]
+
+
+def outcome(reader: Reader, command_id: bytes) -> q.Recorded:
+    """The recorded outcome of a command id, and the names of the streams it appended to."""
+    last = applied(reader)
+    outcomes = [decode_outcome(row[0]) for row in reader.all("outcome", command_id)]
+    best = next(
+        (o for o in outcomes if not isinstance(o, Refused)), outcomes[0] if outcomes else None
+    )
+    if not isinstance(best, Appended):
+        return q.Recorded(best, [], last)
+    names: dict[Any, str] = dict(reader.find("stream_names", [r[0] for r in best.results]))  # type: ignore[arg-type]
+    result_names = (names.get(result[0], "") for result in best.results)
+    return q.Recorded(best, ["" if name.startswith(MARK) else name for name in result_names], last)
+
+
+def tracked(reader: Reader, source: str) -> int | None:
+    """The recorded position of a source; None if there is none."""
+    rows = reader.all("tracked", source)
+    return rows[0][0] if rows else None
+
+
+def _to_snapshot(row: tuple[Any, ...]) -> Snapshot:
+    source, stream, version_, data, metadata, created = row
+    return snapshot_of(source, stream, version_, data, metadata, to_datetime(created))
+
+
+def snapshots(reader: Reader, source: str | None, stream: str | None) -> list[Snapshot]:
+    """All snapshots, by stream, source and version."""
+    return [_to_snapshot(row) for row in reader.all("all_snapshots", stream, source)]
+
+
+def snapshot_at(reader: Reader, source: str, stream: str, version_: int | None) -> Snapshot:
+    """The snapshot at a version, or the newest; raises SnapshotNotFound."""
+    if version_ is None:
+        newest = newest_snapshot(reader, source, stream, None)
+        if newest is not None:
+            return newest
+    elif rows := reader.all("snapshot_at", stream, source, version_):
+        return _to_snapshot(rows[0])
+    at = "" if version_ is None else f" at version {version_}"
+    raise SnapshotNotFound(f"there is no snapshot of {stream!r} by {source!r}{at}")
+
+
+def snapshot_to_load(
+    reader: Reader, source: str, stream: str, to_version: int | None
+) -> Snapshot | None:
+    """See `SnapshotToLoad`."""
+    snapshot = newest_snapshot(reader, source, stream, to_version)
+    if snapshot is None or snapshot.version == to_version:
+        return snapshot
+    first = visible_from(reader, stream)
+    if first <= snapshot.version + 1:
+        return snapshot
+    logger.warning(
+        "snapshot of %r by %r at version %d is not used: the events from there to version %d are "
+        "hidden",
+        stream,
+        source,
+        snapshot.version,
+        first - 1,
+    )
+    return None
+
+
+def newest_snapshot(reader: Reader, source: str, stream: str, most: int | None) -> Snapshot | None:
+    """The newest snapshot up to a version (None: of any version)."""
+    limit = POSITION_MAX if most is None else most
+    rows = reader.all("newest_snapshot", stream, source, limit)
+    return _to_snapshot(rows[0]) if rows else None
+
+
+def stats(reader: Reader) -> StoreStats:
+    """Return a store's statistics from the machine's counters, without scanning its events.
+
+    Snapshots and subscriptions are counted in their own indexes, which do not grow with events.
+    """
+    with reader.transaction():
+        counters = state(reader)
+        snapshots_, subscriptions_ = reader.all("row_counts")[0]
+    return StoreStats(
+        events=counters.events,
+        streams=counters.streams,
+        bytes=counters.bytes,
+        position=counters.position,
+        snapshots=snapshots_,
+        subscriptions=subscriptions_,
+    )
+
+
+def hidden_events(reader: Reader) -> int:
+    """How many events a scavenge could reclaim."""
+    return reader.all("hidden_events")[0][0]
+
+
+def has_expired(reader: Reader, now: int, max_age: float | None) -> bool:
+    """Whether a visible event is too old at `now` (us). `max_age` is the store's setting."""
+    return bool(reader.all("has_expired", now, max_age and round(max_age * 1e6))[0][0])
+
+
+def has_retention(reader: Reader) -> bool:
+    """Whether a stream has a max_age."""
+    return bool(reader.all("has_retention")[0][0])
+
+
+def parked_events(
+    reader: Reader, store: Source, name: str, after: int, limit: int
+) -> list[ParkedEvent]:
+    """The next parked events, by position; raises SubscriptionNotFound."""
+    number = subscription_row(reader, name)[0]
+    rows = reader.all("parked_events", number, after, limit)
+    events = build(reader, store, [row[3:] for row in rows])
+    return [
+        ParkedEvent(event, attempts, reason, to_datetime(due))
+        for (attempts, reason, due, *_), event in zip(rows, events, strict=True)
+    ]
+
+
+_Answer = Callable[[Reader, Source, LogClock, Any], Any]
+
+
+def _browsing(function: Callable[[Reader, Any], Any]) -> _Answer:
+    return lambda reader, _, __, query: function(reader, query)
+
+
+_ANSWERS: dict[type, _Answer] = {
+    q.LastVersion: lambda reader, _, __, query: version(reader, query.stream),
+    q.Head: lambda reader, _, __, ___: head(reader),
+    q.Progress: lambda reader, _, __, ___: q.Reached(applied(reader), head(reader)),
+    q.ReadStream: lambda reader, store, _, query: first_page(reader, store, query),
+    q.ReadAll: lambda reader, store, _, query: first_page(reader, store, query),
+    q.ContinueRead: lambda reader, store, _, query: next_page(reader, store, query),
+    q.Examine: lambda reader, store, _, query: examined(reader, store, query),
+    q.EventsAt: lambda reader, store, _, query: events_at(
+        reader, store, query.positions, hidden=query.hidden is not False
+    ),
+    q.StreamDetails: lambda reader, _, __, query: stream_info(reader, query.stream),
+    q.StreamNames: lambda reader, _, __, query: streams(
+        reader, query.prefix, query.after, query.limit, system=query.system
+    ),
+    q.TrackedPosition: lambda reader, _, __, query: tracked(reader, query.source),
+    q.CommandOutcome: lambda reader, _, __, query: outcome(reader, query.command_id),
+    q.SnapshotToLoad: lambda reader, _, __, query: snapshot_to_load(
+        reader, query.source, query.stream, query.to_version
+    ),
+    q.SnapshotAt: lambda reader, _, __, query: snapshot_at(
+        reader, query.source, query.stream, query.version
+    ),
+    q.Snapshots: lambda reader, _, __, query: snapshots(reader, query.source, query.stream),
+    q.Statistics: lambda reader, _, __, ___: stats(reader),
+    q.LastChange: lambda reader, _, __, ___: last_touched(reader),
+    q.SubscriptionNamed: lambda reader, _, __, query: subscription(reader, query.name),
+    q.SubscriptionToConsume: lambda reader, _, __, query: to_consume(reader, query.name),
+    q.Subscriptions: lambda reader, _, __, ___: subscriptions(reader),
+    q.ParkedEvents: lambda reader, store, _, query: parked_events(
+        reader, store, query.name, query.after, query.limit
+    ),
+    q.Poll: poll,
+    b.Previews: _browsing(previews.previews),
+    b.TextSearch: _browsing(texts.text_search),
+    b.PositionOfId: _browsing(texts.position_of_id),
+    b.PositionsAt: _browsing(previews.positions_at),
+    b.Related: _browsing(causes.related),
+    b.EventTypes: lambda reader, store, _, query: lists.event_types(reader, store.names, query),
+    b.StreamRows: _browsing(lists.stream_rows),
+    b.StreamSearch: lambda reader, _, __, query: lists.stream_rows(
+        reader, query.within, query.text
+    ),
+    b.SnapshotRows: _browsing(lists.snapshot_rows),
+    b.SubscriptionStates: _browsing(deliveries.subscription_states),
+    b.DeliveriesOf: _browsing(deliveries.deliveries_of),
+    b.ParkedGroups: _browsing(deliveries.parked_groups),
+    b.ParkedPositions: _browsing(deliveries.parked_positions),
+    b.ParkedPreviews: _browsing(deliveries.parked_previews),
+}
+"""The handler of each query. A `match` would be slower, because it calls the metaclass of structs
+for each case."""
+
+BRIEF = frozenset(kind for kind in _ANSWERS if kind.__module__ == q.__name__) - {q.Snapshots}
+"""The queries that read one page at most. Browsing continues until its deadline instead."""

@@ -1,0 +1,66 @@
+"""The bounds that all browsing queries share: their time, and the rows of a page."""
+
+from collections.abc import Callable, Generator
+from contextlib import closing
+from time import monotonic
+from typing import Any
+
+from pyesdb.engine.sqlite.statements import statement
+from pyesdb.engine.store.reader import Reader
+from pyesdb.model.browsing import ROWS_MAX
+from pyesdb.model.checks import check_int
+
+Row = tuple[Any, ...]
+
+SEARCH_S = 0.15
+"""A query begins no new step after this time, so it ends within about 200 ms."""
+_STEP = 64
+"""How many rows of a scan are fetched between two checks of the clock."""
+
+
+class Deadline:
+    """The time of one query. A query checks it after each step, so it always makes progress."""
+
+    def __init__(self, seconds: float | None = None) -> None:
+        self._end = monotonic() + (SEARCH_S if seconds is None else seconds)
+
+    @property
+    def passed(self) -> bool:
+        """Whether the query must stop."""
+        return monotonic() >= self._end
+
+
+def check_limit(limit: int) -> int:
+    """Check the size of a page. Raises RequestError."""
+    return check_int(limit, "limit", least=1, most=ROWS_MAX)
+
+
+def scan(reader: Reader, name: str, *args: Any) -> closing[Generator[Row]]:
+    """Return the rows of a named statement one by one, in a block that may be left early."""
+
+    def rows() -> Generator[Row]:
+        with closing(reader.connection.cursor()) as cursor:
+            yield from cursor.execute(statement(name), args)
+
+    return closing(rows())
+
+
+def page_of(
+    rows: closing[Generator[Row]], keep: Callable[[Row], bool], limit: int
+) -> tuple[list[Row], Row | None]:
+    """Return up to `limit` rows that `keep` accepts, and the row after which to continue.
+
+    That row is None at the end. The page is shorter if time runs out.
+    """
+    page: list[Row] = []
+    deadline = Deadline()
+    check_limit(limit)
+    with rows as scanned:
+        for count, row in enumerate(scanned, 1):
+            if keep(row):
+                if len(page) == limit:
+                    return page, page[-1]
+                page.append(row)
+            if count % _STEP == 0 and deadline.passed:
+                return page, row
+    return page, None

@@ -1,0 +1,167 @@
+"""The pending work of subscriptions: their lag in time, single deliveries, and parked events."""
+
+from datetime import datetime
+from functools import cache
+from hashlib import blake2b
+
+from pyesdb.engine.machine import deferring
+from pyesdb.engine.machine.subscriptions import PARKED, decode_rules
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading.browsing.bounds import Deadline, Row, check_limit, page_of, scan
+from pyesdb.engine.store.reading.browsing.previews import Previewer, search
+from pyesdb.engine.store.reading.progress import head
+from pyesdb.engine.store.reading.subscriptions import describe, subscription_row
+from pyesdb.model import browsing as b
+from pyesdb.model.checks import check_int
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.subscriptions import SubscriptionInfo
+
+WAITING_S = 0.005
+"""How long the search for a subscription's next event may take."""
+DELIVERIES_MAX = 500
+"""The most deliveries in one answer. Each may have a reason of several kilobytes."""
+_STATES = ("due", "in_flight", "parked", "waiting", "waiting", "deferred")
+"""By the number of the state. An overdue event waits for its stream, like a waiting one."""
+
+
+def subscription_state(reader: Reader, name: str) -> b.SubscriptionState:
+    """Describe a subscription, within the caller's transaction. Raises SubscriptionNotFound."""
+    row = subscription_row(reader, name)
+    info = describe(reader, name, row)
+    reasons = reader.all("last_parked_reason", row.number) if info.parked else []
+    since = _waiting_since(reader, row.number, info)
+    blocked = 0
+    if info.parked and info.settings.get("on_poison") == "park_stream":
+        blocked = reader.all("count_all_blocked", row.number, b.BLOCKED_MAX)[0][0]
+    unsettled = reader.all("first_unsettled", row.number)
+    checkpoint = unsettled[0][0] - 1 if unsettled else info.position
+    reason = reasons[0][0] if reasons else ""
+    return b.SubscriptionState(info, since, reason, row.number, blocked, checkpoint)
+
+
+def _waiting_since(reader: Reader, number: int, info: SubscriptionInfo) -> datetime | None:
+    """Return when the oldest event was recorded that is in flight, due, or not yet claimed.
+
+    A deferred event counts from its due time, which may be in the future, and not from its
+    creation. While consumers handle such events, the oldest claim counts instead.
+    """
+    pending = [position for position in reader.all("first_owed", number)[0] if position is not None]
+    first, times = min(pending, default=None), [info.next_deferred]
+    if info.in_flight and reader.all("delivery_reason", number, first) == [(deferring.REASON,)]:
+        first = None
+        times.append(info.oldest_unacked)
+    if position := first or _next_selected(reader, info):
+        times += [to_datetime(row[0]) for row in reader.all("created_from", position)]
+    return min(filter(None, times), default=None)
+
+
+def _next_selected(reader: Reader, info: SubscriptionInfo) -> int | None:
+    """Return the position of the next selected event, or else where the search ran out of time."""
+    last, deadline = head(reader), Deadline(WAITING_S)
+    if info.position >= last:
+        return None
+    steps = search(reader, info.select, info.position, last + 1, backwards=False, system=False)
+    for position, is_selected in steps:
+        if is_selected or (position < last and deadline.passed):
+            return position
+    return None
+
+
+def subscription_states(reader: Reader, query: b.SubscriptionStates) -> b.SubscriptionPage:
+    """Answer `SubscriptionStates`."""
+    deadline, limit = Deadline(), check_limit(query.limit)
+    states: list[b.SubscriptionState] = []
+    size = 0
+    with reader.transaction():
+        if query.name is not None:
+            return b.SubscriptionPage([subscription_state(reader, query.name)], None)
+        for name, selector_bytes in reader.all("subscriptions_after", query.after, limit + 1):
+            size += selector_bytes
+            if states and (len(states) == limit or size > 1 << 20 or deadline.passed):
+                return b.SubscriptionPage(states, states[-1].info.name)
+            states.append(subscription_state(reader, name))
+            size += len(states[-1].last_reason.encode())
+    return b.SubscriptionPage(states, None)
+
+
+def deliveries_of(reader: Reader, query: b.DeliveriesOf) -> list[b.Delivery]:
+    """Answer `DeliveriesOf`."""
+    check_int(len(query.positions), "the number of positions", most=b.ROWS_MAX)
+    positions = sorted({check_int(position, "position") for position in query.positions})
+    if not positions:
+        return []
+    with reader.transaction():
+        rows = reader.all("deliveries_at", str(positions), positions[0], positions[-1])
+        rows.sort(key=lambda row: (row[2] != PARKED, row[0], row[1]))
+        return [_delivery(reader, row) for row in rows[:DELIVERIES_MAX]]
+
+
+def _delivery(reader: Reader, row: Row) -> b.Delivery:
+    position, name, state, attempts, reason, due, number, stream, settings = row
+    blocked = 0
+    if state == PARKED and decode_rules(settings).parks_streams:
+        blocked = reader.all("count_blocked", number, stream, position, b.BLOCKED_MAX)[0][0]
+    parked = to_datetime(due) if state == PARKED else None
+    return b.Delivery(position, name, _STATES[state], attempts, reason, parked, blocked)  # type: ignore[arg-type]
+
+
+# -- parked events
+
+
+def _group_key(reason: str) -> str:
+    return blake2b(reason.encode(), digest_size=8).hexdigest()
+
+
+def parked_groups(reader: Reader, query: b.ParkedGroups) -> b.ParkedSummary:
+    """Answer `ParkedGroups`."""
+    deadline, limit = Deadline(), min(check_limit(query.limit), DELIVERIES_MAX)
+    groups: dict[str, list[int]] = {}
+    exact = True
+    with reader.transaction():
+        number = subscription_row(reader, query.name).number
+        with scan(reader, "parked_after", number, 0) as rows:
+            for position, _, reason, parked in rows:
+                if groups and deadline.passed:
+                    exact = False
+                    break
+                count, first, _, newest = groups.get(reason) or (0, position, 0, 0)
+                groups[reason] = [count + 1, first, position, max(newest, parked)]
+    ordered = sorted(groups.items(), key=lambda group: -group[1][0])
+    largest = [
+        b.ParkedGroup(_group_key(reason), reason, count, first, last, to_datetime(parked))
+        for reason, (count, first, last, parked) in ordered[:limit]
+    ]
+    return b.ParkedSummary(largest, sum(group[0] for _, group in ordered[limit:]), exact)
+
+
+def _parked_page(
+    reader: Reader, query: b.ParkedPositions | b.ParkedPreviews
+) -> tuple[list[Row], int | None]:
+    """Return a page of the parked deliveries in a group, and the position to continue after."""
+    key, number = cache(_group_key), subscription_row(reader, query.name).number
+    scanned = scan(reader, "parked_after", number, check_int(query.after, "after"))
+    rows, last = page_of(
+        scanned, lambda row: query.group is None or key(row[2]) == query.group, query.limit
+    )
+    return rows, last[0] if last else None
+
+
+def parked_positions(reader: Reader, query: b.ParkedPositions) -> b.PositionPage:
+    """Answer `ParkedPositions`."""
+    with reader.transaction():
+        rows, next_after = _parked_page(reader, query)
+    return b.PositionPage([row[0] for row in rows], next_after)
+
+
+def parked_previews(reader: Reader, query: b.ParkedPreviews) -> b.ParkedPage:
+    """Answer `ParkedPreviews`."""
+    deadline, page = Deadline(), Previewer(query.data_bytes)
+    previews: list[b.ParkedPreview] = []
+    with reader.transaction():
+        rows, next_after = _parked_page(reader, query)
+        for position, attempts, reason, parked in rows:
+            if previews and (page.is_full or deadline.passed):
+                return b.ParkedPage(previews, previews[-1].event.position)
+            if event := page.add(reader, position, len(reason.encode())):
+                previews.append(b.ParkedPreview(event, attempts, reason, to_datetime(parked)))
+    return b.ParkedPage(previews, next_after)

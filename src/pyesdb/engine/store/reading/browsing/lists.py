@@ -1,0 +1,89 @@
+"""Pages of a store's event types, streams and snapshots."""
+
+from datetime import timedelta
+
+from pyesdb.engine.machine.state import ACTIVE
+from pyesdb.engine.store.reader import NameCache, Reader
+from pyesdb.engine.store.reading.browsing.bounds import Deadline, Row, check_limit, page_of, scan
+from pyesdb.engine.store.reading.plan import TOP
+from pyesdb.engine.store.reading.progress import state
+from pyesdb.model import browsing as b
+from pyesdb.model.checks import check_int
+from pyesdb.model.durations import to_datetime
+
+COUNT_SPAN = 250_000
+"""How many positions one statement counts."""
+_FIRST_NAME = " "
+"""The placeholders of erased names sort before this, and no real name does."""
+_STATES = ("active", "deleted", "tombstoned")
+
+
+def _start(after: str, prefix: str = "") -> str:
+    """Return the least name that follows `after` and may have the prefix."""
+    return max(after + "\0", prefix, _FIRST_NAME)
+
+
+def event_types(reader: Reader, names: NameCache, query: b.EventTypes) -> b.TypePage:
+    """Answer `EventTypes`. Counts only the events that an earlier query has not counted."""
+    deadline, limit = Deadline(), check_limit(query.limit)
+    counts: list[b.TypeCount] = []
+    timed_out, exact = False, True
+    with reader.transaction():
+        current = state(reader)
+        # a scavenge changes this, and an append does not
+        removed = current.position - current.events
+        rows = reader.all("types_from", _start(query.after), limit + 1)
+        for number, name in rows[:limit]:
+            cached = names.type_counts.get(number)
+            is_valid = cached is not None and cached[0] == removed and cached[1] <= current.position
+            _, reached, count = cached if cached and is_valid else (removed, 0, 0)
+            while reached < current.position and not timed_out:
+                end = min(current.position, reached + COUNT_SPAN)
+                count += reader.all("count_of_type", number, reached, end)[0][0]
+                reached, timed_out = end, deadline.passed
+            names.type_counts[number] = removed, reached, count
+            exact = exact and reached == current.position
+            counts.append(b.TypeCount(name, number, count))
+    return b.TypePage(counts, counts[-1].type if len(rows) > limit else None, exact)
+
+
+def stream_row(stream: str, row: Row) -> b.StreamRow:
+    """Convert a row of the statement `stream_info` or `streams_from`."""
+    _, state_, first, swept, created, touched, age, count, _, last, updated = row
+    last = swept - 1 if last is None else last
+    return b.StreamRow(
+        stream=stream,
+        version=last,
+        first_version=first,
+        state=_STATES[state_],  # type: ignore[arg-type]
+        count=last - first + 1,
+        created=to_datetime(created),
+        updated=to_datetime(max(touched, updated or 0)),
+        max_age=None if age is None else timedelta(microseconds=age),
+        max_count=count,
+    )
+
+
+def stream_rows(reader: Reader, query: b.StreamRows, text: str = "") -> b.StreamPage:
+    """Answer `StreamRows`, with only the names that contain `text` in any letter case."""
+    text = text.casefold()
+
+    def keep(row: Row) -> bool:
+        if text not in row[0].casefold():
+            return False
+        is_system = row[0][0] == "$" and row[0] != "$events"
+        return (query.deleted or row[1] == ACTIVE) and (query.system or not is_system)
+
+    names = _start(query.after, query.prefix), query.prefix + TOP
+    rows, last = page_of(scan(reader, "streams_from", *names), keep, query.limit)
+    return b.StreamPage([stream_row(row[0], row) for row in rows], last[0] if last else None)
+
+
+def snapshot_rows(reader: Reader, query: b.SnapshotRows) -> b.SnapshotPage:
+    """Answer `SnapshotRows`."""
+    after = max(query.after or ("", "", -1), (query.stream or "", "", -1))
+    check_int(after[2], "the version of `after`", least=-1)
+    scanned = scan(reader, "snapshots_after", *after, TOP if query.stream is None else query.stream)
+    rows, last = page_of(scanned, lambda row: query.source in (None, row[1]), query.limit)
+    snapshots = [b.SnapshotRow(*row[:3], to_datetime(row[3]), *row[4:]) for row in rows]  # pyright: ignore[reportCallIssue]
+    return b.SnapshotPage(snapshots, (last[0], last[1], last[2]) if last else None)

@@ -1,0 +1,169 @@
+"""Searches for events within a time limit, and reads previews of them."""
+
+from collections.abc import Callable, Generator
+from contextlib import closing
+from uuid import UUID
+
+from pyesdb.engine.machine.state import ACTIVE
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading.browsing.bounds import Deadline, check_limit
+from pyesdb.engine.store.reading.plan import Plan
+from pyesdb.engine.store.reading.progress import head
+from pyesdb.engine.store.reading.read import missing, position_at, selects
+from pyesdb.model import browsing as b
+from pyesdb.model.checks import check_int, check_optional_int
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.encoding import JSON, decode_json
+from pyesdb.model.errors import RequestError
+from pyesdb.model.events import ANSWER_BYTES
+from pyesdb.model.names import check_stream
+from pyesdb.model.selectors import EVERYTHING, Clause, Selector, check_selector
+
+_SPAN = 10_000
+"""How many positions one statement covers if it may have to examine each of them."""
+_FOUND = 256
+"""How many positions one statement returns."""
+_PAGE_BYTES = ANSWER_BYTES // 2
+_OTHER_BYTES = 1200
+"""The most that a preview needs for its names and numbers."""
+
+
+def search(
+    reader: Reader, selector: Selector, low: int, high: int, *, backwards: bool, system: bool
+) -> Generator[tuple[int, bool]]:
+    """Examine the positions between `low` and `high`, both exclusive, in short steps.
+
+    After each step, yields the position that it reached and whether that event is selected. The
+    caller must hold a read transaction, so that the indexes of the plan stay valid.
+    """
+    plan = Plan(reader, selector)
+    has_filters = any(walk.after for walk in plan.walks)
+    hides_system = not system and bool(reader.all("has_system_streams")[0][0])
+    needs_data = any(clause.payload for clause in selector.clauses)
+    while high - low > 1:
+        span = min(_SPAN, high - low - 1) if has_filters else high - low - 1
+        bounds = (high - span - 1, high) if backwards else (low, low + span + 1)
+        positions = plan.positions(reader, *bounds, _FOUND, backwards=backwards)
+        for position in positions:
+            is_selected = True
+            if plan.residual or hides_system:
+                stream, type_, tags, data = reader.all("event_to_match", position, needs_data)[0]
+                is_selected = not (hides_system and stream[0] == "$" and stream != "$events") and (
+                    not plan.residual or selects(selector, stream, type_, _tags(tags), data)
+                )
+            yield position, is_selected
+        reached = (
+            positions[-1] if len(positions) == _FOUND else high - span if backwards else low + span
+        )
+        if not positions or reached != positions[-1]:
+            yield reached, False
+        low, high = (low, reached) if backwards else (reached, high)
+
+
+def previews(
+    reader: Reader, query: b.Previews, accepts: Callable[[int], bool] = lambda _: True
+) -> b.PreviewPage:
+    """Answer `Previews`. `accepts` is a further condition on the event at a position."""
+    deadline, limit, page = Deadline(), check_limit(query.limit), Previewer(query.data_bytes)
+    selector = Selector((EVERYTHING,)) if query.select is None else check_selector(query.select)
+    low, before = check_int(query.after, "after"), check_optional_int(query.before, "before")
+    with reader.transaction():
+        last = head(reader) if query.until_time is None else position_at(reader, query.until_time)
+        high = last + 1 if before is None else min(before, last + 1)
+        if query.stream is not None:
+            selector &= Selector((Clause(streams=(query.stream,)),))
+            low, high = _within_stream(reader, query, check_stream(query.stream), low, high)
+        elif query.first is not None or query.last is not None:
+            raise RequestError("A range of versions needs a stream. Name the stream.")
+        system = query.system or query.stream is not None
+        end = low + 1 if query.backwards else high - 1
+        steps = search(reader, selector, low, high, backwards=query.backwards, system=system)
+        for position, is_selected in steps:
+            if (
+                is_selected
+                and (query.hidden or reader.all("visible_event", position))
+                and accepts(position)
+            ):
+                if len(page.events) == limit or page.is_full:
+                    return b.PreviewPage(page.events, last, page.events[-1].position, False)  # noqa: FBT003
+                page.add(reader, position)
+            if position != end and deadline.passed:
+                return b.PreviewPage(page.events, last, position, len(page.events) < limit)
+    return b.PreviewPage(page.events, last, None, timed_out=False)
+
+
+def _within_stream(
+    reader: Reader, query: b.Previews, stream: str, low: int, high: int
+) -> tuple[int, int]:
+    """Narrow a range of positions to the visible versions that the query asks for."""
+    first, last = check_optional_int(query.first, "first"), check_optional_int(query.last, "last")
+    rows = reader.all("stream_at", stream) or reader.erased("stream_at", stream)
+    if not rows or rows[0][1] != ACTIVE:
+        raise missing(stream, rows[0][1] if rows else None)
+    number, _, visible, _, _, last_position, _ = rows[0]
+    start = reader.all("version_behind", number, max(visible, first or 0))
+    if not start:
+        return 0, 0
+    next_rows = [] if last is None else reader.all("version_behind", number, last + 1)
+    end = next_rows[0][1] if next_rows else last_position + 1
+    return max(low, start[0][1] - 1), min(high, end)
+
+
+class Previewer:
+    """Collects previews, and tracks whether they still fit in one answer."""
+
+    def __init__(self, data_bytes: int) -> None:
+        self._data_bytes = check_int(data_bytes, "data_bytes", most=b.PREVIEW_BYTES_MAX)
+        self._size = 0
+        self.events: list[b.Preview] = []
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the answer must take no more previews."""
+        return self._size > _PAGE_BYTES
+
+    def add(self, reader: Reader, position: int, extra_bytes: int = 0) -> b.Preview | None:
+        """Add and return the preview of an event; None if there is no event at the position."""
+        rows = reader.all("preview", position, self._data_bytes)
+        if not rows:
+            return None
+        stream, version, type_, number, id_, created, time, content_type, *rest = rows[0]
+        data, data_size, metadata, metadata_size, tags = rest
+        data = self._read_prefix(reader, position, "data") if data is None else data
+        metadata = self._read_prefix(reader, position, "metadata") if metadata is None else metadata
+        self._size += len(data) + len(metadata) + len(tags) + _OTHER_BYTES + extra_bytes
+        preview = b.Preview(
+            position=position,
+            stream=stream,
+            version=version,
+            type=type_,
+            type_number=number,
+            id=UUID(bytes=id_),
+            created=to_datetime(created),
+            time=to_datetime(created if time is None else time),
+            content_type=content_type or JSON,
+            data=data,
+            data_size=data_size,
+            metadata=metadata,
+            metadata_size=metadata_size,
+            tags=_tags(tags),
+        )
+        self.events.append(preview)
+        return preview
+
+    def _read_prefix(self, reader: Reader, position: int, column: str) -> bytes:
+        """Read the first bytes of a value. With `substr`, SQLite would read all of it."""
+        handle = reader.connection.blob_open("main", "event", column, position, writeable=False)
+        with closing(handle) as blob:
+            return blob.read(self._data_bytes) if self._data_bytes else b""
+
+
+def _tags(encoded: bytes) -> tuple[str, ...]:
+    return tuple(decode_json(encoded, "tags")) if encoded else ()
+
+
+def positions_at(reader: Reader, query: b.PositionsAt) -> list[int]:
+    """Answer `PositionsAt`."""
+    check_int(len(query.times), "the number of times", most=b.TIMES_MAX)
+    with reader.transaction():
+        return [position_at(reader, time) for time in query.times]

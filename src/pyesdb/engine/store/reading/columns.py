@@ -1,0 +1,83 @@
+"""Pages of a long read as columns, for a client in another process.
+
+SQLite joins the values of each column without holding the interpreter lock, so the server creates
+no row and no event. An unusual page is read again as rows (`read`), and that path reports any
+error.
+"""
+
+from functools import cache
+from typing import Any
+
+import msgspec
+
+from pyesdb.engine.sqlite.errors import FAILURES
+from pyesdb.engine.sqlite.statements import statement
+from pyesdb.engine.store.reader import NameCache, Reader
+from pyesdb.model import queries as q
+from pyesdb.model.events import ANSWER_BYTES
+
+_decode_numbers = msgspec.json.Decoder(list[int]).decode
+_decode_ids = msgspec.json.Decoder(set[int]).decode
+
+
+class NoColumnsError(Exception):
+    """The page must be read as rows."""
+
+
+@cache
+def _joining(name: str) -> str:
+    return f"WITH page AS ({statement(name)}\n)\n{statement('join_page')}"
+
+
+class JoinedPage:
+    """The rows of a named statement as columns. Raises NoColumnsError.
+
+    Its attributes mean the same as in `read.Page`.
+    """
+
+    cut = False
+
+    def __init__(self, reader: Reader, name: str, *args: Any) -> None:
+        text = _joining(name)
+        row: tuple[Any, ...]
+        try:
+            (row,) = reader.at_once(lambda _: reader.execute(text, args).fetchall(), ANSWER_BYTES)
+        except FAILURES:  # usually because the events are too large
+            raise NoColumnsError from None
+        self._values: list[Any] = [value or b"" for value in row[:-1]]
+        self.size = sum(map(len, self._values))
+        self._positions = _decode_numbers(b"[%b]" % self._values[0])
+        self.count = len(self._positions)
+        self.last = tuple(int(value.rpartition(b",")[2] or 0) for value in self._values[:3])
+
+    def columns(self, reader: Reader, names: NameCache, *, backwards: bool) -> q.Columns:
+        """The page with the names of its streams and types. Raises NoColumnsError."""
+        if self._positions != sorted(self._positions, reverse=backwards):
+            raise NoColumnsError  # SQLite does not promise the order in which it joins rows
+        stream_ids, type_ids = (
+            _decode_ids(b"[%b]" % self._values[1]),
+            _decode_ids(b"[%b]" % self._values[3]),
+        )
+        names.load(reader, stream_ids, type_ids)
+        try:
+            streams, types = (
+                _select_names(names.streams, stream_ids),
+                _select_names(names.types, type_ids),
+            )
+        except KeyError:  # a scavenge has removed events and their names meanwhile
+            raise NoColumnsError from None
+        characters = sum(map(len, streams.values())) + sum(map(len, types.values()))
+        # a character has at most 4 bytes in UTF-8, and a name has a number and a length
+        if self.size + 4 * characters + 12 * (len(streams) + len(types)) > ANSWER_BYTES:
+            raise NoColumnsError
+        return q.Columns(streams, types, *self._values)
+
+
+def join_at(reader: Reader, positions: list[int]) -> tuple[JoinedPage, int]:
+    """The events at these positions, and the number of positions; see `read.fetch_at`."""
+    positions_json = msgspec.json.encode(positions).decode()
+    return JoinedPage(reader, "events_listed", positions_json), len(positions)
+
+
+def _select_names(names: dict[int, str], ids: set[int]) -> dict[int, str]:
+    return {id_: names[id_] for id_ in ids}

@@ -1,0 +1,342 @@
+"""The read connections of one store. A read borrows one for a page, and holds none in between."""
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import TypeVar
+from weakref import WeakSet
+
+from pyesdb.engine.sqlite import cipher, files, replace_directory, tail
+from pyesdb.engine.sqlite.cipher import KeyCheck, Keys
+from pyesdb.engine.sqlite.errors import (
+    FAILURES,
+    MovedError,
+    index_is_not_ready,
+    translate,
+    typed_errors,
+)
+from pyesdb.engine.sqlite.forking import in_sqlite
+from pyesdb.engine.sqlite.other_programs import Pages
+from pyesdb.engine.store.cache_sizes import CONNECTION_BYTES, LARGE, STATEMENTS_BYTES
+from pyesdb.engine.store.reader import Reader
+from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
+from pyesdb.model.mutexes import new_lock
+
+T = TypeVar("T")
+Lend = Callable[[Callable[[Reader], T]], list[T]]
+"""Runs a query on the write connection. Returns [answer], or [] if the connection is in use."""
+
+
+class NotAtOnceError(Exception):
+    """`ReaderPool.read_at_once` cannot answer the query. Call `read` for the answer or error."""
+
+
+class ReaderPool:
+    """The read connections of a store.
+
+    `on_moved()` returns the error for a file that is gone or replaced. `on_open()` is called before
+    and after a connection is opened.
+
+    Invariant: an answer includes everything that was committed before the query began.
+    """
+
+    def __init__(
+        self,
+        path: Path,
+        incarnation: int,
+        on_moved: Callable[[], PyesdbError],
+        on_open: Callable[[], None],
+        *,
+        read_only: bool,
+        shared: bool,
+        keys: Keys | None = None,
+        database: str | None = None,
+    ) -> None:
+        self._path = path
+        self._name = str(path)
+        self.keys = keys
+        self._database = database
+        self._incarnation = incarnation
+        self._on_moved = on_moved
+        self._on_open = on_open
+        self._read_only = read_only
+        """Whether nothing beside the file may be created or changed, not even the log's index."""
+        self._shared = shared
+        self._idle: list[Reader] = []
+        self._all: WeakSet[Reader] = WeakSet()
+        """All open connections. The set is weak, so a connection leaked by an interrupt closes."""
+        self.peak = 0
+        """The most connections that were open at once since the store opened. SQLite closes their
+        descriptors of the file only with the store's last connection."""
+        self.sizes = LARGE
+        self.synced = True
+        """Whether each COMMIT is synced. Only then can damage in the write-ahead log be
+        distinguished from a COMMIT that a power cut interrupted."""
+        self._inode: tuple[int, int] | None = None
+        self._key_check: KeyCheck | None = None
+        """Identifies the key of the open file; None: it is not encrypted."""
+        self._mutex = new_lock()
+        self._closed: PyesdbError | None = None
+
+    def read(self, question: Callable[[Reader], T], lend: Lend[T] | None = None) -> T:
+        """Call `question` with a connection that no other thread uses meanwhile.
+
+        It may be called twice, so it must not change its inputs unless it is a method of a
+        `Repeatable`. Each statement is its own transaction. A query with several statements takes
+        its bounds (head, last version) from the first, because nothing below them changes.
+        """
+        try:
+            if lend is not None and self._closed is None and (answers := lend(question)):
+                return answers[0]
+            return self._read(question)
+        except Corrupt as error:
+            pages = self._try_repair()
+            advanced = getattr(getattr(question, "__self__", None), "advances", False)
+            if not pages or (advanced and pages < Pages.REPAIRED):
+                raise
+            if advanced:
+                raise Unavailable(
+                    f"{self._path} was changed by another SQLite program, and has been repaired: "
+                    "try again"
+                ) from error
+        return self._read(question)
+
+    def _read(self, question: Callable[[Reader], T]) -> T:
+        while True:
+            reader = self._borrow()
+            try:
+                with in_sqlite():
+                    answer = question(reader)
+            except FAILURES as error:
+                self._close(reader)
+                is_too_early = reader.read_only and index_is_not_ready(error)  # a reopen waits
+                if not (is_too_early or reader.torn(self._path)):
+                    raise self._translate_error(error) from error
+            except PyesdbError:
+                self._release(reader)
+                if not reader.torn(self._path):
+                    raise
+            except BaseException:
+                self._close(reader)
+                raise
+            else:
+                self._release(reader)
+                if not (reader.immutable and reader.torn(self._path)):
+                    return answer
+
+    def read_at_once(self, question: Callable[[Reader], T], value_bytes: int) -> T:
+        """Like `read`, but never open, wait, repair, or read a value above `value_bytes`.
+
+        Raises NotAtOnceError if any of these is needed, and in place of every other error.
+        """
+        try:
+            if self._closed is not None or (self._shared and not self._is_in_place()):
+                raise NotAtOnceError
+            reader = self._idle.pop()
+        except (IndexError, OSError):
+            raise NotAtOnceError from None
+        try:
+            with in_sqlite():
+                return reader.at_once(question, value_bytes)
+        except (*FAILURES, PyesdbError):
+            raise NotAtOnceError from None
+        finally:
+            self._release(reader)
+
+    def _is_in_place(self) -> bool:
+        stat = os.stat(self._name)
+        return (stat.st_dev, stat.st_ino) == self._inode
+
+    def check_log(self) -> None:
+        """Raise Corrupt if commits follow a damaged frame of the log.
+
+        Other connections check this when they open. A read-only connection reads up to the damage,
+        so that the remaining data can be rescued. But a copy or a result of `verify` must not hide
+        the damage.
+        """
+        if self._read_only and self.synced and not self.read(lambda r: r.connection.hold()):
+            tail.check_unused(self._path)
+
+    def _borrow(self) -> Reader:
+        """A connection that sees everything committed so far."""
+        if self._closed is not None:
+            raise self._closed
+        try:
+            if self._shared and self._stat() != self._inode:
+                self._check_file()
+            try:
+                return self._idle.pop()
+            except IndexError:
+                return self._open_or_repair()
+        except MovedError:
+            self._close_idle()  # they belong to the previous file
+            raise self._on_moved() from None
+
+    def _translate_error(self, error: BaseException) -> PyesdbError:
+        """Return the caller's error. A move of the file to or from the trash is not a fault."""
+        try:
+            is_in_place = self._stat() == self._inode
+        except MovedError:
+            is_in_place = False
+        return translate(error, self._path) if is_in_place else self._on_moved()
+
+    def _release(self, reader: Reader) -> None:
+        is_reusable = (
+            reader.reusable and reader.inode == self._inode and reader.read_only == self._read_only
+        )
+        has_room = reader.sizes is self.sizes and len(self._idle) < self.sizes.idle_readers
+        if has_room and self._closed is None and is_reusable:
+            self._idle.append(reader)
+            if self._closed is not None:  # closed meanwhile, which may have missed this connection
+                self._close_idle()
+        else:
+            self._close(reader)
+
+    def _close(self, reader: Reader) -> None:
+        with self._mutex:
+            self._all.discard(reader)
+        reader.connection.close()
+
+    def _stat(self) -> tuple[int, int]:
+        try:
+            stat = os.stat(self._name)
+        except FileNotFoundError:
+            # Another process may have been replacing it, by two renames.
+            if replace_directory.wait(self._path):
+                return self._stat()
+            raise MovedError from None
+        except OSError as error:
+            raise translate(error, self._path) from error
+        return stat.st_dev, stat.st_ino
+
+    def _check_file(self) -> None:
+        """Raise MovedError if another process has removed the store, which moves its file.
+
+        Whether a new file at the path belongs to this store is checked when it is opened.
+        """
+        inode = self._stat()
+        if inode != self._inode:
+            if self._inode is not None and self.open and not self._has_new_key():
+                raise MovedError
+            self._inode = inode
+
+    def _has_new_key(self) -> bool:
+        """Whether the file was replaced because it was encrypted with another key."""
+        key_check = cipher.read_check(self._path)
+        if key_check == self._key_check:
+            return False
+        self._key_check = key_check
+        self._close_idle()
+        return True
+
+    @property
+    def read_only(self) -> bool:
+        """Whether nothing beside the file may be created or changed."""
+        return self._read_only
+
+    def beside_writer(self, *, read_only: bool) -> None:
+        """Set how files are opened from now on, and close idle connections.
+
+        A read-only connection makes the index of the write-ahead log read-only for the whole
+        process. So while this process also has a writer, its readers must not open read-only.
+        """
+        self._read_only = read_only
+        self._close_idle()
+
+    def renew(self) -> None:
+        """Close idle connections, because this process has replaced the file or its log."""
+        self._inode = None
+        self._close_idle()
+
+    def _open_or_repair(self) -> Reader:
+        """Open a connection, and try again if the file was damaged and could be repaired."""
+        try:
+            return self._open()
+        except Corrupt:
+            if not self._try_repair():
+                raise
+        return self._open()
+
+    def _try_repair(self) -> Pages:
+        from pyesdb.engine.store.checking.repair import repaired  # rarely needed
+
+        return repaired(self._path, read_only=self._read_only)
+
+    def _open(self) -> Reader:
+        inode, check = self._stat(), cipher.read_check(self._path)
+        self._on_open()
+        try:
+            reader = Reader(self._path, read_only=self._read_only, keys=self.keys, held=True)
+        except PyesdbError:
+            if self._stat() != inode:  # the file was replaced meanwhile
+                raise MovedError from None
+            raise
+        with self._mutex:
+            self._all.add(reader)
+            self.peak = max(self.peak, self.open)
+        try:
+            self._on_open()  # again: it may have been counted as closed since the first call
+            with typed_errors(self._path), in_sqlite():
+                reader.sizes = self.sizes
+                if reader.sizes is not LARGE:
+                    files.set_pragmas(reader.connection, f"cache_size=-{reader.sizes.reader_kib}")
+                identity = files.identity_of(reader.connection)
+                # read the pages that another SQLite program would have changed, to notice it here
+                reader.all("last_event_state")
+                reader.all("last_state")
+            is_other_database = self._database not in (None, identity.get("database"))
+            incarnation = identity.get("incarnation")
+            if is_other_database or incarnation != self._incarnation or self._stat() != inode:
+                raise MovedError
+            if self.synced:
+                with in_sqlite():
+                    tail.check(reader.connection, self._path)
+            if not self._read_only:
+                with in_sqlite():
+                    files.empty_log_at_the_end(reader.connection)
+            reader.connection.hold()
+        except MovedError:
+            self._close(reader)
+            if cipher.read_check(self._path) != check:  # the key was changed meanwhile
+                return self._open()
+            raise
+        except BaseException:
+            self._close(reader)
+            raise
+        self._inode, self._key_check = inode, check
+        reader.inode = inode
+        return reader
+
+    def close(self, error: PyesdbError) -> None:
+        """Refuse new reads with `error` and close idle connections. Reads in progress continue."""
+        self.refuse(error)
+        self._close_idle()
+
+    def refuse(self, error: PyesdbError) -> None:
+        """Refuse new reads with `error`."""
+        self._closed = error
+
+    @property
+    def open(self) -> int:
+        """How many connections are open, borrowed ones included."""
+        return len(self._all)
+
+    @property
+    def memory(self) -> int:
+        """An estimate of the bytes that the connections take."""
+        return self.open * (CONNECTION_BYTES + STATEMENTS_BYTES + (self.sizes.reader_kib << 10))
+
+    def close_if_idle(self) -> bool:
+        """Close all connections unless one is borrowed; returns whether it did."""
+        if self.open > len(self._idle):
+            return False
+        self._close_idle()
+        return True
+
+    def _close_idle(self) -> None:
+        while self._idle:
+            try:
+                reader = self._idle.pop()
+            except IndexError:  # another thread borrowed the last one
+                return
+            self._close(reader)

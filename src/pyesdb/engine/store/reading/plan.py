@@ -1,0 +1,271 @@
+"""The query plan of a selector: one or more ordered index walks over positions, merged.
+
+Each clause walks its narrowest index: tag, indexed payload, stream, type, else all positions. What
+no index can answer (patterns with a leading *, other payload paths) is `residual`, and is matched
+in Python on the rows.
+"""
+
+from collections.abc import Sequence
+from json import dumps
+from typing import Any
+
+from pyesdb.engine.machine.tidy import indexed
+from pyesdb.engine.sqlite.statements import rows, statement
+from pyesdb.engine.store.reader import Reader
+from pyesdb.model.selectors import Clause, Selector, glob
+
+WALKS_MAX = 400
+"""SQLite allows 500 parts of a compound SELECT. A selector that needs more is matched in Python."""
+
+PARAMETERS_MAX = 30_000
+"""SQLite allows 32,766 parameters of a statement."""
+
+_STREAMS_MAX = 64
+"""The most streams that are walked one by one. With more, they become a filter on a scan."""
+_BROAD = 20_000
+"""With more streams than this in a prefix, a filter looks up each event's stream. Otherwise every
+statement first collects the streams, which makes the check of one event cheaper."""
+_NARROW = 1000
+"""A tag with fewer events than this is rare."""
+TOP = chr(0x10FFFF) * 129  # sorts after any suffix: a name has at most 128 such characters
+
+
+class Walk:
+    """One ordered index walk: SQL whose only open parameters are the range of positions."""
+
+    order = "position"
+    """The column by which its index is sorted."""
+
+    def __init__(self, text: str, before: Sequence[Any], after: Sequence[Any] = ()) -> None:
+        self.text = text
+        self.before = tuple(before)
+        self.after = tuple(after)
+
+    def args(self, reader: Reader, low: int, high: int) -> tuple[Any, ...]:
+        """The parameters for positions between low and high, both exclusive."""
+        del reader
+        return (*self.before, low, high, *self.after)
+
+
+class StreamWalk(Walk):
+    """A walk along one stream. It begins with a seek: versions and positions grow together."""
+
+    order = "version"  # by position, SQLite would sort the whole stream for each page
+
+    def __init__(self, stream: int, filters: "_Filters") -> None:
+        super().__init__(statement("pick_stream") + filters.text, (stream,), filters.args)
+        self.stream = stream
+
+    def args(self, reader: Reader, low: int, high: int) -> tuple[Any, ...]:
+        """The parameters, with the range of positions also as a range of versions."""
+        first = _version_after(reader, self.stream, low)
+        last = _version_after(reader, self.stream, high - 1)
+        return (self.stream, first, last, low, high, *self.after)
+
+
+def _version_after(reader: Reader, stream: int, position: int) -> int:
+    """The first version of a stream after a position, or else the stream's next version."""
+    last_version = reader.all("last_version", stream)[0][0]
+    low, high = 0, 0 if last_version is None else last_version + 1
+    while low < high:
+        middle = (low + high) // 2
+        row = reader.all("version_behind", stream, middle)
+        if row and row[0][1] <= position:
+            low = row[0][0] + 1
+        else:
+            high = middle
+    return low
+
+
+class _Filters:
+    """Further conditions on the positions of a walk."""
+
+    def __init__(self) -> None:
+        self.text = ""
+        self.args: list[Any] = []
+
+    def add(self, name: str, *args: Any, count: int = 0) -> None:
+        self.text += " " + (rows(name, count) if count else statement(name))
+        self.args += args
+
+
+class Plan:
+    """The walks of a selector. `residual`: whether rows must also be matched in Python."""
+
+    def __init__(self, reader: Reader, selector: Selector) -> None:
+        self.residual = False
+        self.sparse = False
+        """Whether a walk may scan many positions without a match. Then it is split into spans."""
+        self.walks: list[Walk] = []
+        names = _Names(reader, selector)
+        self._revision: int | None = None
+        indexed: tuple[str, ...] = ()
+        if any(clause.payload for clause in selector.clauses):
+            self._revision, indexed = _read_indexed_paths(reader)
+        for clause in selector.clauses:
+            self._add(reader, clause, names, indexed)
+        parameters = sum(len(walk.before) + len(walk.after) + 4 for walk in self.walks)
+        if len(self.walks) > WALKS_MAX or parameters > PARAMETERS_MAX:
+            self.residual = True
+            self.walks = [Walk(statement("pick_any"), ())]
+
+    def _add(
+        self, reader: Reader, clause: Clause, names: "_Names", indexed: tuple[str, ...]
+    ) -> None:
+        types = names.types_of(clause)
+        streams = names.streams_of(clause)
+        tags = [names.tags.get(tag) for tag in clause.tags]
+        if types == [] or streams == [] or None in tags:
+            return
+        filters = _Filters()
+        payload = [field for field in clause.payload if field[0] in indexed]
+        ranges = _prefixes(clause)
+        self.residual |= len(payload) < len(clause.payload) or any(
+            pattern[:-1] != prefix for pattern, prefix in ranges
+        )
+        if streams is None:
+            streams, ranges = _resolve(reader, ranges)
+            if streams == []:
+                return
+        few = True  # whether the walked index entries are few, or were not counted
+        if tags:
+            (driver, *others), few = _rarest_first(reader, [t for t in tags if t is not None])
+            walks = [("pick_tag", (driver,))]
+        elif payload:
+            others = []
+            walks = [("pick_payload", payload.pop(0))]
+        else:
+            others = []
+            walks = []
+        for tag in others:
+            filters.add("and_tag", tag)
+        for field in payload:
+            filters.add("and_payload", *field)
+        for _, prefix in ranges:
+            if prefix:
+                names_between = prefix, prefix + TOP
+                is_broad = reader.all("stream_at_offset", *names_between, _BROAD)
+                filters.add("and_broad_prefix" if is_broad else "and_stream_prefix", *names_between)
+        self._add_walks(walks, streams, types, filters, few=few and bool(walks))
+
+    def _add_walks(
+        self,
+        walks: list[tuple[str, tuple[Any, ...]]],
+        streams: list[int] | None,
+        types: list[int] | None,
+        filters: _Filters,
+        *,
+        few: bool,
+    ) -> None:
+        if not walks and streams is not None and len(streams) <= _STREAMS_MAX:
+            if types is not None:
+                filters.add("and_type", *types, count=len(types))
+            self.walks += [StreamWalk(stream, filters) for stream in streams]
+            return
+        if streams is not None:
+            filters.add("and_stream", *streams, count=len(streams))
+        if not walks and types is not None:
+            walks = [("pick_type", (type_,)) for type_ in types]
+        elif types is not None:
+            filters.add("and_type", *types, count=len(types))
+        self.sparse |= bool(filters.text) and not few
+        for name, before in walks or [("pick_any", ())]:
+            self.walks.append(Walk(statement(name) + filters.text, before, filters.args))
+
+    def stale(self, reader: Reader) -> bool:
+        """Whether the settings have changed, so that an index of this plan may be dropped."""
+        return self._revision is not None and _read_indexed_paths(reader)[0] != self._revision
+
+    def positions(
+        self, reader: Reader, low: int, high: int, limit: int, *, backwards: bool
+    ) -> list[int]:
+        """The next positions between low and high, both exclusive, in order, each once."""
+        if not self.walks:
+            return []
+        order = "DESC" if backwards else "ASC"
+        parts = [
+            f"SELECT position FROM ({walk.text} ORDER BY d.{walk.order} {order} LIMIT {limit})"
+            for walk in self.walks
+        ]
+        text = f"SELECT DISTINCT position FROM ({' UNION ALL '.join(parts)})"
+        args = [arg for walk in self.walks for arg in walk.args(reader, low, high)]
+        text += f" ORDER BY position {order} LIMIT {limit}"
+        result: list[Any] = reader.execute(text, args).fetchall()
+        return [row[0] for row in result]
+
+
+def _read_indexed_paths(reader: Reader) -> tuple[int, tuple[str, ...]]:
+    """The revision of the file's settings, and the payload paths with a complete index."""
+    meta = dict(reader.all("meta"))
+    return meta.get("revision", 0), indexed(meta)
+
+
+class _Names:
+    """The ids of all names in a selector."""
+
+    def __init__(self, reader: Reader, selector: Selector) -> None:
+        clauses = selector.clauses
+        names_by_kind = [
+            sorted({name for c in clauses for name in c.streams or ()}),
+            sorted({name for c in clauses for name in c.types or ()}),
+            sorted({name for c in clauses for name in c.tags}),
+        ]
+        ids_by_kind: tuple[dict[str, int], ...] = ({}, {}, {})
+        if any(names_by_kind):
+            for kind, id_, name in reader.all("name_ids", *map(dumps, names_by_kind)):
+                ids_by_kind[kind][name] = id_
+        self.streams, self.types, self.tags = ids_by_kind
+        self.all_types: list[tuple[Any, ...]] = []
+        if any(c.type_patterns for c in clauses):
+            self.all_types = reader.all("type_names")
+
+    def streams_of(self, clause: Clause) -> list[int] | None:
+        """The ids of a clause's streams; None for any stream."""
+        if clause.streams is None:
+            return None
+        matching = [
+            name
+            for name in clause.streams
+            if all(glob(pattern).match(name) for pattern in clause.stream_patterns)
+        ]
+        return sorted(self.streams[name] for name in matching if name in self.streams)
+
+    def types_of(self, clause: Clause) -> list[int] | None:
+        """The ids of a clause's types, its patterns resolved; None for any type."""
+        if clause.types is None and not clause.type_patterns:
+            return None
+        if not clause.type_patterns:
+            return sorted(self.types[n] for n in clause.types or () if n in self.types)
+        return sorted(
+            id_
+            for id_, name in self.all_types
+            if (clause.types is None or name in clause.types)
+            and all(glob(pattern).match(name) for pattern in clause.type_patterns)
+        )
+
+
+def _prefixes(clause: Clause) -> list[tuple[str, str]]:
+    if clause.streams is not None:
+        return []  # `streams_of` applies the patterns to the names
+    return [(pattern, pattern.partition("*")[0]) for pattern in clause.stream_patterns]
+
+
+def _resolve(
+    reader: Reader, ranges: list[tuple[str, str]]
+) -> tuple[list[int] | None, list[tuple[str, str]]]:
+    """The streams with one of the prefixes, if they are few, and the prefixes that stay filters."""
+    for index, (pattern, prefix) in enumerate(ranges):
+        top = prefix + TOP if "*" in pattern else prefix + "\0"
+        if prefix:
+            matches = reader.all("streams_matching", prefix, top, _STREAMS_MAX + 1)
+            if len(matches) <= _STREAMS_MAX:
+                return [row[0] for row in matches], ranges[:index] + ranges[index + 1 :]
+    return None, ranges
+
+
+def _rarest_first(reader: Reader, tags: list[int]) -> tuple[list[int], bool]:
+    """The tags in order of rarity, and whether the first is rare. A single tag is not counted."""
+    if len(tags) == 1:
+        return tags, True
+    counts = sorted([(reader.all("count_tag", tag, 0, _NARROW)[0][0], tag) for tag in tags])
+    return [tag for _, tag in counts], counts[0][0] < _NARROW

@@ -1,0 +1,109 @@
+"""A consumer's poll: the subscription, deliveries that are due, and the next selected events.
+
+A poll is one read transaction. The consumer then proposes to claim the events that it found, and
+the log decides which of them the consumer gets.
+
+Invariant: a poll examines a bounded part of the store.
+"""
+
+from typing import Any
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from pyesdb.engine.log.clock import LogClock
+from pyesdb.engine.machine.subscriptions import decode_rules
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading.progress import state
+from pyesdb.engine.store.reading.read import AllRead, OneConnection, Source, build, visible_rows
+from pyesdb.model import queries as q
+from pyesdb.model.events import RecordedEvent
+from pyesdb.model.limits import CLAIM_EVENTS_MAX
+from pyesdb.model.subscriptions import Kept
+
+PIECES = 16
+"""Pieces of the store that one poll examines at most. Each is as large as a page can grow."""
+
+_LONGEST_WAIT_US = 3_600_000_000
+"""A consumer polls again after this time, because a deferred event may be centuries away."""
+
+Row = tuple[Any, ...]
+
+
+def poll(reader: Reader, source: Source, clock: LogClock, wanted: q.Poll) -> q.PollResult | None:
+    """Poll a subscription; None if it no longer exists. `clock` is the clock of the store's log."""
+    with reader.transaction():
+        rows = reader.all("subscription_at", wanted.number)
+        if not rows:
+            return None
+        rules, cursor = decode_rules(rows[0][2]), rows[0][3]
+        last = state(reader)
+        now = clock.after(last.clock)
+        in_flight = reader.all("deliveries_in_flight", wanted.number)
+        free = rules.window - len(in_flight) + wanted.settling
+        next_due, next_late = reader.all("next_times", wanted.number, now)[0]
+        rows = reader.all("due_deliveries", wanted.number, now, len(in_flight) + 1)
+        deferred = reader.all("next_deferred", wanted.number)[0][0] if free > 0 else None
+        is_deferred_due = deferred is not None and deferred <= now  # the claim will queue it
+        due = is_deferred_due or (free > 0 and _can_claim_any(rows, wanted, rules, in_flight))
+        scanned = max(cursor, wanted.scanned) if cursor == wanted.cursor else cursor
+        events: list[RecordedEvent] = []
+        more = False
+        if free > 0 and wanted.most > 0 and scanned < last.position:
+            limit = min(wanted.most, free, CLAIM_EVENTS_MAX)
+            read = _read_after(scanned, wanted)
+            same_connection = OneConnection(reader, source.origin, source.names)
+            page = AllRead(same_connection, read, page=limit)
+            events = page.begin()
+            for _ in range(PIECES):
+                if events or page.over:
+                    break
+                events = page.piece()
+            if len(events) > limit:  # the pieces after the first are larger
+                events = events[:limit]
+                scanned, more = events[-1].position, True
+            else:
+                is_cut = read.before is not None and read.before <= last.position
+                scanned, more = page.scanned_to, is_cut or not page.over
+    times = [moment for moment in (next_due, next_late) if moment is not None]
+    if deferred is not None:
+        times.append(min(deferred, now + _LONGEST_WAIT_US))
+    return q.PollResult(
+        kept=replace(rules, custom=UNSET),
+        cursor=cursor,
+        scanned=scanned,
+        events=events,
+        more=more,
+        due=due,
+        late=next_late is not None and next_late <= now,
+        full=free <= 0,
+        idle=not (rows or events or more or is_deferred_due) and free > 0,
+        wait_s=clock.wait_us(now, min(times)) / 1_000_000 if times else None,
+    )
+
+
+def _read_after(position: int, query: q.Poll) -> q.ReadAll:
+    """Return the read for the next events. It ends where the rule for hidden events changes."""
+    read = q.ReadAll(after=position, select=query.select, hidden=query.hidden)
+    if query.shows_after is UNSET:
+        return read
+    if position < query.shows_after:
+        return replace(read, before=query.shows_after + 1)
+    return replace(read, hidden=UNSET)
+
+
+def _can_claim_any(rows: list[Row], query: q.Poll, rules: Kept, in_flight: list[Row]) -> bool:
+    if not rules.in_order:
+        return bool(rows)
+    leased_to_others = {
+        stream for _, stream, consumer, _ in in_flight if consumer != query.consumer
+    }
+    return any(row[1] not in leased_to_others for row in rows)
+
+
+def events_at(
+    reader: Reader, source: Source, positions: list[int], *, hidden: bool = True
+) -> list[RecordedEvent]:
+    """The events at these positions, without those that were removed."""
+    rows = reader.find("events_at", positions)
+    return build(reader, source, rows if hidden else visible_rows(reader, rows))

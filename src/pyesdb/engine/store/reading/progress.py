@@ -1,0 +1,42 @@
+"""The progress of a store: its last entry, its newest event, and the state after them."""
+
+from pyesdb.engine.machine.state import State, decode_state, newest_state
+from pyesdb.engine.store.reader import Reader
+
+_RECENT, _RECENT_EVENTS = 16, 1_000
+_MARKS = 4
+
+
+def head(reader: Reader) -> int:
+    """The last position."""
+    return reader.all("head")[0][0]
+
+
+def state(reader: Reader) -> State:
+    """The state after the last entry: its number, the head, counters. Call it in a transaction."""
+    return newest_state(reader.all)
+
+
+def applied(reader: Reader) -> int:
+    """The number of the last entry."""
+    return last(reader).seq
+
+
+def last(reader: Reader) -> State:
+    """Like `state`, in a transaction of its own."""
+    with reader.transaction():
+        return state(reader)
+
+
+def marks(reader: Reader) -> dict[int, bytes]:
+    """Return the hash chains of some recent entries by entry number, for comparing replicas.
+
+    Replicas of a busy store are rarely at the same entry. So the result has the newest entries with
+    events, for replicas that are close together, and multiples of 1,000 for the others.
+    """
+    with reader.transaction():
+        newest = state(reader)
+        recent = reader.all("recent_states", newest.position - _RECENT_EVENTS, _RECENT)
+        chains = dict(reader.all("recent_marks", _MARKS))
+    states = [newest, *(decode_state(row[0]) for row in recent)]
+    return chains | {after.seq: after.chain for after in states}

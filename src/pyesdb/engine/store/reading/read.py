@@ -1,0 +1,710 @@
+"""Reads of events, page by page. The first page fixes where a read ends.
+
+Pages are bounded in rows and in bytes. The size of past events does not predict the size of the
+next ones: after two thousand events of ten bytes there may be a thousand of a megabyte.
+
+Invariants:
+- A read needs a bounded amount of memory.
+- No statement stays open after its page. It would keep the write-ahead log from being reset for as
+  long as the reader is idle.
+- A read never advances past a page that its caller did not get.
+"""
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from itertools import islice
+from operator import itemgetter
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+
+from msgspec.structs import replace
+
+from pyesdb.engine.machine.state import ACTIVE, DELETED
+from pyesdb.engine.sqlite.statements import statement
+from pyesdb.engine.store.reader import NameCache, Reader
+from pyesdb.engine.store.reading.columns import JoinedPage, NoColumnsError, join_at
+from pyesdb.engine.store.reading.plan import Plan
+from pyesdb.model import queries as q
+from pyesdb.model.encoding import decode_json
+from pyesdb.model.error_text import advice
+from pyesdb.model.errors import (
+    InvalidEvent,
+    PyesdbError,
+    StreamDeleted,
+    StreamNotFound,
+    StreamTombstoned,
+)
+from pyesdb.model.events import Origin, RecordedEvent, fitting
+from pyesdb.model.limits import POSITION_MAX
+from pyesdb.model.selectors import Selector
+from pyesdb.model.states import StreamState, StreamVersion
+from pyesdb.model.versions import version_of
+
+Row = tuple[Any, ...]
+
+BYTES = 4 << 20
+STEP = 64
+"""Rows that are fetched between two checks of the page's bytes, so a page exceeds `BYTES` by these
+rows at most. The checks cost 1 % of a read's instructions; with fewer rows they would cost more."""
+
+
+class Page:
+    """The rows of one page and the bytes of their data and metadata.
+
+    `cut`: whether the page ended because of its bytes.
+    """
+
+    __slots__ = ("count", "cut", "last", "rows", "size")
+
+    def __init__(self, rows: list[Row], size: int, *, cut: bool) -> None:
+        self.rows = rows
+        self.size = size
+        self.cut = cut
+        self.count = len(rows)
+        self.last = rows[-1] if rows else (0, 0, 0)
+        """Begins with the position, the stream and the version of the last event."""
+
+
+def bytes_of(rows: list[Row]) -> int:
+    """The bytes of data and metadata of these rows."""
+    return sum([len(row[8]) + len(row[9]) for row in rows])
+
+
+def fetch(reader: Reader, name: str, *args: Any) -> Page:
+    """One page of the rows of a named statement."""
+    cursor = reader.connection.cursor()
+    try:
+        results = cursor.execute(statement(name), args)
+        rows = chunk = list(islice(results, STEP))  # in C, like fetchall: no Python code per row
+        size = bytes_of(chunk)
+        while len(chunk) == STEP and size <= BYTES:
+            chunk = list(islice(results, STEP))
+            size += bytes_of(chunk)
+            rows += chunk
+        return Page(rows, size, cut=size > BYTES)
+    finally:
+        cursor.close()
+
+
+def fetch_at(reader: Reader, positions: list[int]) -> tuple[Page, int]:
+    """One page of the events at these ordered positions, and how many positions it covers."""
+    rows: list[Row] = []
+    count = size = 0
+    while count < len(positions) and size <= BYTES:
+        chunk = reader.find("events_at", positions[count : count + STEP])
+        size += bytes_of(chunk)
+        rows += chunk
+        count += STEP
+    rows.sort(key=itemgetter(0), reverse=len(positions) > 1 and positions[0] > positions[1])
+    return Page(rows, size, cut=size > BYTES), min(count, len(positions))
+
+
+P = TypeVar("P", Page, JoinedPage)
+
+
+class Fetcher(NamedTuple, Generic[P]):
+    """How the events that a read has chosen are fetched: as rows, or as columns."""
+
+    page: Callable[..., P]
+    """See `fetch`."""
+    at: Callable[[Reader, list[int]], tuple[P, int]]
+    """See `fetch_at`."""
+
+
+_ROWS, _COLUMNS = Fetcher(fetch, fetch_at), Fetcher(JoinedPage, join_at)
+
+
+class Repeatable:
+    """A read whose queries can be repeated after a writer has disturbed a read-only connection.
+
+    The caller of a query sets `_saved` to None once it has the answer.
+    """
+
+    _saved: dict[str, Any] | None = None
+    """The attributes of the read before the query, if the query may be repeated."""
+
+    advances = True
+    """Whether a query that fails halfway leaves the read changed, so that it cannot be repeated.
+
+    Only queries on a read-only connection restore the read first. Saving the attributes for every
+    query would cost a short read 6 % of its time.
+    """
+
+    def _first(self, reader: Reader) -> list[RecordedEvent]:
+        if reader.read_only or self._saved is not None:
+            self._save_or_restore()
+        return self._open(reader)
+
+    def _next(self, reader: Reader) -> list[RecordedEvent]:
+        if reader.read_only or self._saved is not None:
+            self._save_or_restore()
+        return self._fetch(reader)
+
+    def _save_or_restore(self) -> None:
+        """Save the read's attributes before a query, or restore them when it is repeated."""
+        attributes = self._saved
+        if attributes is None:
+            attributes = self.__dict__.copy()
+        else:
+            self.__dict__.clear()
+            self.__dict__.update(attributes)
+        self._saved = attributes
+
+    def _open(self, reader: Reader) -> list[RecordedEvent]:
+        """Fix the end, and fetch the first piece."""
+        raise AssertionError(reader)
+
+    def _fetch(self, reader: Reader) -> list[RecordedEvent]:
+        """Fetch the next piece."""
+        raise AssertionError(reader)
+
+
+_FIRST_PAGE_ROWS, _MOST = 64, 1024
+_MOST_JOINED, _JOINED_BYTES = 4096, 1 << 20
+"""The maximum rows of a page of columns, and its target size."""
+SPAN = 200_000
+"""The most positions that one statement scans when it may find nothing there. A statement cannot be
+stopped, and other reads and calls wait for it."""
+
+
+class Source(Protocol):
+    """The parts of a store that a read needs."""
+
+    @property
+    def origin(self) -> Origin:
+        """What all events of the store have in common."""
+        ...
+
+    @property
+    def names(self) -> NameCache:
+        """The cached names of streams and types."""
+        ...
+
+    def ask_briefly(self, question: Callable[[Reader], Any]) -> Any:
+        """Run a query on a read connection."""
+        ...
+
+
+class OneConnection:
+    """A source for reads that use one given connection, perhaps in one transaction."""
+
+    def __init__(self, reader: Reader, origin: Origin, names: NameCache | None = None) -> None:
+        self.reader = reader
+        self.origin = origin
+        self.names = names or NameCache()
+
+    def ask_briefly(self, question: Callable[[Reader], Any]) -> Any:
+        """Run a query on the connection."""
+        return question(self.reader)
+
+
+def visible_rows(reader: Reader, rows: list[Row]) -> list[Row]:
+    """Leave out the rows of events that their streams hide."""
+    starts: dict[int, int] = dict(reader.find("first_versions", list({row[1] for row in rows})))  # pyright: ignore[reportArgumentType, reportAssignmentType]
+    return [row for row in rows if row[2] >= starts.get(row[1], 0)] if starts else rows
+
+
+def build(
+    reader: Reader, source: Source, rows: list[Row], stream: str | None = None
+) -> list[RecordedEvent]:
+    """Build events from rows, with the cached names of the store.
+
+    `stream`: the stream of all rows. Their second column is then ignored.
+    """
+    origin, names = source.origin, source.names
+    for _ in range(2):
+        streams, types = names.streams, names.types
+        try:
+            if stream is not None:
+                return [
+                    RecordedEvent(origin, stream, v, p, types[t], d, ct, i, c, tm, m, tg)
+                    for p, _, v, t, i, c, tm, ct, d, m, tg in rows
+                ]
+            return [
+                RecordedEvent(origin, streams[s], v, p, types[t], d, ct, i, c, tm, m, tg)
+                for p, s, v, t, i, c, tm, ct, d, m, tg in rows
+            ]
+        except KeyError:
+            stream_ids: set[int] = set() if stream is not None else {row[1] for row in rows}
+            names.load(reader, stream_ids, {row[3] for row in rows})
+    # a scavenge may have removed events and their names since these rows were read
+    existing = {row[0] for row in reader.find("event_streams", [row[0] for row in rows])}
+    if len(existing) < len(rows):
+        return build(reader, source, [row for row in rows if row[0] in existing], stream)
+    from pyesdb.model.errors import Corrupt
+
+    raise Corrupt(
+        f"an event of store {source.origin.store!r} refers to a stream or type whose name is "
+        "missing"
+    )
+
+
+class Read(Repeatable):
+    """A read in progress. Call `open`, then `next_page` until it returns an empty page.
+
+    A page may take several pieces: a piece is what one query scans, and it may find nothing.
+    """
+
+    over: bool
+    """Whether there are no more pages."""
+    _source: Source
+    _left: int | None
+    _backwards: bool
+    _low: int
+    _high: int
+    _head: int
+    _page = _FIRST_PAGE_ROWS
+    _last = 0
+    _filtered = False
+    _version: StreamVersion = StreamState.NO_STREAM
+
+    @property
+    def version(self) -> StreamVersion:
+        """The stream's last version when the read began; NO_STREAM for a read of all streams."""
+        return self._version
+
+    @property
+    def head(self) -> int:
+        """The position up to which the read has examined the store."""
+        if self._left is None or self._backwards or (self.over and self._left > 0):
+            return self._head
+        return self._last
+
+    def limit_page(self, rows: int) -> None:
+        """Let the next page have at most this many rows."""
+        self._page = rows
+
+    def next_state(self) -> q.ReadState | None:
+        """The state from which another object can resume this read; None at the end."""
+        if self.over:
+            return None
+        version = -1 if self._version is StreamState.NO_STREAM else self._version
+        fields = self._low, 0, self._head, self._left, self._last, self._page
+        return q.ReadState(*fields, int(version))  # pyright: ignore[reportArgumentType]
+
+    def _resume(self, reader: Reader, state: q.ReadState) -> None:
+        self._low, self._head, self._left = state.low, state.head, state.left
+        self._last, self._page = state.last, state.page
+        self._version = version_of(state.version)
+
+    def open(self) -> list[RecordedEvent]:
+        """Fix the end and return the first page. Raises an error if the stream cannot be read."""
+        page = self.begin()
+        return page if page or self.over else self.next_page()
+
+    def next_page(self) -> list[RecordedEvent]:
+        """The next page; empty at the end. Each piece is a short read transaction of its own."""
+        events: list[RecordedEvent] = []
+        while not events and not self.over:
+            events = self.piece()
+        return events
+
+    def begin(self) -> list[RecordedEvent]:
+        """Fix the end and return the first piece. It may be empty although the read is not over."""
+        events = self._source.ask_briefly(self._first)
+        self._saved = None
+        return events
+
+    def piece(self) -> list[RecordedEvent]:
+        """The next piece, which may be empty. Only after `begin`, and while not `over`."""
+        events = self._source.ask_briefly(self._next)
+        self._saved = None
+        return events
+
+    def _open(self, reader: Reader) -> list[RecordedEvent]:
+        self._start(reader)
+        return [] if self.over else self._fetch(reader)
+
+    def _fetch(self, reader: Reader) -> list[RecordedEvent]:
+        page = self._rows(reader, self._row_limit(), _ROWS)
+        events = self._filter_events(self._build_events(reader, page.rows))
+        self._adapt_page_size(page.size)
+        if self._left is not None:
+            events = events[: self._left]
+        if events:
+            self._count_returned(len(events), events[-1].position)
+        return events
+
+    def _row_limit(self) -> int:
+        return self._page if self._left is None or self._filtered else min(self._page, self._left)
+
+    def _count_returned(self, count: int, last: int) -> None:
+        self._last = last
+        if self._left is not None:
+            self._left -= count
+            self.over = self.over or self._left == 0
+
+    def suits_columns(self) -> bool:
+        """Whether the next piece may have many events, none of which Python must examine."""
+        rows_max = min(self._row_limit(), self._high - self._low)
+        return rows_max >= _FIRST_PAGE_ROWS and not (self.over or self._filtered)
+
+    def columns(self, reader: Reader) -> q.Columns:
+        """The next piece as columns. After NoColumnsError, this read must not be used any more."""
+        page = self._rows(reader, self._row_limit(), _COLUMNS)
+        columns = page.columns(reader, self._source.names, backwards=self._backwards)
+        rows = self._page * 4
+        if page.count:
+            self._count_returned(page.count, page.last[0])
+            rows = min(rows, _JOINED_BYTES * page.count // page.size)
+        self._page = max(_FIRST_PAGE_ROWS, min(rows, _MOST_JOINED))
+        return columns
+
+    def _adapt_page_size(self, size: int) -> None:
+        """Set the number of rows of the next page: more while pages stay small, else fewer."""
+        if size * 2 < BYTES:
+            self._page = min(_MOST, self._page * 4)
+        elif size > BYTES:
+            self._page = max(8, self._page // 4)
+
+    def _build_events(self, reader: Reader, rows: list[Row]) -> list[RecordedEvent]:
+        return build(reader, self._source, rows)
+
+    def _filter_events(self, events: list[RecordedEvent]) -> list[RecordedEvent]:
+        return events
+
+    def _start(self, reader: Reader) -> None:
+        """Set `_version`, `_head` and the range to read."""
+
+    def _rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
+        """The next rows; sets `over` when there are no more."""
+        raise AssertionError(reader, limit, fetcher)
+
+
+def last_position_of(reader: Reader, query: q.ReadStream | q.ReadAll) -> int | None:
+    """The last position of a read that is limited to the past; None if it is not."""
+    if query.until_time is None:
+        return query.until
+    return position_at(reader, query.until_time)
+
+
+def position_at(reader: Reader, moment: int) -> int:
+    """The last position that was `created` at a moment (microseconds) or before."""
+    low, high = 0, reader.all("head")[0][0]
+    while low < high:  # `created` never decreases along positions
+        middle = (low + high + 1) // 2
+        rows = reader.all("created_at", middle)
+        if not rows:
+            low = middle  # no event is left up to here
+        elif rows[0][1] <= moment:
+            low = middle
+        else:
+            high = min(rows[0][0], middle) - 1
+    return low
+
+
+class StreamRead(Read):
+    """A read of one stream, by version."""
+
+    _id = 0
+    """The number of the stream in its store."""
+    _position = 0
+
+    def __init__(self, source: Source, query: q.ReadStream) -> None:
+        self._source = source
+        self._query = query
+        self._stream = query.stream
+        self._left = query.limit
+        self._backwards = query.backwards
+        self._low = query.first or 0
+        self._high = POSITION_MAX if query.last is None else query.last
+        self.over = query.limit == 0
+
+    def next_state(self) -> q.ReadState | None:
+        """See `Read.next_state`."""
+        state = super().next_state()
+        return None if state is None else replace(state, high=self._high, stream=self._id)
+
+    def _resume(self, reader: Reader, state: q.ReadState) -> None:
+        super()._resume(reader, state)
+        self._high, self._id, self._position = state.high, state.stream, state.head
+
+    def _open(self, reader: Reader) -> list[RecordedEvent]:
+        query = self._query
+        simple = query.last is None and query.until is None and query.until_time is None
+        if simple and self._page == _FIRST_PAGE_ROWS:
+            if self._backwards:
+                if self._left is not None and 0 < self._left <= _FIRST_PAGE_ROWS:
+                    return self._open_backwards(reader, self._left)
+            elif self._left is None:
+                return self._open_forwards(reader)
+        return super()._open(reader)
+
+    def _build_events(self, reader: Reader, rows: list[Row]) -> list[RecordedEvent]:
+        return build(reader, self._source, rows, self._stream)
+
+    def _open_forwards(self, reader: Reader) -> list[RecordedEvent]:
+        """Begin, and fetch the first page with the same statement. Most streams end there."""
+        rows = reader.all("stream_from", self._stream, self._low, _FIRST_PAGE_ROWS)
+        if not rows:  # the stream is hidden, missing or empty
+            return super()._open(reader)
+        last = rows[-1][2]
+        if len(rows) < _FIRST_PAGE_ROWS:
+            self._head, self._version = rows[0][1], last
+            self.over = True
+            return build(reader, self._source, rows, self._stream)
+        # the read ends at the current state; of the rows above, some may have been hidden since
+        self._start(reader)
+        if self.over:
+            return []
+        self._adapt_page_size(bytes_of(rows))
+        rows = [row for row in rows if row[2] >= self._low]
+        self._low = max(self._low, last + 1)
+        self.over = self._low > self._high
+        return build(reader, self._source, rows, self._stream)
+
+    def _open_backwards(self, reader: Reader, limit: int) -> list[RecordedEvent]:
+        """Begin, and fetch the newest events with the same statement."""
+        rows = reader.all("stream_to", self._stream, self._low, limit)
+        if not rows:
+            return super()._open(reader)
+        self._head, self._version = rows[0][1:3]
+        self.over = True
+        return build(reader, self._source, rows, self._stream)
+
+    def _start(self, reader: Reader) -> None:
+        rows = reader.all("stream_at", self._stream)
+        if not rows:  # read the head first, so that a condition sees later appends
+            self._head = int(reader.all("head")[0][0])
+            rows = reader.all("stream_at", self._stream)
+            rows = rows or reader.erased("stream_at", self._stream)
+        if rows:
+            self._head = int(rows[0][6])
+        until = last_position_of(reader, self._query)
+        if until is not None:  # a condition must see what was appended after that moment
+            self._head = min(until, self._head)
+        self._version = version_of(-1)
+        if not rows or rows[0][1] != ACTIVE:
+            if not self._query.missing_ok:
+                is_unused = not rows or rows[0][1:3] == (DELETED, 0)  # it has at most metadata
+                raise missing(self._stream, None if is_unused else rows[0][1])
+            self.over = True
+            return
+        self._id, _, visible, swept, last, _, _ = rows[0]
+        last = swept - 1 if last is None else last
+        self._version = last
+        self._low = max(self._low, visible)
+        self._position = self._head
+        if self._high >= last:
+            self._high = last
+        else:  # a read up to a version has examined everything before the next version
+            next_rows = reader.all("version_behind", self._id, self._high + 1)
+            if next_rows:
+                self._head = min(self._head, next_rows[0][1] - 1)
+        self.over = self.over or self._low > self._high
+        if self._page > self._high - self._low + 1 > 0:
+            self._page = self._high - self._low + 1
+
+    def _rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
+        name = "stream_backwards" if self._backwards else "stream_forwards"
+        page = fetcher.page(reader, name, self._id, self._low, self._high, self._position, limit)
+        if page.count and self._backwards:
+            self._high = page.last[2] - 1
+        elif page.count:
+            self._low = page.last[2] + 1
+        self.over = (page.count < limit and not page.cut) or self._low > self._high
+        return page
+
+
+def missing(stream: str, state: int | None) -> PyesdbError:
+    """The error of a stream that cannot be read; `state` None: it does not exist."""
+    if state is None:
+        return StreamNotFound(
+            f"there is no stream {stream!r}"
+            + advice(": check the name, or pass missing_ok=True", "missing_ok")
+        )
+    if state == DELETED:
+        return StreamDeleted(f"stream {stream!r} was deleted; an append recreates it")
+    return StreamTombstoned(f"stream {stream!r} was tombstoned: use another name")
+
+
+class AllRead(Read):
+    """A read of all streams by position, of all events or of those that are selected."""
+
+    def __init__(self, source: Source, query: q.ReadAll, *, page: int = _FIRST_PAGE_ROWS) -> None:
+        """`page`: how many rows the first page has."""
+        self._source = source
+        self._page = max(1, page)
+        self._query = query
+        self._selector = query.select
+        self._left = query.limit
+        self._backwards = query.backwards
+        self._low = self._last = query.after
+        self._high = 0
+        self._hides_system = False
+        self._plan: Plan | None = None
+        self._filtered = query.hidden is False
+        self.over = query.limit == 0
+        self.reach = 0
+        """The last position of the store when the read began, even if the read ends before it."""
+
+    def next_state(self) -> q.ReadState | None:
+        """See `Read.next_state`."""
+        state = super().next_state()
+        return None if state is None else replace(state, high=self._high, hide=self._hides_system)
+
+    def _resume(self, reader: Reader, state: q.ReadState) -> None:
+        super()._resume(reader, state)
+        self._high = state.high
+        self._hides_system = state.hide
+        self._filtered = self._filtered or state.hide
+        if self._selector is not None:
+            self._plan = self._make_plan(reader, self._selector)
+
+    @property
+    def scanned_to(self) -> int:
+        """The last position that a read forwards has examined, selected or not."""
+        return self._head if self.over else self._low
+
+    def _start(self, reader: Reader) -> None:
+        self._head = self.reach = int(reader.all("head")[0][0])
+        until = last_position_of(reader, self._query)
+        if self._query.before is not None:
+            self._head = min(self._head, max(0, self._query.before - 1))
+        if until is not None:
+            self._head = min(self._head, until)
+        self._high = self._head + 1
+        self._hides_system = not self._query.system and bool(reader.all("system_streams"))
+        if self._selector is not None:
+            self._plan = self._make_plan(reader, self._selector)
+            self.over = self.over or not self._plan.walks
+        self._filtered = self._filtered or self._hides_system
+        self.over = self.over or self._low >= self._head
+
+    def _make_plan(self, reader: Reader, selector: Selector) -> Plan:
+        plan = Plan(reader, selector)
+        self._filtered = self._filtered or plan.residual
+        return plan
+
+    def _find_positions(
+        self, reader: Reader, plan: Plan, limit: int
+    ) -> tuple[list[int], int | None]:
+        """The next selected positions, and where the scan stopped if it did not reach its end.
+
+        The selector is planned again if an index of the plan may have been dropped meanwhile.
+        """
+        low, high = self._low, self._high
+        if plan.sparse and self._backwards:
+            low = max(low, high - SPAN - 1)
+        elif plan.sparse:
+            high = min(high, low + SPAN + 1)
+        positions = plan.positions(reader, low, high, limit, backwards=self._backwards)
+        while self._selector is not None and plan.stale(reader):
+            plan = self._plan = self._make_plan(reader, self._selector)
+            positions = plan.positions(reader, low, high, limit, backwards=self._backwards)
+        if len(positions) == limit or (low, high) == (self._low, self._high):
+            return positions, None
+        return positions, low + 1 if self._backwards else high - 1
+
+    def _rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
+        if self._plan is None and fetcher is _COLUMNS and not self._backwards:
+            # without a LIMIT, SQLite joins the values in place instead of copying each row first
+            last, count = min(self._low + limit, self._high - 1), limit
+            page = fetcher.page(reader, "events_between", self._low, last)
+            if page.count * 4 < last - self._low:  # a read of rows skips a gap in one step
+                raise NoColumnsError
+        elif self._plan is None:
+            name = "all_backwards" if self._backwards else "all_forwards"
+            page = fetcher.page(reader, name, self._low, self._high, limit)
+            count, last = page.count, page.last[0]
+        else:
+            positions, stop = self._find_positions(reader, self._plan, limit)
+            page, count = fetcher.at(reader, positions)
+            last = positions[count - 1] if positions else 0
+            if stop is not None and count == len(positions):
+                last, count = stop, limit
+        if self._backwards:
+            self._high = last
+        else:
+            self._low = last
+        self.over = (count < limit and not page.cut) or self._high - self._low <= 1
+        if self._query.hidden is False and isinstance(page, Page):  # never read as columns
+            page.rows = visible_rows(reader, page.rows)
+        return page
+
+    def _filter_events(self, events: list[RecordedEvent]) -> list[RecordedEvent]:
+        if self._hides_system:
+            events = [e for e in events if e.stream[0] != "$" or e.stream == "$events"]
+        if self._plan is not None and self._plan.residual and self._selector is not None:
+            events = [
+                e for e in events if selects(self._selector, e.stream, e.type, e.tags, e.data)
+            ]
+        return events
+
+
+def selects(selector: Selector, stream: str, type_: str, tags: Iterable[str], data: bytes) -> bool:
+    """Whether a selector matches an event. Data that is not JSON has no fields."""
+
+    def document() -> Any:
+        try:
+            return decode_json(data, "data")
+        except InvalidEvent:
+            return None
+
+    return selector.matches(stream, type_, tags, document)
+
+
+def read_of(source: Source, query: q.ReadStream | q.ReadAll) -> StreamRead | AllRead:
+    """The read of a query, before its first page."""
+    if query.__class__ is q.ReadStream:  # quicker than isinstance, which asks the metaclass
+        return StreamRead(source, query)  # pyright: ignore[reportArgumentType]
+    return AllRead(source, query)  # pyright: ignore[reportArgumentType]
+
+
+def first_page(reader: Reader, source: Source, query: q.ReadStream | q.ReadAll) -> q.Page:
+    """Return the first page of a read."""
+    same_connection = OneConnection(reader, source.origin, source.names)
+    return _read_bounded_page(lambda: read_of(same_connection, query), lambda read: read.begin())
+
+
+def next_page(reader: Reader, source: Source, query: q.ContinueRead) -> q.Page | q.ColumnPage:
+    """Resume a read, and return its next page."""
+    same_connection = OneConnection(reader, source.origin, source.names)
+
+    def resume() -> Read:
+        read = read_of(same_connection, query.read)
+        read.over = False
+        read._resume(reader, query.state)  # pyright: ignore[reportPrivateUsage]
+        return read
+
+    if query.columns and (read := resume()).suits_columns():
+        with suppress(NoColumnsError):
+            columns = read.columns(reader)
+            return q.ColumnPage(columns, read.version, read.head, read.next_state())
+    return _read_bounded_page(resume, lambda read: read.piece())
+
+
+def _read_bounded_page(
+    begin: Callable[[], Read], step: Callable[[Read], list[RecordedEvent]]
+) -> q.Page:
+    """Read one page within the strict size limit of an answer on the wire.
+
+    If the events are too large, they are read again with fewer rows, and so are the next pages.
+    """
+    read = begin()
+    events = step(read)
+    while (count := fitting(events)) < len(events):
+        read = begin()
+        read.limit_page(count)
+        events = step(read)
+    return q.Page(events, read.version, read.head, read.next_state())
+
+
+EXAMINED_MAX = 50_000
+"""Positions that one read of a follower examines at most, however rare the selected events are. A
+read cannot be stopped, and while it runs the write-ahead log cannot be reset."""
+
+
+def examined(reader: Reader, source: Source, query: q.Examine) -> q.Examined:
+    """Return a follower's next events, and the position up to which the store was examined."""
+    before = None if query.select is None else query.after + EXAMINED_MAX + 1
+    same_connection = OneConnection(reader, source.origin, source.names)
+    read_query = q.ReadAll(
+        query.after, before, query.select, system=query.system, hidden=query.hidden
+    )
+    read = AllRead(same_connection, read_query, page=query.page)
+    events = read.begin()
+    scanned = max(query.after, read.scanned_to)
+    is_selective = query.select is not None or query.hidden is False
+    is_left_out = is_selective and not (events and events[-1].position == scanned)
+    rows = reader.all("id_at", scanned) if is_left_out else []
+    return q.Examined(events, scanned, read.reach, read._page, rows[0][0] if rows else b"")  # pyright: ignore[reportPrivateUsage]

@@ -1,0 +1,149 @@
+"""Runs a user's SQL statement in a child process (`sqlite.sandbox`), and waits for its result.
+
+SQLite cannot limit the memory of one connection, or interrupt a slow function call. A process can
+be limited and killed, and it shares neither the interpreter lock nor SQLite's file locks.
+"""
+
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Protocol
+
+import msgspec
+
+from pyesdb.engine.sqlite import cipher, sandbox
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading.connections import ReaderPool
+from pyesdb.engine.store.reading.interpreter import python_executable
+from pyesdb.engine.store.reading.progress import head
+from pyesdb.model import limits
+from pyesdb.model.errors import DeadlineExceeded, InvalidSql, PyesdbError, Unavailable, error_for
+from pyesdb.model.keys import Key
+from pyesdb.model.queries import Sql
+from pyesdb.model.sql import SqlResult, check_statement
+from pyesdb.runtime.telemetry.log import logger
+
+_POLL_S = 0.05
+"""How often the waiting thread checks whether the call is still wanted."""
+
+_PROGRAM = """\
+import sys, types
+size, package, *sys.path = sys.argv[1:]
+sys.modules["pyesdb"] = types.ModuleType("pyesdb")
+sys.modules["pyesdb"].__path__ = [package]
+from pyesdb.engine.sqlite.sandbox import main
+main(int(size))
+"""
+"""The child's program. It skips `pyesdb/__init__.py`, whose imports would double its start time."""
+
+
+class SqlSource(Protocol):
+    """The parts of a `StoreRuntime` that a statement needs."""
+
+    path: Path
+    incarnation: int
+    ended: PyesdbError | None
+    readers: ReaderPool
+
+    def ask(self, question: Callable[[Reader], int]) -> int:
+        """Run a query on a read connection."""
+        ...
+
+
+def run_sql(store: SqlSource, query: Sql, timeout_s: float, going: Callable[[], None]) -> SqlResult:
+    """Return the result of a statement. `going` is called regularly, and may raise to cancel."""
+    sql, parameters = check_statement(query.sql, query.parameters)
+    deadline = time.monotonic() + timeout_s
+
+    def check_cancelled() -> None:
+        going()
+        if store.ended is not None:
+            raise store.ended
+        if time.monotonic() > deadline:
+            raise DeadlineExceeded(
+                "The deadline passed before the statement finished. Try again with a longer "
+                "timeout."
+            )
+
+    def run(key: Key | None) -> SqlResult:
+        path, identity = os.fsencode(store.path), {"incarnation": store.incarnation}
+        material = None if key is None else key.material
+        request = sandbox.Request(path, material, identity, sql, parameters, limits.SQL_CPU_MAX_S)
+        return _run_in_child(request, check_cancelled)
+
+    check_cancelled()
+    store.ask(head)  # opens the file, which recovers its log or repairs it if necessary
+    try:
+        return cipher.opened(store.path, store.readers.keys, run)
+    except (InvalidSql, DeadlineExceeded):
+        raise
+    except PyesdbError:
+        store.ask(head)  # raises a more precise error if the store was removed meanwhile
+        raise
+
+
+def _run_in_child(request: sandbox.Request, check_cancelled: Callable[[], None]) -> SqlResult:
+    encoded = msgspec.msgpack.encode(request)  # sent through a pipe, because it may hold a key
+    with _start(len(encoded)) as child:
+        try:
+            output, errors = _exchange(child, encoded, check_cancelled)
+        finally:
+            child.kill()
+            child.wait()
+    if child.returncode == -sandbox.OUT_OF_TIME:
+        raise DeadlineExceeded(
+            f"The statement was stopped after {request.cpu_s:g} s of CPU time. Let it read fewer "
+            "events: add a condition on `position`, `stream` or `type`.",
+            retryable=False,
+        )
+    try:
+        reply = msgspec.msgpack.decode(output, type=sandbox.Reply)
+    except msgspec.DecodeError:
+        text = errors[-2000:].decode(errors="replace")
+        logger.error("the process for SQL ended with status %s: %s", child.returncode, text)
+        raise Unavailable(
+            f"The process that runs the statement ended with status {child.returncode}. The log "
+            "says why."
+        ) from None
+    if reply.result is None:
+        raise error_for(reply.code, reply.message, {})
+    return reply.result
+
+
+def _start(request_bytes: int) -> "subprocess.Popen[bytes]":
+    """Start the child with the code and the libraries of this process."""
+    python = python_executable()
+    package = Path(sandbox.__file__).parents[2]
+    arguments = map(str, (request_bytes, package, *sys.path))
+    pipe = subprocess.PIPE
+    try:
+        return subprocess.Popen(
+            [python, "-P", "-c", _PROGRAM, *arguments],
+            bufsize=0,
+            stdin=pipe,
+            stdout=pipe,
+            stderr=pipe,
+            start_new_session=True,  # Ctrl-C is for the parent, which may finish its calls first
+        )
+    except OSError as error:
+        raise Unavailable(
+            f"The process that runs the statement cannot be started ({error.strerror}). Try again."
+        ) from error
+
+
+def _exchange(
+    child: "subprocess.Popen[bytes]", request: bytes, check_cancelled: Callable[[], None]
+) -> tuple[bytes, bytes]:
+    """Send the request, and return the child's stdout and stderr once it has ended."""
+    with suppress(BrokenPipeError):  # the child has ended, and its status says why
+        while request and child.stdin is not None:
+            request = request[child.stdin.write(request) :]
+    while True:
+        try:
+            return child.communicate(timeout=_POLL_S)
+        except subprocess.TimeoutExpired:
+            check_cancelled()

@@ -1,0 +1,90 @@
+"""The settings and statistics of persistent subscriptions."""
+
+from datetime import timedelta
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from pyesdb.engine.machine.subscriptions import decode_clauses, decode_rules
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading.progress import head
+from pyesdb.model import queries as q
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.encoding import decode_json
+from pyesdb.model.error_text import advice
+from pyesdb.model.errors import SubscriptionNotFound
+from pyesdb.model.selectors import Selector
+from pyesdb.model.subscriptions import Kept, SubscriptionInfo, SubscriptionSettings
+
+
+def subscription_row(reader: Reader, name: str) -> q.SubscriptionRow:
+    """A subscription's row; raises SubscriptionNotFound."""
+    rows = reader.all("subscription", name)
+    if not rows:
+        raise SubscriptionNotFound(
+            f"there is no subscription {name!r:.300}"
+            + advice(": check the name, or create it with save_subscription()", "save_subscription")
+        )
+    number, clauses, settings, cursor = rows[0]
+    select = Selector(decode_clauses(clauses))
+    return q.SubscriptionRow(number, select, decode_rules(settings), cursor)
+
+
+def to_consume(reader: Reader, name: str) -> q.SubscriptionRow:
+    """A subscription's row without its custom metadata; raises SubscriptionNotFound."""
+    row = subscription_row(reader, name)
+    return row._replace(kept=replace(row.kept, custom=UNSET))
+
+
+def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionInfo:
+    """Return a subscription's settings and statistics, in the transaction that read `row`."""
+    number, select, rules, cursor = row
+    in_flight, consumers, due = reader.all("subscription_holders", number)[0]
+    parked = reader.all("subscription_parked", number)[0][0]
+    queued = reader.all("subscription_queued", number)[0][0]
+    if parked and rules.parks_streams:  # later events of the stream wait for the parked one
+        queued -= reader.all("subscription_barred", number)[0][0]
+    deferred = reader.all("subscription_deferred", number)[0][0]
+    until = reader.all("next_deferred", number)[0][0] if deferred else None
+    return SubscriptionInfo(
+        name=name,
+        select=select,
+        settings=settings_of(rules),
+        position=cursor,
+        lag=max(0, head(reader) - cursor) + queued,
+        in_flight=in_flight,
+        parked=parked,
+        consumers=consumers,
+        oldest_unacked=None if due is None else to_datetime(due - rules.ack_timeout),
+        deferred=deferred,
+        next_deferred=None if until is None else to_datetime(until),
+        custom=decode_json(rules.custom, "custom") if rules.custom else {},
+    )
+
+
+def settings_of(kept: Kept) -> SubscriptionSettings:
+    """The settings in effect."""
+    return SubscriptionSettings(
+        max_retries=kept.max_retries,
+        ack_timeout=timedelta(microseconds=kept.ack_timeout).total_seconds(),
+        window=kept.window,
+        order=kept.order,
+        on_poison="park_stream" if kept.parks_streams else "park_event",
+    )
+
+
+def subscription(reader: Reader, name: str) -> SubscriptionInfo:
+    """The settings and statistics of a subscription; raises SubscriptionNotFound."""
+    with reader.transaction():
+        return describe(reader, name, subscription_row(reader, name))
+
+
+def subscriptions(reader: Reader) -> list[SubscriptionInfo]:
+    """All subscriptions by name, without those that are deleted meanwhile."""
+    infos: list[SubscriptionInfo] = []
+    for (name,) in reader.all("subscription_names"):
+        try:
+            infos.append(subscription(reader, name))
+        except SubscriptionNotFound:
+            continue
+    return infos

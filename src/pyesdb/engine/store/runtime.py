@@ -1,0 +1,732 @@
+"""One store in this process. Its files are opened when first needed, and closed when idle."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from math import inf
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+from pyesdb.engine.log.contract import Log, State
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.errors import FAILURES, typed_errors
+from pyesdb.engine.sqlite.forking import in_sqlite
+from pyesdb.engine.sqlite.locks import LockFile, NoLockFile
+from pyesdb.engine.store import damage
+from pyesdb.engine.store.barrier_run import BarrierRun
+from pyesdb.engine.store.cache_sizes import LARGE, NAME_BYTES, SMALL, STORE_BYTES, CacheSizes
+from pyesdb.engine.store.copied_directory import CopyCheck
+from pyesdb.engine.store.reader import NameCache, Reader
+from pyesdb.engine.store.reading import answers
+from pyesdb.engine.store.reading.connections import NotAtOnceError, ReaderPool
+from pyesdb.engine.store.reading.lending import read_with_writer
+from pyesdb.engine.store.writing.applier import Applier, Control
+from pyesdb.engine.store.writing.group_commit import WriteQueue
+from pyesdb.engine.store.writing.pending import PostedCall, RemoteCall
+from pyesdb.engine.store.writing.pool import WritePool
+from pyesdb.engine.store.writing.proposer import Proposer
+from pyesdb.model.commands import Close, Command, Entry, Expire, Scavenge, Tidy, with_digest
+from pyesdb.model.config import StoreConfig
+from pyesdb.model.error_text import message_of
+from pyesdb.model.errors import (
+    Corrupt,
+    LeaderUnavailable,
+    NewerFormat,
+    OutcomeUnknown,
+    PyesdbError,
+    StoreFailed,
+    StoreFrozen,
+)
+from pyesdb.model.events import Origin
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.mutexes import new_lock
+from pyesdb.model.outcomes import Done, Outcome
+from pyesdb.runtime.concurrency.changes import Changes, notify_consumers
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+
+T = TypeVar("T")
+_SWEEP_FIRST, _SWEEP, _SWEEP_BYTES = 32, 500, 4 << 20
+_READER_KEPT_S = 10.0
+"""How long a small store keeps a read connection that it needed beside its write connection."""
+_BRIEF_STREAMS = 500
+"""Checking this many streams for expired events counts as a brief read."""
+_FILE_ERRORS = Corrupt, NewerFormat, StoreFailed
+
+
+class StoreRuntime:
+    """One store in this process: its write queue, its read connections and its signals.
+
+    `on_moved(runtime)` returns the error for a file that is gone or replaced. `on_open(runtime)` is
+    called when files are opened, `on_wait(runtime)` when a waiter begins to wait. With `log` its
+    commands go through that log, which other nodes share; without it the file is the log.
+    """
+
+    def __init__(  # noqa: PLR0915  (one statement for each attribute)
+        self,
+        *,
+        store_id: str,
+        incarnation: int,
+        path: Path,
+        config: StoreConfig,
+        control: Control | None,
+        lock: LockFile | None,
+        copy_check: CopyCheck,
+        shared: bool,
+        read_only: bool,
+        pool: WritePool,
+        on_moved: Callable[[StoreRuntime], PyesdbError],
+        on_open: Callable[[StoreRuntime], None],
+        on_wait: Callable[[StoreRuntime], None],
+        on_commit: Sequence[Callable[[str], None]] = (),
+        keys: Keys | None = None,
+        database: str | None = None,
+        log: Log | None = None,
+    ) -> None:
+        self.store_id = store_id
+        self.incarnation = incarnation
+        self.path = path
+        self.config = config
+        self.origin = Origin(store_id, incarnation)
+        self.ended: PyesdbError | None = None
+        self.unsealed = 0
+        """The catalog position of the last recovery that the store's log has recorded."""
+        self.failure = ""
+        """The last error of the file. See `current_failure` for whether it still applies."""
+        self.damaged = False
+        """Whether the failure is damage of the file."""
+        self.used = time.monotonic()
+        """When a caller last used it (monotonic seconds). Background work does not count."""
+        self._created_at = self.used
+        self.written = -inf
+        """When a replica last applied an entry other than the end of a period."""
+        self._reads = 0
+        self.counted_in: set[StoreRuntime] = set()
+        """The store adds itself to this set whenever `operations` grows."""
+        self.on_failure: Callable[[StoreRuntime], None] = lambda _: None
+        """Called on any thread after an error of its file or its log."""
+        self.sizes = LARGE
+        self._must_close = False
+        """Whether the store should be small, but holds resources that only a close frees."""
+        self._last_collision = -_READER_KEPT_S
+        """When a read last found the write connection in use (monotonic seconds)."""
+        self.has_max_age: bool | None = None
+        """Whether it has streams with a max_age; None: not known yet."""
+        self._max_age_checked = -1
+        """The last entry before `has_max_age` was last read for expiry."""
+        self.configured = False
+        """Whether its settings were compared with the catalog since its files were opened."""
+        self.catalog_position = -1
+        """The position of the catalog with which its settings were last compared."""
+        self._last_expiry = 0.0
+        """When `expire_if_used` ran last (monotonic seconds)."""
+        self._tidy_call: PostedCall | None = None
+        """The `Tidy` command that is queued."""
+        self._polled_entry = 0
+        """The last entry of which `poll` has notified waiters."""
+        self._on_open = on_open
+        self._on_commit = on_commit
+        """Called with the store's id after each commit. The node may add to this list later."""
+        self._copy_check = copy_check
+        self._mutex = new_lock()
+        self._config_mutex = new_lock()
+        self.changes = Changes(lambda: on_wait(self))
+        self._shares_log = log is not None
+        self.barrier_run = BarrierRun()
+        self.applier = Applier(
+            path,
+            self._durability(config),
+            incarnation,
+            self._on_connect,
+            keys,
+            database,
+            self.changes.head,
+            self.changes.external,
+        )
+        self.applier.control = control
+        self._lock = lock
+        self.clock = self.applier.log_clock
+        """The clock of this store."""
+        moved_error = partial(on_moved, self)
+        self.queue: WriteQueue | Proposer
+        if log is None:
+            write_lock = lock or NoLockFile()
+            self.queue = WriteQueue(self.applier, write_lock, pool, moved_error, self._on_applied)
+        else:
+            self.queue = Proposer(
+                self.applier, log, pool.run, moved_error, self._on_replica_applied, now_us
+            )
+        self.queue.on_error = self._on_error
+        self.readers = ReaderPool(
+            path,
+            incarnation,
+            lambda: on_moved(self),
+            self._on_connect,
+            read_only=read_only,
+            shared=shared,
+            keys=keys,
+            database=database,
+        )
+        self.readers.synced = self._durability(config) == "fsync"
+        self.applier.on_new_log = self.readers.renew
+        self.names = NameCache()
+
+    def _durability(self, config: StoreConfig) -> str:
+        """The durability of COMMITs. A replica needs no sync, because a majority syncs its log.
+
+        Entries that the file loses in a power cut are read from the log again.
+        """
+        return "os" if self._shares_log else config.durability
+
+    def _on_connect(self) -> None:
+        """Called before and after a connection is opened."""
+        self._on_open(self)
+        self._copy_check.check()
+
+    def configure(self, config: StoreConfig, control: Control) -> bool:
+        """Adopt the settings of the catalog. The next command writes them into the file.
+
+        Returns False if the store already has these settings or newer ones.
+        """
+        with self._config_mutex:
+            current = self.applier.control
+            if current is not None and current.revision >= control.revision:
+                return False
+            self.config = config
+            self.has_max_age, self._last_expiry = None, 0.0
+            self.applier.durability = self._durability(config)
+            self.readers.synced = self._durability(config) == "fsync"
+            self.applier.control = control
+            return True
+
+    def catch_up(self, timeout_s: float) -> None:
+        """Apply everything that was committed before this call, on any node.
+
+        A local store is always up to date.
+        """
+        if self._shares_log:
+            try:
+                self.queue.submit(self.queue.barrier(), timeout_s)
+            except OutcomeUnknown as error:
+                raise self._unconfirmed_error() from error
+
+    async def catch_up_async(self, timeout_s: float, loop: AbstractEventLoop) -> None:
+        """Like `catch_up`, without blocking the running `loop`."""
+        if self._shares_log:
+            try:
+                await self.queue.submit_async(self.queue.barrier(), timeout_s, loop)
+            except OutcomeUnknown as error:
+                raise self._unconfirmed_error() from error
+
+    def _unconfirmed_error(self) -> LeaderUnavailable:
+        """The error for a barrier whose outcome is unknown: its caller has sent nothing."""
+        return LeaderUnavailable(
+            f"This node cannot confirm that its copy of store {self.store_id!r} is up to date, "
+            "because the store's log does not answer. Nothing was stored. Try again later."
+        )
+
+    def barrier(self) -> None:
+        """Commit an empty command. The catalog's settings are then recorded in the file, too.
+
+        On return, this node has applied everything that any node committed before the call.
+        """
+        self.queue.submit(self.queue.barrier(), self.config.timeout)
+
+    def follow(self) -> None:
+        """Apply what other nodes commit, from now on."""
+        if isinstance(self.queue, Proposer):
+            self.queue.follow()
+
+    @property
+    def problem(self) -> PyesdbError | None:
+        """Why a replicated store does not apply the entries of its log at the moment."""
+        return self.queue.problem
+
+    @property
+    def stopped(self) -> PyesdbError | None:
+        """Why a replicated store applies no more entries until the process starts again."""
+        return self.queue.stopped
+
+    @property
+    def current_failure(self) -> str:
+        """Why the store cannot be used now; "" if it can.
+
+        A replicated store retries by itself, so only damage outlasts its cause.
+        """
+        if self.damaged or not self._shares_log:
+            return self.failure
+        problem = self.problem
+        return message_of(problem) if isinstance(problem, _FILE_ERRORS) else ""
+
+    @property
+    def log_state(self) -> State:
+        """The state of the shared log. The file of a local store is always open to entries."""
+        return self.queue.log_state
+
+    @property
+    def newer_entry(self) -> NewerFormat | None:
+        """The error of a replicated store that has stopped at an entry of a later release."""
+        problem = self.problem
+        return problem if isinstance(problem, NewerFormat) else None
+
+    @property
+    def needs_copy(self) -> bool:
+        """Whether this replica must be replaced, because it is damaged or too old for its log."""
+        return (self.damaged and self._shares_log) or self.queue.needs_copy
+
+    @property
+    def halted(self) -> bool:
+        """Whether this replica has stopped following its log, so that others may be ahead."""
+        return (self.damaged and self._shares_log) or self.queue.halted
+
+    def sync(self) -> None:
+        """Make all earlier commits durable, even if the durability is not "fsync"."""
+        log = Path(f"{self.path}-wal")
+        with typed_errors(log), suppress(FileNotFoundError):  # without a log, all is in the file
+            files.sync(log)
+
+    def _on_applied(self, entry: Entry) -> None:
+        """Notify consumers of an entry, before its calls are answered.
+
+        So a change to a subscription is in effect when its call returns.
+        """
+        self.counted_in.add(self)
+        if self.changes.groups.used:
+            try:
+                notify_consumers(self.changes.groups, entry.commands)
+            except Exception:  # noqa: BLE001  (the entry is stored, and its calls must be answered)
+                logger.exception("notifying the consumers of store %s failed", self.store_id)
+        for listener in self._on_commit:
+            listener(self.store_id)
+        if self.applier.owes and self._tidy_call is None:
+            self._tidy()
+
+    def _tidy(self) -> None:
+        """Propose the next step of incremental work. Applying it triggers the following step.
+
+        Called by the leader. The command is queued like any other.
+        """
+        self._tidy_call = call = PostedCall(with_digest(Tidy, uuid7_bytes()), self._on_tidied)
+        try:
+            self.queue.post(call)
+        except PyesdbError:  # the store is closing; its next writer resumes the work
+            self._tidy_call = None
+
+    def _on_tidied(self, call: PostedCall) -> None:
+        if call is not self._tidy_call:
+            return
+        self._tidy_call = None
+        if not isinstance(call.outcome, Done):  # a caller's next entry restarts the work
+            return
+        if self.applier.owes:
+            self._tidy()
+        else:  # subscriptions deliver again
+            self.changes.groups.notify_all()
+
+    def _on_replica_applied(self, entry: Entry) -> None:
+        """Like `_on_applied`, for an entry that any node may have proposed."""
+        if not (entry.commands and isinstance(entry.commands[-1], Close)):
+            self.written = time.monotonic()
+        self.barrier_run.on_applied(entry)
+        self.changes.external.notify()
+        self._on_applied(entry)
+
+    def _on_error(self, error: BaseException) -> None:
+        """Report a command's error, and remember it if it concerns the file."""
+        if isinstance(error, _FILE_ERRORS):
+            self._set_failure(error)
+        else:
+            self.on_failure(self)
+
+    def _set_failure(self, error: PyesdbError) -> None:
+        """Remember an error of the file. Damage is logged once, and reported to other processes."""
+        if self.failure != str(error):
+            self.failure = message_of(error)
+            if self._shares_log:  # later events may be visible only on another node
+                self.changes.notify_all()
+            if isinstance(error, Corrupt):
+                self.damaged = True
+                logger.error("%s", self.failure)
+                if not self.readers.read_only:
+                    damage.record(self.path, str(error))
+        self.on_failure(self)
+
+    def give_up_copy(self, why: str) -> None:
+        """Mark this replica as damaged, so that the node replaces it."""
+        self._set_failure(Corrupt(f"{self.path} is damaged: {why}"))
+
+    def clear_failure(self) -> None:
+        """Forget an earlier error, because the file was verified."""
+        self.failure, self.damaged = "", False
+        if not self.readers.read_only:
+            damage.clear(self.path)
+
+    # -- commands
+
+    def submit(self, command: Command, timeout_s: float) -> Outcome:
+        """Commit a command; returns its outcome, or raises its refusal."""
+        self.used = time.monotonic()
+        if not self.applier.open and self.ended is None:
+            self._on_open(self)  # now, because it may close other stores, which no leader may do
+        return self.queue.submit(command, timeout_s)
+
+    def post(self, call: PostedCall | RemoteCall) -> None:
+        """Queue a command without waiting for its outcome; `call.on_done` gets it."""
+        if not self.applier.open and self.ended is None:
+            self._on_open(self)
+        self.queue.post(call)
+
+    def make_room(self) -> None:
+        """Prepare the opening of this store: read its settings, close others if too many are open.
+
+        That takes milliseconds, so no event loop may do it.
+        """
+        self._on_open(self)
+
+    def submit_async(
+        self, command: Command, timeout_s: float, loop: AbstractEventLoop
+    ) -> Awaitable[Outcome]:
+        """Like `submit`, without blocking the running `loop`.
+
+        Cancelling withdraws the command if it is still queued.
+        """
+        self.used = time.monotonic()
+        return self.queue.submit_async(command, timeout_s, loop)
+
+    # -- queries
+
+    def ask(self, question: Callable[[Reader], T]) -> T:
+        """Run a query on a read connection. An error that concerns the file is remembered."""
+        self.used = time.monotonic()
+        answer = self.peek(question)
+        self._must_close = self.sizes is SMALL  # see `shrink`
+        self._reads += 1
+        self.counted_in.add(self)
+        return answer
+
+    def ask_briefly(self, question: Callable[[Reader], T]) -> T:
+        """Like `ask`, for a query that reads at most one page and runs no user code.
+
+        A small store answers it with the write connection, and so needs no second connection.
+        """
+        self.used = time.monotonic()
+        self._reads += 1
+        self.counted_in.add(self)
+        try:
+            return self.readers.read(question, self._lend if self.sizes is SMALL else None)
+        except _FILE_ERRORS as error:
+            self._set_failure(error)
+            raise
+
+    def _lend(self, question: Callable[[Reader], T]) -> list[T]:
+        """See `Lend`. A replica lends nothing to callers, who would delay the applying thread."""
+        return [] if self._shares_log else self._read_with_writer(question)
+
+    def _read_with_writer(self, question: Callable[[Reader], T]) -> list[T]:
+        if not self.applier.open:
+            return []
+        results = read_with_writer(self.queue, self.applier, self.path, question)
+        if not results:
+            self._last_collision = time.monotonic()
+        return results
+
+    def ask_at_once(self, question: Callable[[Reader], T], value_bytes: int) -> T:
+        """Like `ask_briefly`, but may raise NotAtOnceError; see `ReaderPool.read_at_once`."""
+        self.used = time.monotonic()
+        self._reads += 1
+        self.counted_in.add(self)
+        if self.sizes is SMALL:
+            try:
+                if results := self._lend(lambda reader: reader.at_once(question, value_bytes)):
+                    return results[0]
+            except PyesdbError:
+                raise NotAtOnceError from None
+        return self.readers.read_at_once(question, value_bytes)
+
+    def check_log(self) -> None:
+        """Raise Corrupt if commits follow a damaged frame of the log."""
+        try:
+            self.readers.check_log()
+        except Corrupt as error:
+            self._set_failure(error)
+            raise
+
+    def peek(self, question: Callable[[Reader], T], *, is_brief: bool = False) -> T:
+        """Like `ask` or `ask_briefly`, but it does not keep an idle store open."""
+        lend = self._read_with_writer if is_brief and self.sizes is SMALL else None
+        try:
+            return self.readers.read(question, lend)
+        except _FILE_ERRORS as error:
+            self._set_failure(error)
+            raise
+
+    # -- waiters
+
+    @property
+    def may_be_written(self) -> bool:
+        """Whether another process may be in the middle of a commit; True if that is unknown."""
+        try:
+            return self._lock is None or self._lock.holder() is not None
+        except (PyesdbError, OSError):
+            return True
+
+    def poll(self) -> None:
+        """Find what other processes committed, and notify waiters. Raises what reads raise."""
+        applied, position = self.peek(
+            lambda reader: (answers.applied(reader), answers.head(reader)), is_brief=True
+        )
+        self.changes.head.seen(position)
+        if applied > self._polled_entry:
+            if applied > self.applier.newest:  # else the applier has notified the waiters
+                self.changes.external.notify()
+            self._polled_entry = applied  # last, so that the next poll notifies after an interrupt
+
+    def end(self, error: PyesdbError) -> None:
+        """Let new calls raise `error`, and wake all waiters."""
+        if self.ended is None:
+            self.ended = error
+        self.changes.notify_all()
+
+    # -- background work
+
+    def expire(
+        self,
+        timeout_s: float,
+        going: Callable[[], None] = lambda: None,
+        submit: Callable[[Command, float], Outcome] | None = None,
+    ) -> None:
+        """Hide the events that max_age has expired, in steps of many streams.
+
+        `going` is called before each step, and may raise an error to stop.
+        """
+        after: int | None = 0
+        while after is not None:
+            going()
+            command = with_digest(Expire, uuid7_bytes(), now_us(), after, 1000)
+            outcome = (submit or self.queue.submit)(command, timeout_s)
+            after = outcome.value if isinstance(outcome, Done) else None
+
+    def expire_if_used(self) -> None:
+        """Call `expire` if an event is older than its max_age.
+
+        A needless commit would wake the workers. Their turn would count as a use of the store,
+        which would cause the next call.
+        """
+        if self.ended is not None:
+            return
+        started_at = time.monotonic()
+        self._check_max_age()
+        has_expired = partial(answers.has_expired, now=now_us(), max_age=self.config.max_age)
+        if self.has_max_age and self.peek(has_expired, is_brief=self._has_few_streams()):
+            with suppress(StoreFrozen):  # in a frozen store nothing expires
+                self.expire(self.config.timeout)
+        self._last_expiry = started_at
+
+    def _has_few_streams(self) -> bool:
+        return self.peek(answers.state, is_brief=True).streams <= _BRIEF_STREAMS
+
+    def _check_max_age(self) -> None:
+        """Set `has_max_age`. Another process may have given a stream its max_age."""
+        if not self.has_max_age:
+            entry = self.applier.newest
+            self.has_max_age = self.config.max_age is not None or self.peek(
+                answers.has_retention, is_brief=True
+            )
+            self._max_age_checked = entry
+
+    @property
+    def may_expire(self) -> bool:
+        """False for a replica that is known to have no max_age. No other process writes to it."""
+        is_known = self._shares_log and self._max_age_checked == self.applier.newest
+        return not is_known or self.has_max_age is not False
+
+    def scavenge(
+        self,
+        timeout_s: float,
+        on_progress: Callable[[int, int], None] | None,
+        going: Callable[[], None] = lambda: None,
+        submit: Callable[[Command, float], Outcome] | None = None,
+    ) -> int:
+        """Remove hidden events in small steps; returns how many. Progress is (done, total) events.
+
+        `going` is called before each step, and may raise an error to stop.
+        """
+        self.expire(timeout_s, going, submit)
+        total = self.ask(answers.hidden_events) if on_progress else 0
+        events = 0
+        after: int | None = 0
+        limit = min(_SWEEP, _SWEEP_FIRST)
+        while after is not None:
+            going()
+            command = with_digest(Scavenge, uuid7_bytes(), after, limit)
+            outcome = (submit or self.submit)(command, timeout_s)
+            if not isinstance(outcome, Done):
+                break
+            swept, size, after = outcome.value
+            events += swept
+            if size > _SWEEP_BYTES:  # steps stay short, because other calls wait for them
+                limit = max(1, limit // 4)
+            elif size * 2 < _SWEEP_BYTES:
+                limit = min(_SWEEP, limit * 4)
+            if on_progress:
+                on_progress(events, max(total, events))
+        return events
+
+    @property
+    def needs_expiry(self) -> bool:
+        """Whether it may have a max_age and was used since `expire_if_used` ran last."""
+        return (
+            self.has_max_age is not False and self.used > self._last_expiry and self.ended is None
+        )
+
+    # -- idle stores
+
+    @property
+    def open(self) -> bool:
+        """Whether any of its files is open."""
+        return self.applier.open or self.readers.open > 0
+
+    @property
+    def descriptors(self) -> int:
+        """The store's descriptors: file and log per connection, the log's index, and locks."""
+        reader_descriptors = self.readers.peak + self.readers.open
+        has_lock = self._lock is not None and (self.sizes is LARGE or self._lock.is_open)
+        return (
+            3 + max(2, 2 * self.applier.open + reader_descriptors) + has_lock + 3 * self._must_close
+        )
+
+    @property
+    def memory(self) -> int:
+        """An estimate of the store's memory while it is open, in bytes."""
+        return (
+            STORE_BYTES + self.applier.memory + self.readers.memory + self.names.count * NAME_BYTES
+        )
+
+    @property
+    def operations(self) -> int:
+        """The number of its commits and of its callers' reads, in this process."""
+        return self.applier.commits + self._reads
+
+    def set_sizes(self, sizes: CacheSizes) -> None:
+        """Set the sizes of the caches, from the next commit or read on."""
+        if sizes is not self.sizes:
+            self._must_close = sizes is SMALL and self.open
+        self.sizes = self.applier.sizes = self.readers.sizes = sizes
+        self.applier.must_resize = True
+
+    def apply_sizes(self) -> bool:
+        """Limit and measure the writer's caches if that is due; returns whether it ran."""
+        applier = self.applier
+        return applier.must_resize and applier.open and self.queue.run_if_idle(applier.resize)
+
+    def shrink(self) -> bool:
+        """Free what exceeds the sizes. Returns False if this must be repeated later.
+
+        A store that was large is closed, because only that frees its statements and descriptors. A
+        store is also closed after long work such as a backup, because SQLite keeps that work's
+        descriptors until then.
+        """
+        if self.sizes is LARGE:
+            return True
+        if self._must_close:
+            return self.close_if_idle()
+        if self.names.count > self.sizes.names:
+            self.names = NameCache()
+        if self._shares_log or not (self.readers.open and self.applier.open):
+            return True
+        return (
+            time.monotonic() > self._last_collision + _READER_KEPT_S
+            and self.readers.close_if_idle()
+        )
+
+    @property
+    def was_used(self) -> bool:
+        """Whether a caller has ever used it. Otherwise it has only followed its log."""
+        return self.used > self._created_at
+
+    @property
+    def last_active(self) -> float:
+        """Like `used`. For a replica, the writes of other nodes count, but its start does not."""
+        if not self._shares_log:
+            return self.used
+        return max(self.written, self.used if self.was_used else -inf)
+
+    def is_idle_at(self, now: float) -> bool:
+        """Whether `idle_close_after` has passed at a monotonic time."""
+        return now - self.last_active >= self.config.idle_close_after
+
+    def close_if_idle(self) -> bool:
+        """Close the files if they are not in use; returns whether none is open.
+
+        The next call opens them again.
+        """
+        self.queue.run_if_idle(self._close_files)
+        return not self.open
+
+    def _close_files(self) -> None:
+        self._learn_max_age()
+        if self.readers.close_if_idle():
+            self.configured = self._must_close = False
+            if self.applier.open and (self._shares_log or self.sizes is SMALL):
+                self._empty_log()
+            self.applier.close()
+            if self._lock is not None:
+                self._lock.close_if_unused()
+            self.readers.peak = self.readers.open
+            self.names = NameCache()
+
+    def _learn_max_age(self) -> None:
+        """As the leader: set `has_max_age`, so that expiry need not open the store for that."""
+        if self.has_max_age or not self.open:
+            return
+        self.has_max_age = None  # if it cannot be read now, expiry must check
+        if self.config.max_age is not None:
+            return
+        with suppress(NotAtOnceError, PyesdbError, *FAILURES), in_sqlite():
+            if (reader := self.applier.as_reader()) is not None:
+                self.has_max_age = answers.has_retention(reader)
+            else:
+                self.has_max_age = self.readers.read_at_once(answers.has_retention, 1 << 20)
+
+    def _empty_log(self) -> None:
+        """As the leader: do the syncs of a close first, without holding the interpreter lock.
+
+        Only replicas and small stores do this. Others leave the checkpoint to the close, which
+        skips it if another process has the file open.
+        """
+        lock = self._lock or NoLockFile()
+        try:
+            with suppress(PyesdbError):  # the store must close even without a free descriptor
+                if lock.try_acquire(self.applier):
+                    self.applier.empty_log()
+        finally:
+            lock.release(self.applier)
+
+    # -- closing
+
+    def close(self, error: PyesdbError) -> None:
+        """Finish the calls in flight, and let new ones raise `error`."""
+        self.end(error)
+        self.dispose(error)
+
+    def abandon(self, error: PyesdbError) -> None:
+        """In a forked child: let calls raise `error`.
+
+        Takes no lock, because threads that exist only in the parent may hold it.
+        """
+        self.ended = error
+        self.queue.refuse(error)
+        self.readers.refuse(error)
+
+    def dispose(self, error: PyesdbError) -> None:
+        """Close the write queue and the read connections. The leader must not call this."""
+        with self._mutex:
+            self.queue.close(error)
+            self.readers.close(error)

@@ -1,0 +1,711 @@
+"""The applier: applies log entries to the store's file, each in one SQLite transaction.
+
+It is the only caller of the machine.
+
+Invariants:
+- No outcome is returned before its COMMIT.
+- No entry is applied twice.
+- No cache survives a rollback.
+"""
+
+import os
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from pyesdb.engine.log.clock import LogClock
+from pyesdb.engine.log.periods import End
+from pyesdb.engine.machine import Tx, apply
+from pyesdb.engine.machine.control import SEALING, store_in
+from pyesdb.engine.machine.forgetting import CLEAN
+from pyesdb.engine.machine.periods import LOG_RECORDS, last_close
+from pyesdb.engine.machine.state import DEFERS_SINCE, State
+from pyesdb.engine.sqlite import files, tail
+from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.errors import FAILURES, MovedError, system_errno, translate, typed_errors
+from pyesdb.engine.sqlite.forking import in_sqlite
+from pyesdb.engine.store.cache_sizes import (
+    CONNECTION_BYTES,
+    LARGE,
+    NAME_BYTES,
+    STATEMENTS_BYTES,
+    CacheSizes,
+)
+from pyesdb.engine.store.reader import Reader
+from pyesdb.model.commands import (
+    Barrier,
+    Command,
+    Configure,
+    Entry,
+    RaiseMachine,
+    required,
+    stamped,
+    with_digest,
+)
+from pyesdb.model.errors import Corrupt, DiskFull, Fault, Internal, PyesdbError, Unavailable
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.limits import EXPIRES_US
+from pyesdb.model.outcomes import Outcome
+from pyesdb.runtime.concurrency.signals import Head, Signal
+from pyesdb.runtime.telemetry import clock as machine_clock
+from pyesdb.runtime.telemetry.log import logger
+
+_FULL_LOG_BYTES = files.LOG_PAGES * 4096
+"""The approximate size at which a checkpoint lets SQLite reuse the log from its start."""
+_SMALL_COMMIT_BYTES = 64 << 10
+"""The usual upper bound of the log bytes that a COMMIT of a single append adds."""
+LOG_CHECK_S = 1.0
+"""How often the write-ahead log is checked after a COMMIT, while locks keep programs from
+deleting it."""
+
+
+class Control(NamedTuple):
+    """A store's record in the catalog: its settings, their revision, and whether it is frozen."""
+
+    revision: int
+    settings: dict[str, Any]
+    frozen: bool
+
+
+def end_in(meta: dict[str, Any]) -> End:
+    """The last `Close` that the table `meta` of a file records."""
+    return End(*last_close(meta))
+
+
+class CommitInDoubtError(Exception):
+    """COMMIT failed, so it is not known whether the entry is stored.
+
+    No call may be answered before another entry was committed after it. `error` is the answer for
+    calls that turn out not to be stored.
+    """
+
+    def __init__(self, text: str, error: PyesdbError) -> None:
+        super().__init__(text)
+        self.error = error
+
+
+class Applier:
+    """The write connection of one store, and the machine on it. Only the leader uses it."""
+
+    def __init__(  # noqa: PLR0915  (one statement for each attribute)
+        self,
+        path: Path,
+        durability: str,
+        incarnation: int | None = None,
+        on_open: Callable[[], None] = lambda: None,
+        keys: Keys | None = None,
+        database: str | None = None,
+        head: Head | None = None,
+        external_entries: Signal | None = None,
+    ) -> None:
+        self._path = path
+        self._name = str(path)
+        self._log_name = f"{path}-wal"
+        self._on_open = on_open
+        self._database = database
+        self._keys = keys
+        self._incarnation = incarnation
+        self.durability = durability
+        """A change takes effect with the next entry."""
+        self.synced = True
+        """False if the write-ahead log may have COMMITs that were not synced."""
+        self.control: Control | None = None
+        """The settings that must be recorded in the file before the next command."""
+        self.machine = files.MACHINE
+        """The machine version of the file, as far as it was read. Kept while it is closed."""
+        self.catalog: Applier | None = None
+        """In a cluster, the catalog's applier. This store must follow its machine version."""
+        self.least_machine = files.MACHINE
+        """The machine version that this store must follow if `catalog` is None."""
+        self._durability_in_effect = durability
+        self._connection: files.Connection | None = None
+        self._tx: Tx | None = None
+        self._last_meta: dict[str, Any] = {}
+        self._last_state = State()
+        """The table `meta` and the state when the file was last closed."""
+        self._inode: tuple[int, int] = (0, 0)
+        self._log_inode = 0
+        """The inode of the write-ahead log; 0 if there is none."""
+        self.must_reopen = False
+        """Whether the next transaction needs a new connection."""
+        self._log_grows = False
+        """Whether COMMITs are synced, and still make the log longer."""
+        self._log_size: int = 0
+        """The size of the log before the last COMMIT, with the zeros at its end."""
+        self._zeros_end = 0
+        """The connection's count of written pages at which the log's zeros are used up."""
+        self._next_log_check = self._log_check_s = 0.0
+        """When to check the write-ahead log again (monotonic seconds), and the interval."""
+        self.on_new_log: Callable[[], None] = lambda: None
+        """Called when the connections of this process must be opened again."""
+        self.sizes: CacheSizes = LARGE
+        self._sizes_in_effect: CacheSizes = LARGE
+        self.must_resize = False
+        """Whether the next transaction first applies `sizes`."""
+        self.commits = 0
+        self._data_version = -1
+        self.newest = 0
+        """The number of the last entry known to this process. Kept while the file is closed."""
+        self.log_clock = LogClock(machine_clock.now_us)
+        self.head = head or Head()
+        self.external_entries = external_entries or Signal()
+        """Notified when entries of another process are found."""
+
+    @property
+    def open(self) -> bool:
+        """Whether the file is open."""
+        return self._connection is not None
+
+    @property
+    def applied(self) -> int:
+        """The number of the last entry that is applied."""
+        return 0 if self._tx is None else self._tx.state.seq
+
+    @property
+    def loaded(self) -> bool:
+        """Whether the file is open and its state is known."""
+        return self._tx is not None
+
+    @property
+    def clock(self) -> int:
+        """The log's time at the last entry that is applied (us); 0 while the file is closed."""
+        tx = self._tx
+        return 0 if tx is None else tx.state.clock
+
+    @property
+    def _meta(self) -> dict[str, Any]:
+        tx = self._tx
+        return self._last_meta if tx is None else tx.meta
+
+    @property
+    def end(self) -> End:
+        """The last `Close` that is applied. Kept while the file is closed."""
+        return end_in(self._meta)
+
+    @property
+    def sealed(self) -> bool:
+        """Whether the store is sealed. Kept while the file is closed."""
+        return bool(self._meta.get("sealed"))
+
+    @property
+    def sealing(self) -> int:
+        """The revision of the last `Seal` that had an effect. Kept while the file is closed."""
+        return int(self._meta.get(SEALING, 0))
+
+    @property
+    def cleaned(self) -> int | None:
+        """See `leftovers.cleaned`. Kept while the file is closed; None if it was never opened."""
+        meta = self._meta
+        return int(meta.get(CLEAN, 0)) if meta else None
+
+    @property
+    def log_records(self) -> int | None:
+        """The version of a catalog's newest log record, even uncommitted; None while closed."""
+        tx = self._tx
+        return None if tx is None else tx.meta.get(LOG_RECORDS, 0)
+
+    def ends_at(self, position: int) -> bool:
+        """Whether this process has written no later event, not even in an open transaction."""
+        tx = self._tx
+        return tx is not None and tx.state.position == position
+
+    def chain_after(self, entry: int) -> bytes:
+        """The chain if the file ends with this entry, else b"". No entry may be in progress."""
+        tx = self._tx
+        state = self._last_state if tx is None else tx.state
+        return state.chain if state.seq == entry else b""
+
+    def begin(self) -> tuple[int, int]:
+        """Begin a transaction, and read what other processes committed.
+
+        Returns the number and the time of the last entry. The caller is `in_sqlite` until the
+        transaction has ended. Raises MovedError, and errors for a full disk or a damaged file.
+        """
+        try:
+            return self._begin()
+        except Corrupt:
+            if not self._try_repair():
+                raise
+        return self._begin()
+
+    def _try_repair(self) -> bool:
+        """Close the damaged file and try to repair it; returns whether that succeeded."""
+        from pyesdb.engine.store.checking.repair import repaired  # rarely needed
+
+        self.close()
+        return bool(repaired(self._path))
+
+    def _begin(self) -> tuple[int, int]:
+        connection = self._connection
+        if connection is not None and (
+            self._stat_inode() != self._inode
+            or self._durability_in_effect != self.durability
+            or self.must_reopen
+        ):
+            self.close()
+            connection = None
+        if connection is not None and connection.in_transaction:  # left open by an error
+            self.close()
+            connection = None
+        if connection is None:
+            connection = self._open()
+        try:
+            if self.must_resize:
+                self._resize(connection)
+            connection.execute("BEGIN IMMEDIATE")
+            tx = self._tx
+            if tx is None:
+                tx = self._tx = self._first_tx(connection)
+                self.external_entries.notify()
+            elif connection.data_version() != self._data_version:
+                tx.reload()
+                self.external_entries.notify()
+        except Exception as error:
+            errno = system_errno(connection)
+            self.close()  # an error must leave no transaction open
+            if isinstance(error, FAILURES) and not isinstance(error, PyesdbError):
+                raise translate(error, self._path, errno) from error
+            raise
+        self.newest = tx.state.seq
+        self.machine = max(self.machine, tx.meta["machine"])
+        return tx.state.seq, tx.state.clock
+
+    def _first_tx(self, connection: files.Connection) -> Tx:
+        """Load the machine of a newly opened file. Raises MovedError if it is another store's."""
+        tx = Tx(connection)
+        tx.parameters_max = self.sizes.parameters
+        is_other_database = self._database not in (None, tx.meta.get("database"))
+        if is_other_database or self._incarnation not in (None, tx.meta["incarnation"]):
+            self.close()
+            raise MovedError
+        return tx
+
+    def _stat_inode(self) -> tuple[int, int]:
+        try:
+            stat = os.stat(self._name)
+        except FileNotFoundError:
+            raise MovedError from None
+        except OSError as error:
+            raise translate(error, self._path) from error
+        return stat.st_dev, stat.st_ino
+
+    def is_in_place(self) -> bool:
+        """Whether the file at the store's path is the one that was opened last."""
+        try:
+            return self._stat_inode() == self._inode
+        except (MovedError, PyesdbError):
+            return False
+
+    def _stat_log_inode(self) -> int:
+        """The inode of the write-ahead log beside the file; 0 if there is none."""
+        try:
+            return os.stat(self._log_name).st_ino
+        except OSError:
+            return 0
+
+    def _check_log(self, connection: files.Connection) -> None:
+        """Check that a COMMIT went to the write-ahead log that other processes see.
+
+        Runs before the calls are answered. To check after each COMMIT would cost 5 % of an append
+        that is not synced; `descriptor_locks` make that unnecessary.
+        """
+        if self._stat_log_inode() != self._log_inode:
+            self._save_log(connection)
+        self._next_log_check = time.monotonic() + self._log_check_s
+
+    def _save_log(self, connection: files.Connection) -> None:
+        """Save a write-ahead log that was deleted while this connection still has it open.
+
+        A checkpoint moves its content into the file. Locks keep SQLite programs from deleting the
+        log (`descriptor_locks`), but `rm` ignores them. Raises CommitInDoubtError if another
+        process has already begun another log.
+        """
+        busy = 1
+        if not self._stat_log_inode():
+            with suppress(*FAILURES):
+                busy = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()[0][0]
+        if busy:
+            connection.keep_log()
+            text = f"{self._log_name} was deleted or replaced while the store was in use"
+            raise CommitInDoubtError(text, Unavailable(f"{text}; nothing was stored: try again"))
+        logger.warning(
+            "%s was deleted while the store was in use. Nothing is lost: this process still had it "
+            "open, and has saved its content. Never delete the files beside a store",
+            self._log_name,
+        )
+        self.must_reopen = True
+        self.on_new_log()
+
+    def _open(self) -> files.Connection:
+        inode = self._stat_inode()
+        self._on_open()
+        self._durability_in_effect = self.durability
+        self._connection = files.open_writer(
+            self._path, durability=self._durability_in_effect, keys=self._keys
+        )
+        self._connection.held()
+        try:
+            self._on_open()  # again: it may have been counted as closed since the first call
+            self._inode = inode
+            if self._stat_inode() != inode:
+                raise MovedError
+            with typed_errors(self._path):
+                files.ensure_log(self._connection, self._path)
+            if self.synced and self._durability_in_effect == "fsync":
+                tail.check(self._connection, self._path)
+            if self._durability_in_effect == "fsync":
+                tail.write_again(self._connection, self._path)
+            # these locks stop SQLite programs; a log deleted with `rm` is still open here
+            self._log_check_s = LOG_CHECK_S if self._connection.hold() else 0.0
+            self._log_inode, self.must_reopen = self._stat_log_inode(), False
+            self._log_grows, self._zeros_end = self._durability_in_effect == "fsync", 0
+            self._sizes_in_effect, self.must_resize = LARGE, True
+        except BaseException:
+            self.close()
+            raise
+        return self._connection
+
+    @property
+    def owes(self) -> bool:
+        """Whether an earlier entry has left incremental work to do (`machine.tidy`)."""
+        return self._tx is not None and bool(self._tx.todo)
+
+    @property
+    def next_machine(self) -> int:
+        """The machine version under which the next command is applied."""
+        required_version = self.least_machine if self.catalog is None else self.catalog.machine
+        return max(self.machine, required_version)
+
+    @property
+    def defers(self) -> bool:
+        """Whether the next command may defer events."""
+        return self.next_machine >= DEFERS_SINCE
+
+    def due(self) -> list[Command]:
+        """Commands that must precede all others: an upgrade, and what changed in the catalog.
+
+        This also works while the file is closed, because it may close while a batch waits.
+        """
+        control, meta = self.control, self._meta
+        if not meta:
+            return []
+        commands: list[Command] = []
+        machine = self.next_machine
+        if meta["machine"] < machine:
+            commands.append(required(RaiseMachine, store_in(meta), machine, machine))
+        if control is not None and control.revision > meta.get("revision", 0):
+            commands.append(required(Configure, store_in(meta), control.revision, *control))
+        return commands
+
+    @property
+    def needs_entry(self) -> bool:
+        """Whether a change in the catalog cannot wait for the next write: a freeze, or an index."""
+        control, tx = self.control, self._tx
+        if control is None or tx is None or control.revision <= tx.meta.get("revision", 0):
+            return False
+        indexed = tuple(control.settings.get("indexed_payload") or ())
+        return control.frozen != tx.frozen or indexed != tx.settings.indexed_payload
+
+    def adopt(self, connection: files.Connection) -> None:
+        """Use a connection that is already open."""
+        self._connection, self._inode = connection, self._stat_inode()
+
+    def commit(self, commands: list[Command]) -> tuple[Entry, list[Outcome]]:
+        """Apply and commit the commands as the next entry of a store without a shared log.
+
+        Returns the entry, and the outcomes of its commands. Commands that the catalog requires may
+        come before the given ones.
+        """
+        with in_sqlite():  # no fork may happen between BEGIN and COMMIT
+            entry, outcomes = self.prepare(commands)
+            self.complete(entry)
+        return entry, outcomes
+
+    def prepare(self, commands: list[Command]) -> tuple[Entry, list[Outcome]]:
+        """Run `commit` up to its COMMIT. `complete`, or `run_commit` and `publish`, must follow.
+
+        The caller is `in_sqlite` until the transaction has ended.
+        """
+        last, clock = self.begin()
+        time = machine_clock.source() // 1000
+        if time < clock or self.log_clock.since is not None:  # the system's clock was set back
+            time = self.log_clock.after(clock)
+        if due := self.due():
+            commands = [*due, *commands]
+        entry = Entry(last + 1, time, stamped(commands, time))
+        return entry, self._apply_or_repair(entry)
+
+    def deliver(self, entry: Entry) -> list[Outcome] | None:
+        """Apply an entry of a shared log and commit it; None if it was applied before.
+
+        Raises Fault if an entry is missing before it.
+        """
+        connection = self._connection
+        if connection is None or not connection.in_transaction:
+            self.begin()
+        applied = self.applied
+        if entry.seq == applied + 1:
+            outcomes = self.apply(entry)
+            if self._tx is not None:
+                self.machine = max(self.machine, self._tx.meta["machine"])
+            return outcomes
+        self.rollback()
+        if entry.seq <= applied:
+            return None
+        raise Fault(f"{self._path}: entry {entry.seq} came after entry {applied}")
+
+    def apply(self, entry: Entry) -> list[Outcome]:
+        """Apply the next entry in the open transaction, and commit it."""
+        outcomes = self._apply_or_repair(entry)
+        self.complete(entry)
+        return outcomes
+
+    def _apply_or_repair(self, entry: Entry) -> list[Outcome]:
+        """Apply an entry, and try again if it met damaged pages that could be repaired."""
+        try:
+            return self._apply(entry)
+        except Corrupt:
+            if not self._try_repair():
+                raise
+        if self._begin()[0] + 1 != entry.seq:
+            self.rollback()
+            raise Unavailable(f"{self._path} was changed while it was being repaired: try again")
+        return self._apply(entry)
+
+    def deliver_together(self, entries: Sequence[Entry]) -> list[Outcome]:
+        """Apply entries in one transaction. Only for a staging file, which a failure discards."""
+        with in_sqlite():
+            return self._deliver_together(entries)
+
+    def _deliver_together(self, entries: Sequence[Entry]) -> list[Outcome]:
+        self.begin()
+        connection, tx = self._connection, self._tx
+        if connection is None or tx is None:
+            raise Internal("the draft's file is not open")
+        outcomes: list[Outcome] = []
+        with typed_errors(self._path):
+            for entry in entries:
+                outcomes += apply(tx, entry)
+                tx.publish()
+            connection.execute("COMMIT")
+            self._data_version = connection.data_version()
+        return outcomes
+
+    def _apply(self, entry: Entry) -> list[Outcome]:
+        connection, tx = self._connection, self._tx
+        if connection is None or tx is None:
+            raise Internal("an entry was applied outside a transaction")
+        try:
+            outcomes = apply(tx, entry)
+        except FAILURES as error:
+            translated = translate(error, self._path, system_errno(connection))
+            self.rollback()
+            raise translated from error
+        except BaseException:
+            self.rollback()
+            raise
+        if self._log_grows:
+            self._write_zeros(connection.status(tail.PAGES_WRITTEN)[0])
+        return outcomes
+
+    def complete(self, entry: Entry) -> None:
+        """Commit the transaction in which `entry` was applied, and notify the waiters."""
+        self.run_commit()
+        self.publish(entry)
+
+    def run_commit(self) -> None:
+        """The first half of `complete`: run COMMIT. Any thread may call this.
+
+        After a failed fsync, SQLite may still recover the entry. A full disk leaves no such doubt:
+        with power-safe overwrite, its VFS's default, SQLite writes nothing after the commit frame.
+        """
+        connection = self._connection
+        if connection is None or self._tx is None:
+            raise Internal("an entry was committed outside a transaction")
+        try:
+            connection.execute("COMMIT")
+        except FAILURES as error:
+            translated = translate(error, self._path, system_errno(connection))
+            if isinstance(translated, DiskFull):  # no commit frame was written: nothing is stored
+                self.rollback()
+                raise translated from error
+            raise CommitInDoubtError(str(error), translated) from error
+
+    def publish(self, entry: Entry) -> None:
+        """The second half of `complete`: check the log, and notify the waiters."""
+        connection, tx = self._connection, self._tx
+        if connection is None or tx is None:
+            raise Internal("the store's file was closed during a commit")
+        if self._log_inode and time.monotonic() >= self._next_log_check:
+            self._check_log(connection)
+        tx.publish()
+        self.newest = entry.seq
+        self.commits += 1
+        self._data_version = connection.data_version()
+        head, position = self.head, tx.state.position
+        if position > head.notified:
+            head.own = position  # first: a new waiter registers before it reads the position
+            if head.waiting:
+                head.committed(position)
+            else:
+                head.notified = position
+
+    def _write_zeros(self, pages_written: int) -> None:
+        """Before a COMMIT, extend a growing write-ahead log with zeros if none are left.
+
+        Large COMMITs get no zeros, because each would use them all. The size is not read while
+        zeros are left: after a `stat`, Linux gives the next write a new timestamp, which the sync
+        then has to write, too.
+        """
+        if pages_written < self._zeros_end:
+            return
+        try:
+            size = os.stat(self._log_name).st_size
+            if size >= _FULL_LOG_BYTES:
+                self._log_grows = False
+            elif size != self._log_size:
+                is_small = 0 < size - self._log_size < _SMALL_COMMIT_BYTES
+                self._log_size = tail.write_zeros(self._log_name, size) if is_small else size
+                self._zeros_end = pages_written + tail.ZERO_PAGES if is_small else 0
+        except OSError:  # the disk is full, for example: COMMIT finds that out
+            self._log_grows = False
+
+    def rollback(self) -> None:
+        """Return to the committed state; does nothing without a transaction."""
+        connection, tx = self._connection, self._tx
+        if connection is None:
+            return
+        try:
+            with in_sqlite():
+                if connection.in_transaction:
+                    connection.execute("ROLLBACK")
+                if tx is not None:
+                    tx.reload()
+        except BaseException as error:  # the state is unknown: read it again from the file
+            self.close()
+            if not isinstance(error, (*FAILURES, PyesdbError)):
+                raise
+            logger.warning("reopening %s after %s", self._path, error)
+        if self._tx is not None:  # a leader interrupted after COMMIT has notified no waiter
+            self.head.committed(self._tx.state.position)
+            self.external_entries.notify()
+
+    def recorded(self, commands: Sequence[Command]) -> dict[bytes, Outcome | None]:
+        """After a failed COMMIT: commit an empty entry, then look up the outcomes of `commands`.
+
+        An outcome of None means that nothing was stored. Raises an error if the empty entry cannot
+        be committed either.
+        """
+        self.close()
+        with in_sqlite():
+            seq, clock = self.begin()
+            barrier = with_digest(Barrier, uuid7_bytes())
+            entry = Entry(seq + 1, clock, [_with_expiry(barrier, clock)])
+            try:
+                self._apply(entry)
+                self.complete(entry)
+            except CommitInDoubtError as error:
+                self.close()
+                raise Unavailable(f"{self._path} cannot be written: {error}") from error
+        return self.look_up(commands)
+
+    def look_up(self, commands: Sequence[Command]) -> dict[bytes, Outcome | None]:
+        """The recorded outcomes of commands, read outside a transaction."""
+        if self._connection is None or self._tx is None:
+            with in_sqlite():
+                self.begin()
+                self.rollback()
+        if self._tx is None:
+            raise Internal("the store's file is not open")
+        from pyesdb.engine.machine import deduplication
+
+        with typed_errors(self._path), in_sqlite():
+            records = deduplication.load(self._tx, [command.id for command in commands])
+        return {command.id: deduplication.recall(records, command) for command in commands}
+
+    # -- memory
+
+    @property
+    def memory(self) -> int:
+        """An estimate of the bytes that the connection and its caches take."""
+        connection, tx = self._connection, self._tx
+        if connection is None:
+            return 0
+        cache_kib = self.sizes.writer_kib
+        if tx is not None:
+            cache_kib = max(cache_kib, self._sizes_in_effect.writer_kib)
+        statements = max(STATEMENTS_BYTES, connection.statement_bytes)
+        names = 0 if tx is None else tx.cached_names
+        return CONNECTION_BYTES + (cache_kib << 10) + statements + names * NAME_BYTES
+
+    def resize(self) -> None:
+        """Apply `sizes` now, instead of before the next transaction."""
+        with suppress(*FAILURES), in_sqlite():
+            if (connection := self._intact_connection()) is not None:
+                self._resize(connection)
+
+    def _resize(self, connection: files.Connection) -> None:
+        """Between transactions: apply `sizes` to the caches and to the write-ahead log."""
+        self.must_resize = False  # first, because another thread may change the sizes meanwhile
+        sizes = self.sizes
+        if sizes is not self._sizes_in_effect:
+            files.set_pragmas(
+                connection,
+                f"cache_size=-{sizes.writer_kib}",
+                f"wal_autocheckpoint={sizes.log_pages}",
+                f"journal_size_limit={sizes.log_bytes}",
+            )
+            self._log_grows = sizes is LARGE and self._durability_in_effect == "fsync"
+            self._sizes_in_effect = sizes
+        connection.measure_statements(always=sizes is LARGE)
+        if self._tx is not None:
+            self._tx.limit_cache(sizes.names)
+            self._tx.parameters_max = sizes.parameters
+
+    def _intact_connection(self) -> files.Connection | None:
+        """The connection, unless it is in a transaction or its file must be opened again."""
+        connection = self._connection
+        if connection is None or self._tx is None or self.must_reopen:
+            return None
+        return connection if not connection.in_transaction and self.is_in_place() else None
+
+    def as_reader(self) -> Reader | None:
+        """The write connection, for a read between two transactions; None if it cannot be used."""
+        connection = self._intact_connection()
+        if connection is None or self._meta.get("format") != files.FORMAT:
+            return None  # a reader notices when another process migrates the file
+        return Reader(self._path, read_only=False, connection=connection)
+
+    def empty_log(self) -> None:
+        """Do the slow part of `close` while other threads run. No other process may write.
+
+        A log that was deleted or replaced must not be moved into the file.
+        """
+        connection = self._intact_connection()
+        if connection is not None and self._stat_log_inode() == self._log_inode:
+            with suppress(*FAILURES):  # `close` tries again
+                connection.empty_log()
+
+    def close(self) -> None:
+        """Close the file. The next transaction opens it again."""
+        if (tx := self._tx) is not None:
+            self._last_meta, self._last_state = tx.meta, tx.state
+        self._tx = None  # first, because it must not outlive its connection
+        connection = self._connection
+        if connection is not None:
+            connection.release()
+            lock = in_sqlite()  # before `try`: if this raises, the next call closes the connection
+            try:
+                with lock:
+                    connection.shut()
+            except FAILURES as error:
+                logger.warning("closing %s failed: %s", self._path, error)
+            finally:  # if interrupted, the connection closes with its last reference
+                self._connection = None
+            connection.released()
+
+
+def _with_expiry(command: Barrier, clock: int) -> Barrier:
+    return Barrier(command.id, command.digest, clock + EXPIRES_US)

@@ -1,0 +1,219 @@
+"""A batch: the calls whose commands become one log entry, and how each of them is answered.
+
+Invariants:
+- No call is answered before its COMMIT.
+- A defect that one command causes reaches only the caller of that command.
+- Every call is answered or returned to the queue, whatever is raised halfway.
+"""
+
+from collections.abc import Callable
+
+from pyesdb.engine.sqlite.errors import MovedError
+from pyesdb.engine.sqlite.locks import LockFile
+from pyesdb.engine.store.cache_sizes import SMALL
+from pyesdb.engine.store.writing.applier import Applier, CommitInDoubtError
+from pyesdb.engine.store.writing.pending import DONE, PendingCall, Wake, outcome_unknown, wake_all
+from pyesdb.model.commands import Entry
+from pyesdb.model.errors import Internal, NewerFormat, PyesdbError
+from pyesdb.model.outcomes import Appended, Outcome
+
+Applied = tuple[Entry, list[Outcome], Wake]
+"""An entry, its outcomes, and the function that delivers them."""
+
+
+class LockBusyError(Exception):
+    """Another process or store holds the lock file, or waits for it."""
+
+
+class WriteBatch:
+    """The calls that the leader took from the queue and has not answered yet."""
+
+    def __init__(
+        self,
+        applier: Applier,
+        lock: LockFile,
+        on_moved: Callable[[], PyesdbError],
+        on_applied: Callable[[Entry], None],
+    ) -> None:
+        self.calls: list[PendingCall] = []
+        self._applier = applier
+        self._lock = lock
+        self._on_moved = on_moved
+        self._on_applied = on_applied
+        self._uncommitted: Applied | None = None
+        self.swept: Applied | Exception | None = None
+        """The result of a sweep, which `commit` handles: a committed entry, or an error."""
+
+    def prepare(self, wake: Wake) -> None:
+        """In a sweep: do all that precedes COMMIT.
+
+        `run_commit` must follow, and the caller is `in_sqlite` until then. After that, `commit`
+        passes the answers to `wake`.
+        """
+        try:
+            self._acquire()
+            self._uncommitted = *self._applier.prepare([call.command for call in self.calls]), wake
+        except Exception as error:  # noqa: BLE001  (`commit` handles it like its own errors)
+            self.swept = error
+
+    def run_commit(self) -> None:
+        """In a sweep, on any thread: run the COMMIT of the prepared entry, if there is one."""
+        applied, self._uncommitted = self._uncommitted, None
+        if applied is not None:
+            try:
+                self._applier.run_commit()
+                self.swept = applied
+            except Exception as error:  # noqa: BLE001  (as in `prepare`)
+                self.swept = error
+
+    def commit(self) -> bool:
+        """Commit all calls as one entry; returns False if another process holds the lock file."""
+        try:
+            self._store(self.calls)
+        except LockBusyError:
+            return False
+        except (MovedError, CommitInDoubtError, PyesdbError) as error:
+            if isinstance(error, NewerFormat) and len(self.calls) > 1:
+                return self._commit_each()  # perhaps only one command is of a later release
+            self._fail_after(error)
+        except Exception as error:  # noqa: BLE001  (a defect: find the command that causes it)
+            if len(self.calls) > 1:
+                return self._commit_each()
+            self.fail(internal(error))
+        return True
+
+    def _fail_after(self, error: Exception) -> None:
+        match error:
+            case MovedError():
+                self.fail(moved_error(self._on_moved))
+            case CommitInDoubtError():
+                self._answer_from_records(error)
+            case PyesdbError():
+                self.fail(error)
+            case _:
+                self.fail(internal(error))
+
+    def _commit_each(self) -> bool:
+        """Commit each command as an entry of its own; only the one that fails gets the error."""
+        for call in list(self.calls):
+            if call.state is DONE:
+                continue  # answered with the error of another call, so it must not be stored now
+            try:
+                self._store([call])
+            except LockBusyError:
+                return False
+            except (CommitInDoubtError, MovedError) as error:
+                self._fail_after(error)
+                return True
+            except PyesdbError as error:
+                self.fail(error, call)
+            except Exception as error:  # noqa: BLE001  (this command causes the defect)
+                self.fail(internal(error), call)
+        return True
+
+    def _store(self, calls: list[PendingCall]) -> None:
+        """Commit the commands of these calls as one entry, then answer them.
+
+        The lock file is held for this entry only, so that other processes get their turn.
+        """
+        applier, swept, wake = self._applier, self.swept, wake_all
+        try:
+            self.swept = None
+            if swept is None:
+                self._acquire()
+                entry, outcomes = applier.commit([call.command for call in calls])
+            elif isinstance(swept, Exception):
+                raise swept
+            else:
+                entry, outcomes, wake = swept
+                applier.publish(entry)
+        finally:
+            self._lock.release(applier)
+            if applier.sizes is SMALL:  # saving a descriptor is worth the time to reopen it
+                self._lock.close_if_unused()
+        self._on_applied(entry)
+        # commands that the catalog requires come before those of the calls
+        for call, outcome in zip(calls, outcomes[-len(calls) :], strict=True):
+            call.outcome = outcome
+            call.state = DONE
+        wake(calls)
+        self.calls = [] if calls is self.calls else [c for c in self.calls if c.state is not DONE]
+
+    def _acquire(self) -> None:
+        if not self._lock.owned(self._applier) and not self._lock.try_acquire(self._applier):
+            raise LockBusyError
+
+    def _answer(self, answers: dict[bytes, Outcome]) -> None:
+        """Answer calls by command id."""
+        settled: list[PendingCall] = []
+        for call in self.calls:
+            outcome = answers.get(call.command.id)
+            if outcome is not None and call.state is not DONE:
+                call.outcome = outcome
+                call.state = DONE
+                settled.append(call)
+        wake_all(settled)
+        self.calls = [call for call in self.calls if call.state is not DONE]
+
+    def fail(self, error: PyesdbError, only: PendingCall | None = None) -> None:
+        """Answer all calls, or `only` one, with an error."""
+        failed = [call for call in self.calls if only is None or call is only]
+        for call in failed:
+            if call.state is not DONE:
+                call.error = error
+                call.state = DONE
+        wake_all(failed)
+        self.calls = [call for call in self.calls if call.state is not DONE]
+
+    def _answer_from_records(self, cause: CommitInDoubtError) -> None:
+        """After a COMMIT that failed: commit another entry, then answer what is recorded."""
+        try:
+            outcomes = self._applier.recorded([call.command for call in self.calls])
+        except (PyesdbError, MovedError) as error:
+            for call in list(self.calls):
+                self.fail(outcome_unknown(call, f"{cause}; {error}"), call)
+            return
+        self._answer(_first_answers(outcomes))
+        self.fail(cause.error)
+
+    def recover(self) -> None:
+        """After the leader was interrupted: roll back, and answer the calls that are recorded.
+
+        The calls that are left in the batch were not stored.
+        """
+        try:
+            self._applier.rollback()
+            waiting = [call for call in self.calls if call.state is not DONE]
+            wake_all([call for call in self.calls if call.state is DONE])
+            if waiting:
+                self._answer(_first_answers(self._applier.look_up([s.command for s in waiting])))
+        except Exception as error:  # noqa: BLE001  (every call must get an answer)
+            for call in list(self.calls):  # the interrupt may have come after COMMIT
+                self.fail(outcome_unknown(call, str(error)), call)
+        self._lock.release(self._applier)
+
+
+def _first_answers(outcomes: dict[bytes, Outcome | None]) -> dict[bytes, Outcome]:
+    """Clear the duplicate flag of recorded outcomes, because their calls had no answer yet."""
+    return {
+        id_: Appended(outcome.results, outcome.many) if isinstance(outcome, Appended) else outcome
+        for id_, outcome in outcomes.items()
+        if outcome is not None
+    }
+
+
+def moved_error(on_moved: Callable[[], PyesdbError]) -> PyesdbError:
+    """Ask the catalog why the file or the log is gone. That may fail, too."""
+    try:
+        return on_moved()
+    except PyesdbError as error:
+        return error
+    except Exception as error:  # noqa: BLE001  (every call must get an answer)
+        return internal(error)
+
+
+def internal(error: BaseException) -> Internal:
+    """The error that reports a defect of pyesdb."""
+    defect = Internal(f"{type(error).__name__}: {error}: nothing was stored; please report this")
+    defect.__cause__ = error
+    return defect

@@ -1,0 +1,612 @@
+"""The write queue of a store: callers queue commands, and one caller at a time leads.
+
+A caller that finds no leader becomes the leader. It moves queued calls into a batch, commits the
+batch as one log entry, and passes leadership on (group commit, as in LevelDB's writer queue). The
+queue has no thread of its own: a lone caller commits on its own thread, and the next batch gathers
+while the current one is synced to disk.
+
+Invariants:
+- A queue that has calls has a leader, whatever a signal handler raises into the leader.
+- No call is answered before its COMMIT, and no refused call is left without an answer.
+- No lock is held across COMMIT. Leadership alone keeps other threads from the file.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from pyesdb.engine.log.contract import State
+from pyesdb.engine.machine.state import MACHINE_VERSION
+from pyesdb.engine.sqlite.locks import LockFile, command_of
+from pyesdb.engine.store.writing.applier import Applier
+from pyesdb.engine.store.writing.batch import WriteBatch, internal
+from pyesdb.engine.store.writing.pending import (
+    DONE,
+    GRACE_S,
+    POLL_S,
+    QUEUED,
+    TAKEN,
+    WITHDRAWN,
+    AsyncCall,
+    LoopDeadlines,
+    PendingCall,
+    PostedCall,
+    RemoteCall,
+    SyncCall,
+    Wake,
+    outcome_unknown,
+    wake_all,
+)
+from pyesdb.engine.store.writing.pool import Prepared, Turn, WritePool
+from pyesdb.model import limits
+from pyesdb.model.commands import Barrier, Command, Entry, with_digest
+from pyesdb.model.error_text import advice, process
+from pyesdb.model.errors import DeadlineExceeded, Internal, PyesdbError
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.mutexes import new_lock
+from pyesdb.model.outcomes import Appended, Outcome, Refused, error_of
+from pyesdb.runtime.concurrency.threads import run_despite_signals, run_on_thread, start_thread
+from pyesdb.runtime.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+
+
+_WORKER = object()
+"""The leader when no caller leads: a pool thread, or a thread that was started for it."""
+
+_LOCK_WAITER = object()
+"""The leader while it waits for the lock file of another process. Its batch is empty."""
+
+_BATCHES_MAX = 8
+"""Batches that one thread commits before it passes leadership on."""
+_SMALL_CALLS, _SMALL_BYTES = 16, 16 << 10
+"""The largest queue that joins a sweep of the pool, where other stores wait for it."""
+_LOCK_TIMEOUT_S = 1.0
+"""How long a caller's thread waits for the lock file when no thread can be started for that."""
+
+
+class WaitingCalls:
+    """The queued calls of one store, and their deadlines. Both write paths take batches from here.
+
+    They are bounded in number and in bytes, and further callers wait for space. A call that was
+    withdrawn is in no batch.
+    """
+
+    def __init__(self) -> None:
+        self._mutex = new_lock()
+        self._queued: deque[PendingCall] = deque()
+        self._queued_bytes = 0
+        self._space = threading.Condition(self._mutex)
+        self._blocked = 0
+        """How many callers wait for space."""
+        self._deadlines: dict[AbstractEventLoop, LoopDeadlines[AsyncCall]] = {}
+        self._closed: PyesdbError | None = None
+        self.on_error: Callable[[BaseException], None] = lambda _: None
+        """Called with the error of a call before the call raises it."""
+
+    def full(self) -> bool:
+        """Whether the queue has reached a limit."""
+        return (
+            len(self._queued) >= limits.QUEUE_CALLS_MAX
+            or self._queued_bytes >= limits.QUEUE_BYTES_MAX
+        )
+
+    def _wait_for_space(self, deadline: float) -> None:
+        """Wait until the queue has space; the caller holds the mutex."""
+        self._blocked += 1  # an interrupt may leave it too high, which costs needless wake-ups
+        try:
+            while self.full():
+                remaining_s = deadline - time.monotonic()
+                if remaining_s <= 0 or not self._space.wait(remaining_s):
+                    raise self.deadline_exceeded("the store's queue is full")
+                if self._closed is not None:
+                    raise self._closed
+        finally:
+            self._blocked -= 1
+
+    async def _wait_for_space_on(self, loop: AbstractEventLoop, deadline: float) -> None:
+        """Like `_wait_for_space`, without blocking. `deadline` uses the loop's clock."""
+        from asyncio import sleep
+
+        while self.full():
+            if loop.time() >= deadline:
+                raise self.deadline_exceeded("the store's queue is full")
+            await sleep(POLL_S)
+
+    def withdraw(self, call: PendingCall) -> bool:
+        """Withdraw a call that is still queued. Returns whether it is certain not to be stored."""
+        with self._mutex:
+            if call.state == QUEUED:
+                call.state = WITHDRAWN
+            return call.state == WITHDRAWN
+
+    def _deadlines_on(self, loop: AbstractEventLoop) -> LoopDeadlines[AsyncCall]:
+        """The deadlines of `loop`, which runs on this thread. Forgets closed loops."""
+        deadlines = self._deadlines.get(loop)
+        if deadlines is None:
+            for other in [other for other in list(self._deadlines) if other.is_closed()]:
+                self._deadlines.pop(other, None)
+            deadlines = self._deadlines[loop] = LoopDeadlines(loop, self._deadline_passed)
+        return deadlines
+
+    def _deadline_passed(self, call: AsyncCall) -> float | None:
+        """Handle the deadline of a call. Returns a later moment to be called again, or None.
+
+        A queued call ends here. A call in a batch gets GRACE_S more, then its outcome is unknown.
+        """
+        if call.future.done() or call.state is DONE:
+            return None
+        if self.withdraw(call):
+            call.future.set_exception(self.deadline_exceeded())
+        elif call.overdue:
+            call.future.set_exception(outcome_unknown(call))
+        else:
+            call.overdue = True
+            return call.loop.time() + GRACE_S
+        return None
+
+    def lock_holder(self) -> str:
+        """The other process that holds the store's lock file, as text; "" if there is none."""
+        return ""
+
+    def deadline_exceeded(self, why: str = "") -> DeadlineExceeded:
+        """The error of a call that was still queued at its deadline; names what blocked it."""
+        why = self.lock_holder() or why
+        return DeadlineExceeded(
+            "the deadline passed while the call was queued"
+            + (why and " (" + why + ")")
+            + "; nothing was stored: try again"
+            + advice(", or use a longer timeout=", "longer_timeout")
+        )
+
+    def barrier(self) -> Command:
+        """A command whose outcome shows that everything before this call is applied here."""
+        return with_digest(Barrier, uuid7_bytes())
+
+    def _answer_of(self, call: PendingCall) -> Outcome:
+        """The outcome of a settled call; raises its error or its refusal."""
+        outcome = call.outcome
+        if call.error is not None:
+            self.on_error(call.error)
+        if outcome.__class__ is Appended:
+            return outcome  # pyright: ignore[reportReturnType]
+        if call.error is not None:
+            raise call.error.with_traceback(None)
+        if outcome is None:
+            raise Internal("a command was settled without an outcome; please report this")
+        if isinstance(outcome, Refused):
+            raise error_of(outcome)
+        return outcome
+
+    def _fail_queued(self, error: PyesdbError) -> None:
+        """Answer all queued calls with `error`."""
+        with self._mutex:
+            failed = [call for call in self._queued if call.state is QUEUED]
+            for call in failed:
+                call.error = error
+                call.state = DONE
+            self._space.notify_all()
+        wake_all(failed)
+
+    def refuse(self, error: PyesdbError) -> None:
+        """Refuse new commands with `error`. Takes no lock, so a forked child can call it."""
+        self._closed = error
+
+
+class Handover:
+    """A transfer of leadership from `owner` to another thread, which must claim it."""
+
+    __slots__ = ("owner",)
+
+    def __init__(self, owner: object) -> None:
+        self.owner = owner
+
+
+class Pause:
+    """Identifies the thread that runs an action in `WriteQueue.run_if_idle`."""
+
+    def __init__(self) -> None:
+        self.thread = threading.get_ident()
+
+
+class WriteQueue(WaitingCalls):
+    """The write queue of one store.
+
+    `on_moved()` returns the error for a store whose file is no longer there. `on_applied(entry)` is
+    called after its COMMIT and before its calls are answered.
+    """
+
+    halted = needs_copy = False
+    log_state = State.OPEN
+    problem: PyesdbError | None = None
+    stopped: PyesdbError | None = None
+    """As in `Proposer`. A local store has no replicated log that it could fall behind."""
+
+    def __init__(
+        self,
+        applier: Applier,
+        lock: LockFile,
+        pool: WritePool,
+        on_moved: Callable[[], PyesdbError],
+        on_applied: Callable[[Entry], None],
+    ) -> None:
+        super().__init__()
+        self._applier = applier
+        applier.least_machine = MACHINE_VERSION  # no other node has to agree
+        self._lock = lock
+        """Decides which process may write. The applier is the lock's owner."""
+        self._pool = pool
+        self._batch = WriteBatch(applier, lock, on_moved, on_applied)
+        self.pace: Callable[[], int] = lambda: limits.BATCH_EVENTS_MAX
+        """Returns the maximum number of events in the next batch. A pool thread calls it before
+        each batch outside a sweep. It may block briefly."""
+        self._leader: object = None
+        """A SyncCall, a Handover, _WORKER, _LOCK_WAITER, or None when the queue is idle."""
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the queue has no leader at this moment."""
+        return self._leader is None
+
+    # -- callers
+
+    def submit(self, command: Command, timeout_s: float) -> Outcome:
+        """Queue a command and wait for its outcome; lead if there is no leader.
+
+        Raises DeadlineExceeded (nothing stored), OutcomeUnknown, and what the store raises.
+        """
+        call = SyncCall(command)
+        deadline = time.monotonic() + timeout_s
+        try:
+            self._enqueue(call, deadline)
+            if self._leader is call:
+                self._lead(call)
+            if call.state is not DONE:
+                self._wait(call, deadline)
+            if self._leader is call:  # it became the leader after close() had answered it
+                self._lead(call)
+        except BaseException:
+            run_despite_signals(lambda: self._abandon(call))
+            raise
+        return self._answer_of(call)
+
+    async def submit_async(
+        self, command: Command, timeout_s: float, loop: AbstractEventLoop
+    ) -> Outcome:
+        """Like `submit`, without blocking the running `loop`.
+
+        Cancelling withdraws the call if it is still queued.
+        """
+        deadline = loop.time() + timeout_s
+        if self.full():
+            await self._wait_for_space_on(loop, deadline)
+        call = AsyncCall(command, loop)
+        deadlines = self._deadlines_on(loop)
+        try:
+            deadlines.add(call, deadline)
+            if (handover := self._enqueue_nowait(call)) is not None:
+                # after the tasks that are ready now, so that their calls share the commit
+                loop.call_soon(self._dispatch, handover)
+            await call.future
+        except BaseException:
+            run_despite_signals(lambda: self._abandon(call))
+            raise
+        finally:
+            deadlines.discard(call)
+        return self._answer_of(call)
+
+    def post_on(
+        self, _loop: AbstractEventLoop, call: RemoteCall, pace: Callable[[], int], /
+    ) -> None:
+        """Queue a command on the running loop. `pace` sets the size of the next batches."""
+        self.pace = pace
+        self.post(call)
+
+    def post_alone(self, call: RemoteCall, run: Callable[[Callable[[], None]], None]) -> None:
+        """Queue a command. If there is no leader, `run(f)` must run f soon, instead of the pool."""
+        if (handover := self._enqueue_nowait(call)) is not None:
+            run(partial(self._claim_and_lead, handover))
+
+    def post(self, call: PostedCall | RemoteCall) -> None:
+        """Queue a command without waiting for its outcome; `call.on_done` gets it."""
+        try:
+            self._dispatch(self._enqueue_nowait(call))
+        except BaseException:
+            run_despite_signals(lambda: self._abandon(call))
+            raise
+
+    def _enqueue_nowait(self, call: PendingCall) -> Handover | None:
+        """Queue a call whose caller never leads; returns a handover if the pool must lead."""
+        with self._mutex:
+            if self._closed is not None:
+                raise self._closed
+            self._queued.append(call)
+            self._queued_bytes += call.bytes
+            if self._leader is not None:
+                return None
+            self._leader = handover = Handover(call)
+            return handover
+
+    def _enqueue(self, call: SyncCall, deadline: float) -> None:
+        """Queue a call; its caller leads if there is no leader."""
+        with self._mutex:
+            if self._closed is not None:
+                raise self._closed
+            if self.full():
+                self._wait_for_space(deadline)
+            self._queued.append(call)
+            self._queued_bytes += call.bytes
+            if self._leader is None:
+                self._leader = call
+
+    def _wait(self, call: SyncCall, deadline: float) -> None:
+        grace_end = deadline + GRACE_S
+        while call.state is not DONE:
+            limit = grace_end if call.state == TAKEN else deadline
+            woken = call.gate.acquire(timeout=max(0.0, limit - time.monotonic()))
+            if self._leader is call:
+                self._lead(call)
+            elif not woken and call.state is not DONE:
+                if self.withdraw(call):
+                    raise self.deadline_exceeded()
+                if time.monotonic() >= grace_end and call.state is TAKEN:
+                    raise outcome_unknown(call)
+
+    def _abandon(self, call: PendingCall) -> None:
+        """Withdraw the call of a caller that leaves by an exception, and replace it as the leader.
+
+        A signal can interrupt this anywhere, so each step may run twice.
+        """
+        self.withdraw(call)
+        if self._leader is call:
+            run_on_thread(self._take_over, call)
+        else:
+            self._finish_handover(call)
+
+    def _finish_handover(self, previous_leader: object) -> None:
+        """Complete a handover that `previous_leader` may have left halfway."""
+        leader = self._leader
+        if isinstance(leader, Handover) and leader.owner is previous_leader:
+            run_on_thread(self._claim_and_lead, leader)
+        elif isinstance(leader, SyncCall):
+            leader.wake()
+
+    def run_if_idle(self, action: Callable[[], None]) -> bool:
+        """Run `action` if no call is queued or in flight; returns whether it ran.
+
+        Calls that arrive meanwhile wait until it ends.
+        """
+        pause = Pause()
+        handover = Handover(pause)  # so another thread can claim leadership after an interrupt
+        try:
+            with self._mutex:
+                if self._leader is not None or self._queued or self._closed is not None:
+                    return False
+                self._leader = handover
+            action()
+            self._hand_over(pause)
+        except BaseException:
+            run_despite_signals(lambda: self._finish_handover(pause))
+            raise
+        return True
+
+    def lock_holder(self) -> str:
+        """The other process that holds the store's lock file, as text; "" if there is none."""
+        with suppress(OSError, PyesdbError):  # the lock file is closed, so no process blocks us
+            if (pid := self._lock.holder()) is not None:
+                holder = "process " + process(pid, command_of(pid))
+                return holder + " holds the store's lock: resume or stop that process"
+        return ""
+
+    # -- leading
+
+    def _lead(self, own_call: PendingCall) -> None:
+        """Commit batches until the caller's own call is settled, then pass leadership on."""
+        for _ in range(_BATCHES_MAX):
+            if not self._fill_batch():
+                # the lock file may be held for callers that have left
+                self._lock.release(self._applier)
+                break
+            if not self._commit_batch(own_call):
+                return  # the lock waiter leads now
+            if own_call.state in (DONE, WITHDRAWN):
+                break
+        self._hand_over(own_call)
+
+    def _lead_on_worker(self, batches: int = _BATCHES_MAX) -> None:
+        """Lead on a thread that has no call of its own. Leadership is passed on in every case."""
+        self._dispatch(self._lead_batches(batches))
+
+    def _lead_batches(self, batches: int = _BATCHES_MAX) -> Handover | None:
+        """Commit batches as _WORKER; returns a handover if the pool must lead."""
+        try:
+            for _ in range(batches):
+                if self._batch.swept is None and not self._fill_batch(self.pace()):
+                    self._lock.release(self._applier)  # as in `_lead`
+                    break
+                if not self._commit_batch(_WORKER):
+                    return None
+        except Exception as error:  # noqa: BLE001  (every call must get an answer)
+            logger.exception("committing a batch")
+            self._batch.fail(internal(error))
+            self._lock.release(self._applier)
+        except BaseException as error:  # noqa: BLE001  (a signal: this may be the main thread)
+            logger.debug("interrupted while committing a batch: %r", error)
+            self._batch.recover()
+            self._requeue()
+        return self._next_leader(_WORKER)
+
+    def _fill_batch(self, events_max: int = limits.BATCH_EVENTS_MAX) -> bool:
+        """Move the calls that fit into one entry from the queue to the batch."""
+        events = size = 0
+        with self._mutex:
+            queue, batch = self._queued, self._batch.calls
+            while queue and len(batch) < limits.BATCH_COMMANDS_MAX:
+                call = queue[0]
+                if call.state is not QUEUED:
+                    self._queued_bytes -= queue.popleft().bytes
+                    continue
+                events += call.events
+                size += call.bytes
+                if batch and (events > events_max or size > limits.BATCH_BYTES_MAX):
+                    break
+                call.state = TAKEN
+                batch.append(call)
+                self._queued_bytes -= queue.popleft().bytes
+            if self._blocked:
+                self._space.notify_all()
+        return bool(batch)
+
+    def _commit_batch(self, leader: object) -> bool:
+        """Commit the batch.
+
+        Returns False if another process holds the lock file. Another thread then waits for the
+        lock file, and leads.
+        """
+        if self._batch.commit():
+            return True
+        self._requeue()
+        self._leader = handover = Handover(leader)
+        if start_thread(self._wait_for_lock, handover) or not self._claim(handover, leader):
+            return False
+        self._wait_for_lock_here()
+        return True
+
+    def _wait_for_lock_here(self) -> None:
+        """Wait briefly for the lock file on this thread, because no other can be started."""
+        deadline = time.monotonic() + _LOCK_TIMEOUT_S
+        while not self._lock.try_acquire(self._applier):
+            if time.monotonic() >= deadline:
+                return self._fail_queued(self.deadline_exceeded())
+            time.sleep(POLL_S)
+        return None
+
+    def _requeue(self) -> None:
+        """Move the unanswered calls of the batch back to the front of the queue."""
+        with self._mutex:
+            for call in reversed(self._batch.calls):
+                if call.state is TAKEN:
+                    call.state = QUEUED
+                    self._queued.appendleft(call)
+            self._batch.calls = []
+            self._queued_bytes = sum(call.bytes for call in self._queued)
+
+    def _hand_over(self, leader: object) -> None:
+        """Pass leadership on."""
+        handover = self._next_leader(leader)
+        if handover is not None:
+            self._dispatch(handover)
+
+    def _next_leader(self, leader: object) -> Handover | None:
+        """Let the next queued caller lead; returns a handover if the pool must lead.
+
+        The pool leads for callers that do not block on a thread. An empty queue has no leader.
+        """
+        handover: Handover | None = None
+        with self._mutex:
+            while self._queued and self._queued[0].state is not QUEUED:
+                self._queued_bytes -= self._queued.popleft().bytes
+            next_call = self._queued[0] if self._queued else None
+            if isinstance(next_call, SyncCall):
+                self._leader = next_call
+                next_call.wake()
+            elif next_call is not None:
+                self._leader = handover = Handover(leader)
+            else:
+                self._leader = None
+        return handover
+
+    def _dispatch(self, handover: Handover | None) -> None:
+        """Pass leadership to the pool. If it has no thread, lead here until the queue is idle."""
+        while handover and not self._pool.submit(self._turn(handover)):
+            handover = self._lead_batches() if self._claim(handover, _WORKER) else None
+
+    def _turn(self, handover: Handover) -> Turn:
+        lead, prepare = partial(self._claim_and_lead, handover), partial(self._prepare, handover)
+        return Turn(lead, self._is_small, prepare)
+
+    def _is_small(self) -> bool:
+        """Whether the store may join a sweep: its file is open, and its queue is short."""
+        is_short = len(self._queued) <= _SMALL_CALLS and self._queued_bytes <= _SMALL_BYTES
+        return is_short and self._applier.open
+
+    def _prepare(self, handover: Handover, wake: Wake) -> Prepared | None:
+        """In a sweep: claim leadership and prepare one batch."""
+        if not self._claim(handover, _WORKER):
+            return None
+        if self._fill_batch():
+            self._batch.prepare(wake)
+        return Prepared(self._batch.run_commit, partial(self._lead_on_worker, 1))
+
+    def _claim_and_lead(self, handover: object) -> None:
+        """On another thread: claim leadership and lead, unless another thread was faster."""
+        if self._claim(handover, _WORKER):
+            self._lead_on_worker()
+
+    def _claim(self, handover: object, leader: object) -> bool:
+        """Replace the leader `handover` by `leader`; returns False if it no longer leads."""
+        with self._mutex:
+            if self._leader is not handover:
+                return False
+            self._leader = leader
+            return True
+
+    def _wait_for_lock(self, handover: object) -> None:
+        """On a thread started for this: wait for the lock file, then lead."""
+        if not self._claim(handover, _LOCK_WAITER):
+            return
+        try:
+            self._lock.acquire(self._applier)
+        except (OSError, PyesdbError) as error:
+            if self._closed is None:
+                logger.error("waiting for a store's lock file: %s", error)
+        with self._mutex:
+            self._leader = _WORKER
+        self._lead_on_worker()
+
+    def _take_over(self, call: PendingCall) -> None:
+        """Recover the batch of a leader that was interrupted, then lead in its place."""
+        if not self._claim(call, _WORKER):
+            return
+        with self._mutex:  # the interrupt may have come while a call moved into the batch
+            for queued in self._queued:
+                if queued.state is TAKEN and queued not in self._batch.calls:
+                    queued.state = QUEUED
+        self._batch.recover()
+        if call.state is TAKEN:
+            call.state = WITHDRAWN  # its caller has got an exception, so it must not be stored now
+        self._requeue()
+        self._lead_on_worker()
+
+    # -- closing
+
+    def close(self, error: PyesdbError) -> None:
+        """Refuse new and queued commands with `error`, and finish those in flight."""
+        with self._mutex:
+            self._closed = error
+        self._fail_queued(error)
+        while (leader := self._leader) not in (None, _LOCK_WAITER):
+            if sys.is_finalizing():  # other threads never run again
+                return
+            if isinstance(leader, Handover) and not isinstance(leader.owner, Pause):
+                self._claim_and_lead(leader)  # the thread that was to claim it may never run
+            time.sleep(0.001)
+        if self._leader is None:
+            # else the lock waiter releases the lock file when it gets it
+            self._lock.release_and_close(self._applier)
+        self._applier.close()
+
+    def leads_on_this_thread(self) -> bool:
+        """Whether the calling thread is inside a commit, as a signal handler may be."""
+        leader = self._leader
+        if isinstance(leader, Handover):
+            leader = leader.owner if isinstance(leader.owner, Pause) else None
+        return isinstance(leader, (SyncCall, Pause)) and leader.thread == threading.get_ident()

@@ -1,0 +1,219 @@
+"""Pending calls: each holds one command in the write queue, and its answer. Also their deadlines.
+
+The deadlines of asynchronous calls share one timer for each event loop and queue. A timer for each
+call would cost a third of what the rest of the call costs, and nearly none of them would fire.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from math import inf
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from pyesdb.model.commands import Command, command_id_of, weight
+from pyesdb.model.error_text import advice
+from pyesdb.model.errors import OutcomeUnknown
+from pyesdb.model.outcomes import Outcome
+from pyesdb.runtime.concurrency.relay import gather
+
+if TYPE_CHECKING:  # a program without an event loop does not load asyncio
+    from asyncio import AbstractEventLoop, Future, TimerHandle
+
+K = TypeVar("K")
+
+QUEUED, TAKEN, DONE, WITHDRAWN = range(4)
+
+
+class PendingCall:
+    """A command, its state, and its answer: an outcome or an error."""
+
+    __slots__ = ("bytes", "command", "error", "events", "outcome", "state")
+
+    def __init__(self, command: Command) -> None:
+        self.command = command
+        self.events, self.bytes = weight(command)
+        self.state = QUEUED
+        self.outcome: Outcome | None = None
+        self.error: BaseException | None = None
+
+    def wake(self) -> None:
+        """Notify the caller that the state changed, or that it leads."""
+
+
+class SyncCall(PendingCall):
+    """A call whose caller waits on its own thread."""
+
+    __slots__ = ("gate", "thread")
+
+    def __init__(self, command: Command) -> None:
+        super().__init__(command)
+        self.thread = threading.get_ident()
+        self.gate = threading.Lock()
+        self.gate.acquire()
+
+    def wake(self) -> None:
+        """Let the waiting thread check the state."""
+        try:
+            self.gate.release()
+        except RuntimeError:
+            pass  # woken before, and the thread has not run since
+
+
+class AsyncCall(PendingCall):
+    """A call whose caller awaits a future."""
+
+    __slots__ = ("future", "loop", "overdue")
+
+    def __init__(self, command: Command, loop: AbstractEventLoop) -> None:
+        super().__init__(command)
+        self.loop = loop
+        self.overdue = False
+        """Whether its deadline passed while its batch was being committed."""
+        self.future: Future[Any] = loop.create_future()
+
+
+class PostedCall(PendingCall):
+    """A call that no caller waits for.
+
+    `on_done(call)` gets the answer on the leader's thread. It may be called twice.
+    """
+
+    __slots__ = ("on_done",)
+
+    def __init__(self, command: Command, on_done: Callable[[PostedCall], None]) -> None:
+        super().__init__(command)
+        self.on_done = on_done
+
+    def wake(self) -> None:
+        """Report the answer, if there is one."""
+        if self.state is DONE:
+            self.on_done(self)
+
+
+class RemoteCall(PendingCall):
+    """A call of another process. `on_done(calls)` gets all of its calls that a commit answers.
+
+    It is called on the leader's thread, perhaps twice for a call.
+    """
+
+    __slots__ = ("on_done",)
+
+    def __init__(self, command: Command, on_done: Callable[[list[Any]], None]) -> None:
+        super().__init__(command)
+        self.on_done = on_done
+
+    def wake(self) -> None:
+        """Report the answer, if there is one."""
+        if self.state is DONE:
+            self.on_done([self])
+
+
+Wake = Callable[[list[PendingCall]], None]
+"""Wakes the callers of settled calls, now or soon."""
+
+
+def wake_all(calls: list[PendingCall]) -> None:
+    """Wake the callers of settled calls, with one wake-up per event loop and per connection."""
+    by_loop: dict[AbstractEventLoop, list[AsyncCall]] = {}
+    by_client: dict[Callable[[list[Any]], None], list[RemoteCall]] = {}
+    for call in calls:
+        if isinstance(call, AsyncCall):
+            by_loop.setdefault(call.loop, []).append(call)
+        elif isinstance(call, RemoteCall):
+            by_client.setdefault(call.on_done, []).append(call)
+        else:
+            call.wake()
+    for on_done, answered in by_client.items():
+        on_done(answered)
+    for loop, loop_calls in by_loop.items():
+        try:
+            loop.call_soon_threadsafe(_resolve, loop_calls)
+        except RuntimeError:
+            pass  # the loop is closed, and so are its tasks
+
+
+def wake_together(calls: list[PendingCall]) -> None:
+    """Like `wake_all`, but the applying thread wakes an event loop once for many stores."""
+    if calls and all(isinstance(call, (RemoteCall, AsyncCall)) for call in calls):
+        gather(wake_all, calls)
+    else:
+        wake_all(calls)
+
+
+def _resolve(calls: list[AsyncCall]) -> None:
+    for call in calls:
+        if not call.future.done():
+            call.future.set_result(None)
+
+
+def outcome_unknown(
+    call: PendingCall, why: str = "its commit did not end in time"
+) -> OutcomeUnknown:
+    """The error of a command that was proposed and not answered."""
+    id_ = command_id_of(call.command)
+    return OutcomeUnknown(
+        f"it is unknown whether the command was stored ({why})"
+        + advice(
+            f": call again with command_id={id_}, or check store.outcome(command_id)",
+            "check_outcome",
+        ),
+        command_id=id_,
+    )
+
+
+GRACE_S = 5.0
+"""How long after its deadline a call may still wait for a commit that has begun."""
+
+POLL_S = 0.005
+"""The interval for polling a condition that has no signal, such as space in a full queue."""
+
+
+class LoopDeadlines(Generic[K]):
+    """The deadlines of the calls of one event loop, or of one client. Used on that loop only.
+
+    `on_deadline(call)` is called at a deadline. It returns a later moment at which it is to be
+    called again, or None.
+    """
+
+    def __init__(self, loop: AbstractEventLoop, on_deadline: Callable[[K], float | None]) -> None:
+        self._loop = loop
+        self._on_deadline = on_deadline
+        self._deadline_by_call: dict[K, float] = {}
+        self._timer: TimerHandle | None = None
+        self._fires_at = inf
+        """When the timer fires. Kept here, because not every loop's handles have `when()`."""
+
+    def add(self, call: K, end: float) -> None:
+        """Add a call with its deadline by the loop's clock."""
+        self._deadline_by_call[call] = end
+        if end < self._fires_at:
+            self._arm(end)
+
+    def discard(self, call: K) -> None:
+        """Forget a call."""
+        self._deadline_by_call.pop(call, None)
+
+    def _arm(self, end: float) -> None:
+        """Replace the timer. An interrupt may leave an extra timer, but always leaves one."""
+        previous_timer = self._timer
+        self._timer = self._loop.call_at(end, self._check)
+        self._fires_at = end
+        if previous_timer is not None:
+            previous_timer.cancel()
+
+    def _check(self) -> None:
+        """Handle the deadlines that have passed, and set the timer to the next one."""
+        self._fires_at = inf
+        try:
+            now = self._loop.time()
+            for call, end in list(self._deadline_by_call.items()):
+                if end <= now:
+                    next_deadline = self._on_deadline(call)
+                    if next_deadline is None:
+                        self._deadline_by_call.pop(call, None)
+                    else:
+                        self._deadline_by_call[call] = next_deadline
+        finally:
+            if self._deadline_by_call:
+                self._arm(min(self._deadline_by_call.values()))

@@ -1,0 +1,250 @@
+"""The threads that commit for callers that do not block on a thread, for all stores of a node.
+
+A thread normally commits one store at a time. If many stores wait, it commits them in a *sweep*:
+it prepares the transactions of all of them, other threads run their COMMITs at the same time, and
+it then answers all callers together. Threads that each did more than COMMIT would hand over the
+interpreter lock at every statement and system call, and would wake the event loop for each store.
+
+Invariants:
+- Every store that was submitted is committed, and every answer that a sweep holds is delivered.
+- A slow store delays the other stores of its sweep by at most PATIENCE_S, if a thread is free.
+- The sweeping thread is `in_sqlite` until all of its transactions have ended.
+"""
+
+import threading
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple, TypeVar
+
+from pyesdb.engine.sqlite.forking import in_sqlite
+from pyesdb.engine.store.writing.pending import AsyncCall, PendingCall, RemoteCall, Wake, wake_all
+from pyesdb.model.mutexes import new_lock
+from pyesdb.runtime.concurrency.threads import start_thread
+from pyesdb.runtime.telemetry.log import logger
+
+LEADERS = 2
+"""Threads that prepare transactions. More would only compete for the interpreter lock."""
+COMMITTERS = 8
+"""Threads that run the COMMITs of a sweep. They mostly wait for the disk."""
+SWEEP_MIN, SWEEP_MAX = 4, 32
+"""How many stores a sweep has. With fewer, the additional thread switches cost more than they
+save. With more, the first store would hold its lock for too long."""
+PATIENCE_S = 0.02
+"""How long the other leader waits for a sweep before it releases what the sweep holds."""
+
+T = TypeVar("T")
+Work = Callable[[], None]
+
+
+class Prepared(NamedTuple):
+    """The two steps that remain of a transaction in a sweep."""
+
+    commit: Work
+    """Runs COMMIT and nothing else."""
+    finish: Work
+    """Answers the calls, and passes the store's leadership on."""
+
+
+class Turn(NamedTuple):
+    """A store whose queued calls need a thread."""
+
+    lead: Work
+    """Commits the calls, outside a sweep."""
+    is_small: Callable[[], bool]
+    """Whether the transaction is quickly prepared."""
+    prepare: Callable[[Wake], Prepared | None]
+    """Does all that precedes COMMIT. Returns None if another thread leads the store. The answered
+    calls will be passed to the given function."""
+
+
+class _Sweep:
+    """Stores that are committed together."""
+
+    def __init__(self, committers: ThreadPoolExecutor) -> None:
+        self.ended = threading.Event()
+        self._committers = committers
+        self._mutex = new_lock()
+        self._prepared: deque[Prepared] = deque()
+        self._committed: deque[Work] = deque()
+        """The last steps of the stores whose COMMIT has ended."""
+        self._held_calls: list[PendingCall] = []
+        self._holds_answers = True
+        """False once the sweep has taken too long. No store then waits for the others."""
+        self._open_count = 1
+        """Transactions that have not ended, plus one while more may be prepared."""
+        self._all_committed = threading.Event()
+
+    def run(self, turns: Callable[[], Turn | None]) -> None:
+        """Commit the stores that `turns()` returns, until it returns None.
+
+        This is the one place that waits for other threads while `in_sqlite`. That is safe, because
+        a fork that cannot proceed lets all threads continue and tries again.
+        """
+        with in_sqlite():  # no fork may happen between BEGIN and COMMIT
+            try:
+                for _ in range(SWEEP_MAX):
+                    if (turn := turns()) is None:
+                        break
+                    if (prepared := turn.prepare(self._hold)) is not None:
+                        self._add_to_open_count(1)
+                        self._prepared.append(prepared)
+            finally:
+                self._add_to_open_count(-1)
+                self._start_threads(len(self._prepared) - 1)
+                self._commit_prepared()
+                self._all_committed.wait()
+                self._finish_committed()
+        self._deliver()
+
+    def release(self) -> None:
+        """On another thread: continue without the store that delays the sweep."""
+        self._deliver()
+        if not self._start_threads(len(self._prepared) + len(self._committed)):
+            with in_sqlite():
+                self._commit_prepared()
+
+    def _start_threads(self, count: int) -> bool:
+        """Let up to `count` threads help. Returns False if the interpreter allows no more."""
+        with suppress(RuntimeError):
+            for _ in range(min(count, COMMITTERS)):
+                self._committers.submit(self._commit_prepared)
+            return True
+        return False
+
+    def _commit_prepared(self) -> None:
+        """Run COMMITs until none is left. After `release`, also finish their stores at once."""
+        while True:
+            if not self._holds_answers:
+                self._finish_committed()
+            if (prepared := _pop_first(self._prepared)) is None:
+                return
+            _run_logged(prepared.commit)
+            self._committed.append(prepared.finish)
+            self._add_to_open_count(-1)
+
+    def _finish_committed(self) -> None:
+        while (finish := _pop_first(self._committed)) is not None:
+            with in_sqlite():
+                _run_logged(finish)
+
+    def _add_to_open_count(self, change: int) -> None:
+        with self._mutex:
+            self._open_count += change
+            if not self._open_count:
+                self._all_committed.set()
+
+    def _hold(self, calls: list[PendingCall]) -> None:
+        """Keep the answers for event loops until the sweep ends, and deliver all others now."""
+        others: list[PendingCall] = []
+        with self._mutex:
+            for call in calls:
+                held = self._holds_answers and isinstance(call, (AsyncCall, RemoteCall))
+                (self._held_calls if held else others).append(call)
+        if others:
+            wake_all(others)
+
+    def _deliver(self) -> None:
+        with self._mutex:
+            self._holds_answers = False
+            answered, self._held_calls = self._held_calls, []
+        wake_all(answered)
+
+
+class WritePool:
+    """The leaders of a node's write queues, for calls whose callers cannot lead."""
+
+    def __init__(self) -> None:
+        self._leaders = ThreadPoolExecutor(LEADERS, thread_name_prefix="pyesdb-write")
+        self._committers = ThreadPoolExecutor(COMMITTERS, thread_name_prefix="pyesdb-commit")
+        self._mutex = new_lock()
+        self._waiting: deque[Turn] = deque()
+        self._starting_leaders = 0
+        """How many calls of `_lead` wait for a thread."""
+        self._sweep: _Sweep | None = None
+        """The sweep that the other leader waits for."""
+
+    def run(self, work: Work) -> bool:
+        """Run a function on another thread; returns False if no thread is available."""
+        try:
+            self._leaders.submit(work)
+        except RuntimeError:  # the pool is shut down, but queued calls must be finished
+            return start_thread(work)
+        return True
+
+    def submit(self, turn: Turn) -> bool:
+        """Let a thread commit a store's calls; returns False if no thread is available."""
+        with self._mutex:
+            # A leader works until no store waits, so only the first stores need to start one.
+            # It starts before the store is added, in case a signal interrupts this thread.
+            if len(self._waiting) < LEADERS and self._starting_leaders < LEADERS:
+                if not self.run(self._lead):
+                    return False
+                self._starting_leaders += 1
+            self._waiting.append(turn)
+        return True
+
+    def _lead(self) -> None:
+        """Commit stores in the order of their arrival, until none waits."""
+        with self._mutex:
+            # a signal may have prevented the count
+            self._starting_leaders = max(0, self._starting_leaders - 1)
+        while (work := self._next_work()) is not None:
+            _run_logged(work)
+
+    def _next_work(self) -> Work | None:
+        with self._mutex:
+            if self._sweep is not None:
+                return partial(self._watch, self._sweep)
+            if not self._waiting:
+                return None
+            if len(self._waiting) < SWEEP_MIN or not self._waiting[0].is_small():
+                return self._waiting.popleft().lead
+            self._sweep = _Sweep(self._committers)
+            return partial(self._run_sweep, self._sweep)
+
+    def _run_sweep(self, sweep: _Sweep) -> None:
+        try:
+            sweep.run(partial(self._next_small, sweep))
+        finally:
+            self._forget(sweep)
+            sweep.ended.set()
+
+    def _next_small(self, sweep: _Sweep) -> Turn | None:
+        with self._mutex:
+            if self._sweep is sweep and self._waiting and self._waiting[0].is_small():
+                return self._waiting.popleft()
+        return None
+
+    def _watch(self, sweep: _Sweep) -> None:
+        """Leave the interpreter lock to a sweep, unless the sweep takes too long."""
+        if not sweep.ended.wait(PATIENCE_S):
+            self._forget(sweep)
+            sweep.release()
+
+    def _forget(self, sweep: _Sweep) -> None:
+        with self._mutex:
+            if self._sweep is sweep:
+                self._sweep = None
+
+    def shutdown(self) -> None:
+        """Wait until the threads have ended."""
+        self._leaders.shutdown(wait=True)
+        self._committers.shutdown(wait=True)
+
+
+def _run_logged(work: Work) -> None:
+    try:
+        work()
+    except Exception:  # noqa: BLE001  (other stores wait for this thread)
+        logger.exception("committing the calls of a store")
+
+
+def _pop_first(items: deque[T]) -> T | None:
+    """Remove and return the first item. Several threads may take items without a lock."""
+    try:
+        return items.popleft()
+    except IndexError:
+        return None

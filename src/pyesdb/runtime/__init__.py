@@ -1,0 +1,1 @@
+"""Threads, clocks, logging and tracing. These packages know nothing of stores."""

@@ -1,0 +1,38 @@
+"""A thread for the duration of a block."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Generator
+from contextlib import AbstractContextManager, contextmanager
+
+from pyesdb.runtime.concurrency.periodic import STOP_S, PeriodicTasks
+
+
+@contextmanager
+def in_background(
+    work: Callable[[], None], name: str, stop: threading.Event, wait_s: float = STOP_S
+) -> Generator[None]:
+    """Run `work` on a thread of its own until the end of the block, which sets `stop`.
+
+    `work` must then return. The end of the block waits for the thread, at most `wait_s` seconds.
+    """
+    thread = threading.Thread(target=work, name=name, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join(wait_s)
+
+
+def repeating(
+    work: Callable[[], object],
+    name: str,
+    every_s: float,
+    stop: threading.Event | None = None,
+    level: int = logging.DEBUG,
+) -> AbstractContextManager[None]:
+    """Run a periodic task on its own thread. See `PeriodicTasks.running`."""
+    return PeriodicTasks(name).running(name, work, every_s, stop, level)

@@ -1,0 +1,57 @@
+"""What a process waits for in one store: new events, and changes of its subscriptions.
+
+A notification carries no data: the waiter reads the store again. So a spurious notification costs
+only a read, and none has to be repeated.
+"""
+
+from collections.abc import Callable, Iterable
+
+from pyesdb.model import commands as c
+from pyesdb.runtime.concurrency.groups import Groups
+from pyesdb.runtime.concurrency.signals import Head, Signal
+
+
+class Changes:
+    """The signals of one store in this process. `on_wait()` is called when a waiter is added."""
+
+    def __init__(self, on_wait: Callable[[], None] = lambda: None) -> None:
+        self.head = Head(on_wait)
+        """Notified of new events."""
+        self.external = Signal(on_wait)
+        """Notified of entries that other processes or nodes have written."""
+        self.groups = Groups()
+        """The subscriptions that have consumers in this process."""
+        self.failures = 0
+        """How many checks for changes failed. After each, all waiters read the store again."""
+
+    @property
+    def watched(self) -> bool:
+        """Whether anything waits for new events or entries."""
+        return bool(self.head.waiting or self.external.waiting)
+
+    def notify_all(self) -> None:
+        """Wake all waiters, so that they read again."""
+        self.head.notify()
+        self.external.notify()
+        self.groups.notify_all()
+
+    def check_failed(self) -> None:
+        """Count a failed check, and wake all waiters. If the error persists, their reads fail."""
+        self.failures += 1
+        self.notify_all()
+
+
+def notify_consumers(groups: Groups, commands: Iterable[c.Command]) -> None:
+    """Notify the consumers that these committed commands may concern."""
+    for command in commands:
+        match command:
+            case c.Claim() | c.Settle() if not (command.acks or command.nacks):
+                pass
+            case c.Claim() | c.Settle() | c.Gone() | c.Tick():
+                groups.changed(command.subscription)
+            case c.ResetSubscription() | c.RemoveSubscription():
+                groups.reset()
+            case c.UpdateSubscription() | c.Unpark():
+                groups.notify_all()
+            case _:
+                pass

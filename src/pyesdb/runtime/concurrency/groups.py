@@ -1,0 +1,185 @@
+"""Lets one consumer poll for all consumers in this process that share a source of work.
+
+One waiting consumer of a group has the *turn*: it polls, and waits for new events. It passes the
+turn on when it has found work, or must wait for something else. A new event therefore does not wake
+all consumers. The threads of a process share one turn. Each event loop has its own turn, because a
+blocked loop must not delay other consumers.
+
+Invariants:
+- If a waiter wants the turn, some waiter has it.
+- Notifying raises no error into the thread that committed a change.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Iterable
+from typing import Protocol
+from weakref import WeakValueDictionary
+
+from pyesdb.model.mutexes import new_rlock
+from pyesdb.runtime.concurrency.signals import AsyncWaiter, Signal, Waiter
+from pyesdb.runtime.concurrency.weak import alive
+
+CLOSING_S = 2.0
+"""How long a closing database waits for consumers that are still open."""
+
+
+class Member(Protocol):
+    """The interface that a group needs from a consumer."""
+
+    @property
+    def orphaned(self) -> bool:
+        """Whether the consumer's database is closed."""
+        ...
+
+    def return_ready(self) -> None:
+        """Release the events that were claimed but not yet delivered."""
+        ...
+
+    def leave(self) -> bool:
+        """Start releasing all claimed events, without blocking. Returns whether there are any."""
+        ...
+
+    def wait_until_left(self, end: float) -> None:
+        """After `leave`, wait until all events are released, or until `end` (monotonic seconds)."""
+        ...
+
+
+class _Turn:
+    """The waiter that has the turn, and those that want it."""
+
+    def __init__(self) -> None:
+        self.holder: Waiter | None = None
+        self.queue: dict[Waiter, None] = {}
+
+
+class Group:
+    """The consumers of one subscription in this process."""
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+        self.changed = Signal()
+        """Notified when events are returned or settled, or the subscription changes."""
+        self._members: WeakValueDictionary[int, Member] = WeakValueDictionary()
+        # reentrant, because garbage collection may call `leave` while this thread holds the mutex
+        self._mutex = new_rlock()
+        self._turns: dict[object, _Turn] = {}
+
+    def join(self, member: Member) -> None:
+        """Add a consumer."""
+        with self._mutex:
+            self._members[id(member)] = member
+
+    @property
+    def members(self) -> list[Member]:
+        """The consumers of this process."""
+        with self._mutex:
+            return alive(self._members)
+
+    def enter(self, waiter: Waiter) -> bool:
+        """Return True if `waiter` gets the turn. Otherwise it is woken when the turn is free."""
+        with self._mutex:
+            turn = self._turns.setdefault(_place(waiter), _Turn())
+            turn.queue[waiter] = None  # first, so that a waiter that leaves meanwhile finds it
+            if turn.holder is None:
+                turn.holder = waiter
+            if turn.holder is waiter:
+                turn.queue.pop(waiter, None)
+            return turn.holder is waiter
+
+    def leave(self, waiter: Waiter) -> None:
+        """Remove a waiter. If it had the turn, or was woken to take it, wake the next waiter."""
+        with self._mutex:
+            turn = self._turns.get(loop := _place(waiter))
+            if turn is None:
+                return
+            turn.queue.pop(waiter, None)
+            if turn.holder is waiter:
+                turn.holder = None
+            waiting = list(turn.queue) if turn.holder is None else []
+            if turn.holder is None and not waiting:
+                self._turns.pop(loop, None)
+        if waiting:
+            waiting[0].wake()
+
+    def notify_all(self) -> None:
+        """Let all waiters poll again, also those that wait for the turn."""
+        self.changed.notify()
+        for turn in list(self._turns.values()):
+            for waiter in list(turn.queue):
+                waiter.wake()
+
+
+def _place(waiter: Waiter) -> object:
+    return waiter.loop if isinstance(waiter, AsyncWaiter) else None
+
+
+class Groups:
+    """The groups of one store, by the number of the subscription."""
+
+    def __init__(self) -> None:
+        self._mutex = new_rlock()
+        self._groups: WeakValueDictionary[int, Group] = WeakValueDictionary()
+        self.used = False
+        """Whether a group has ever existed. Commits check this, as it is faster than `bool`."""
+
+    def __bool__(self) -> bool:
+        return bool(self._groups)
+
+    def of(self, number: int) -> Group:
+        """Return the group of a subscription, and create it if necessary."""
+        with self._mutex:
+            group = self._groups.get(number)
+            if group is None:
+                self.used = True
+                group = self._groups[number] = Group(number)
+            return group
+
+    def all(self) -> list[Group]:
+        """Return the existing groups."""
+        return alive(self._groups)
+
+    def numbers(self) -> list[int]:
+        """The subscriptions that have a group."""
+        return sorted(group.number for group in self.all())
+
+    def changed(self, number: int) -> None:
+        """Notify the waiters of one subscription."""
+        group = self._groups.get(number)
+        if group is not None:
+            group.changed.notify()
+
+    def notify_all(self) -> None:
+        """Let all waiters poll again."""
+        for group in self.all():
+            group.notify_all()
+
+    def reset(self) -> None:
+        """Release all undelivered claims, because subscriptions were reset or removed."""
+        for group in self.all():
+            for member in group.members:
+                member.return_ready()
+            group.notify_all()
+
+    def leave(self, *, of_all: bool = False) -> list[Member]:
+        """Make the consumers of closed databases, or `of_all` databases, release their events.
+
+        Returns the consumers that have events to release.
+        """
+        members = [member for group in self.all() for member in group.members]
+        return [member for member in members if (of_all or member.orphaned) and member.leave()]
+
+
+def close_members(groups: Iterable[Groups], *, of_all: bool = False) -> None:
+    """Make consumers release their events before their database closes, and wait briefly.
+
+    `of_all` includes the consumers of open databases. It is used when the process exits.
+    """
+    if sys.is_finalizing():  # other threads never run again
+        return
+    leaving = [member for store_groups in groups for member in store_groups.leave(of_all=of_all)]
+    deadline = time.monotonic() + CLOSING_S
+    for member in leaving:
+        member.wait_until_left(deadline)

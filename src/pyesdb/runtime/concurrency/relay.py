@@ -1,0 +1,259 @@
+"""Runs many short jobs on one thread, and on further threads while jobs block.
+
+Threads that compete for the interpreter slow each other down, so normally only the thread that has
+the *turn* takes jobs. A watching thread passes the turn on if that thread makes no progress. It
+starts twice as many threads each time, so n blocked jobs delay the others by log n steps.
+
+Invariants:
+- Jobs begin in the order of their submission. They may overlap.
+- While a job is queued or an item is gathered, the watching thread checks the progress.
+- An idle relay has no thread.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar, TypeVarTuple
+
+from pyesdb.runtime.concurrency.shrinking_pool import run_for
+from pyesdb.runtime.telemetry.log import logger
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+Job = Callable[[], object]
+
+PATIENCE_S = 0.02
+"""If no job ends for this long, another thread takes over."""
+SLOW_PER_S, SLOW_CPU = 200, 0.2
+"""Jobs are slow if fewer end in a second, or if the process uses less than this part of a core.
+
+The duration of a job does not show that, because each further thread makes all jobs take longer.
+"""
+LATE_S = 0.1
+"""If slow jobs delay another job for this long, further threads share them."""
+SLOW_THREADS_MAX = 32
+"""Slow jobs may only lack processor time, so they get fewer threads than blocked jobs."""
+THREADS_MAX = 512
+"""If this many jobs are blocked, the whole disk has probably stalled."""
+GATHERED_JOBS_MAX = 64
+"""Gathered items are passed on after this many jobs at the latest."""
+LINGER_S = 2.0
+"""How long a thread waits for new work before it ends."""
+
+
+class _Current(threading.local):
+    relay: Relay | None = None
+
+
+_current = _Current()
+
+
+def gather(function: Callable[[list[T]], None], items: list[T]) -> None:
+    """Call `function(items)`, which must not block.
+
+    In a relay's job, the call may be delayed and combined with the calls of the following jobs.
+    """
+    relay = _current.relay
+    if relay is None or not relay.hold(function, items):
+        function(items)
+
+
+class Relay:
+    """A queue of jobs with its threads, which get the name `name`."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._mutex = threading.Lock()
+        self._changed = threading.Condition(self._mutex)
+        """Wakes the watching thread, and `shutdown`."""
+        self._spare_needed = threading.Condition(self._mutex)
+        """Wakes the spare thread."""
+        self._jobs: deque[tuple[float, Job]] = deque()
+        """The queued jobs, each with the time of its submission."""
+        self._gathered: dict[Callable[[list[Any]], None], list[Any]] = {}
+        self._turn: int | None = None
+        self._spare: int | None = None
+        """The one thread that waits for work."""
+        self._working = 0
+        """The number of threads that run jobs."""
+        self._last_progress = 0.0
+        """When a job last ended, or a thread got the turn."""
+        self._finished_jobs = 0
+        """How many jobs have ended since the last check."""
+        self._last_check = 0.0, 0.0
+        """The monotonic time and the processor time of the last check."""
+        self._is_held_up = False
+        self._has_watcher = self._is_watched = self._is_shut_down = False
+
+    def submit(self, function: Callable[[*Ts], object], *args: *Ts) -> None:
+        """Queue a job. Raises RuntimeError after `shutdown`, or if no thread can be started."""
+        self.submit_all([partial(function, *args)])
+
+    def submit_all(self, functions: Iterable[Job]) -> None:
+        """Queue several jobs at once. If this raises RuntimeError, none of them is queued."""
+        now = time.monotonic()
+        jobs = [(now, function) for function in functions]
+        with self._mutex:
+            if self._is_shut_down:
+                raise RuntimeError(f"The threads {self._name} are shut down.")
+            if jobs:
+                self._ensure_watched()
+                if self._turn is None and self._working < THREADS_MAX:
+                    self._add_thread()
+                self._jobs += jobs
+
+    def call(self, function: Callable[[*Ts], T], *args: *Ts) -> Future[T]:
+        """Like `submit`, for a job whose result or error is needed."""
+        future: Future[T] = Future()
+        self.submit(run_for, future, partial(function, *args))
+        return future
+
+    def hold(self, function: Callable[[list[T]], None], items: list[T]) -> bool:
+        """See `gather`. Returns False if this thread lacks the turn, and so is not watched."""
+        with self._mutex:
+            if self._turn != threading.get_ident():
+                return False
+            self._gathered.setdefault(function, []).extend(items)
+            return True
+
+    def shutdown(self) -> None:
+        """Refuse new jobs, and wait for the submitted jobs."""
+        if sys.is_finalizing():  # other threads never run again
+            return
+        with self._mutex:
+            self._is_shut_down = True
+            self._spare_needed.notify()
+            self._changed.notify_all()
+            self._changed.wait_for(lambda: not self._working)
+
+    # -- under the mutex
+
+    def _ensure_watched(self) -> None:
+        if not self._has_watcher:
+            _start(self._watch, f"{self._name}-watch")
+        elif not self._is_watched:
+            self._changed.notify_all()
+        self._has_watcher = self._is_watched = True
+
+    def _add_thread(self) -> None:
+        """Pass the turn to the spare thread, or to a new thread."""
+        self._turn, self._spare = self._spare or _start(self._work, self._name), None
+        self._spare_needed.notify()
+        self._working += 1
+        self._last_progress = time.monotonic()
+
+    # -- the working threads
+
+    def _work(self) -> None:
+        _current.relay = self
+        thread_id = threading.get_ident()
+        while True:
+            self._run_jobs(thread_id)
+            with self._mutex:
+                if self._jobs and self._turn in (thread_id, None):
+                    continue
+                if not self._wait_as_spare(thread_id):
+                    return
+
+    def _run_jobs(self, thread_id: int) -> None:
+        """Run jobs. Without the turn, continue only while the queue is held up."""
+        for _ in range(GATHERED_JOBS_MAX):
+            with self._mutex:
+                if not self._jobs:
+                    break
+                job = self._jobs.popleft()[1]
+            self._run(job)
+            self._last_progress = time.monotonic()
+            self._finished_jobs += 1
+            if self._turn != thread_id and not self._is_held_up:
+                break
+        self._pass_on_gathered()
+
+    def _wait_as_spare(self, thread_id: int) -> bool:
+        """Stop working. Returns True if this thread is needed again."""
+        self._working -= 1
+        if self._turn == thread_id:
+            self._turn = None
+        if self._is_shut_down:
+            self._changed.notify_all()
+        elif self._spare is None:
+            self._spare = thread_id
+            self._spare_needed.wait(LINGER_S)
+            if self._spare != thread_id:
+                return True
+            self._spare = None
+        return False
+
+    def _run(self, job: Job) -> None:
+        try:
+            job()
+        except BaseException:  # noqa: BLE001  (the other jobs must run)
+            logger.exception("a job of the thread %s failed", self._name)
+
+    def _pass_on_gathered(self) -> None:
+        if self._gathered:
+            with self._mutex:
+                gathered, self._gathered = self._gathered, {}
+            for function, items in gathered.items():
+                self._run(partial(function, items))
+
+    # -- the watching thread
+
+    def _watch(self) -> None:
+        added = 0
+        while self._wait_for_check():
+            with self._mutex:
+                added = self._check(2 * added or 1)
+            self._pass_on_gathered()
+
+    def _wait_for_check(self) -> bool:
+        """Wait until the progress must be checked. Returns False if the relay remains idle."""
+        with self._mutex:
+            if not self._is_watched and not self._is_shut_down:
+                self._changed.wait(LINGER_S)
+            if not self._is_watched:
+                self._has_watcher = False
+                return False
+            remaining_s = self._last_progress + PATIENCE_S - time.monotonic()
+            self._changed.wait(remaining_s if remaining_s > 0 else PATIENCE_S)
+            return True
+
+    def _measure(self, now: float) -> bool:
+        """Return whether the jobs have been slow since the last check."""
+        (began, cpu_before), cpu = self._last_check, time.process_time()
+        ended, self._finished_jobs, self._last_check = self._finished_jobs, 0, (now, cpu)
+        return ended < SLOW_PER_S * (now - began) or cpu - cpu_before < SLOW_CPU * (now - began)
+
+    def _check(self, step: int) -> int:
+        """Add up to `step` threads if jobs are held up, and return their number."""
+        now = time.monotonic()
+        is_slow = self._measure(now)
+        self._is_held_up = is_slow and bool(self._jobs) and now >= self._jobs[0][0] + LATE_S
+        if now >= self._last_progress + PATIENCE_S:
+            self._turn, self._is_watched = None, bool(self._jobs)
+            limit = THREADS_MAX
+        elif self._is_held_up:
+            limit = SLOW_THREADS_MAX
+        else:
+            return 0
+        count = max(0, min(step, len(self._jobs), limit - self._working))
+        with suppress(RuntimeError):  # the next check tries again
+            for _ in range(count):
+                self._add_thread()
+        return count
+
+
+def _start(function: Job, name: str) -> int | None:
+    """Start a thread, and return its ident. Raises RuntimeError."""
+    if sys.is_finalizing():  # the start could block forever
+        raise RuntimeError("The interpreter is shutting down.")
+    thread = threading.Thread(target=function, name=name, daemon=True)
+    thread.start()
+    return thread.ident

@@ -1,0 +1,186 @@
+"""Signals that something in a store is new, and the threads and tasks that wait for them.
+
+A signal is a hint. It carries no data and may come too often; a waiter that is woken reads the
+store again.
+
+Invariants:
+- A waiter that found nothing new, and then waits, is notified of everything committed after its
+  read.
+- A notifier never waits for a waiter.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Protocol
+
+from pyesdb.model.mutexes import new_rlock
+from pyesdb.runtime.telemetry.log import logger
+
+if TYPE_CHECKING:  # a program without an event loop does not load asyncio
+    from asyncio import AbstractEventLoop, Event
+
+
+class Waiter(Protocol):
+    """A waiting thread or task. It can be reused for consecutive waits."""
+
+    def wake(self) -> None:
+        """End the current or the next wait. Any thread and any signal handler may call this."""
+        ...
+
+
+class SyncWaiter:
+    """A thread that waits."""
+
+    __slots__ = ("_gate",)
+
+    def __init__(self) -> None:
+        self._gate = threading.Lock()
+        self._gate.acquire()
+
+    def wake(self) -> None:
+        """End the current wait, or the next one at once."""
+        try:
+            self._gate.release()
+        except RuntimeError:
+            pass  # woken before, and the thread has not run since
+
+    def wait(self, timeout_s: float | None) -> bool:
+        """Wait until woken. Returns False if `timeout_s` seconds passed first (None: no limit)."""
+        if timeout_s is None:
+            return self._gate.acquire()
+        return self._gate.acquire(timeout=min(max(0.0, timeout_s), threading.TIMEOUT_MAX))
+
+
+class AsyncWaiter:
+    """A task that waits on `loop`."""
+
+    __slots__ = ("_event", "loop")
+
+    def __init__(self, loop: AbstractEventLoop) -> None:
+        from asyncio import Event
+
+        self.loop = loop
+        self._event: Event = Event()
+
+    def wake(self) -> None:
+        """End the current wait, or the next one at once."""
+        _wake_on(self.loop, [self])
+
+    def wake_here(self) -> None:
+        """Like `wake`, for a caller that runs on the loop itself."""
+        self._event.set()
+
+    async def wait(self, timeout_s: float | None) -> bool:
+        """Wait until woken. Returns False if `timeout_s` seconds passed first (None: no limit)."""
+        from asyncio import timeout
+
+        try:
+            async with timeout(timeout_s):
+                await self._event.wait()
+        except TimeoutError:
+            return False
+        self._event.clear()
+        return True
+
+
+def _wake_on(loop: AbstractEventLoop, waiters: list[AsyncWaiter]) -> None:
+    try:
+        loop.call_soon_threadsafe(_wake_here, waiters)
+    except RuntimeError:
+        pass  # the loop is closed, and so are its tasks
+
+
+def _wake_here(waiters: list[AsyncWaiter]) -> None:
+    for waiter in waiters:
+        waiter.wake_here()
+
+
+class Signal:
+    """Wakes its waiters once. `on_wait()` is called each time a waiter is added."""
+
+    def __init__(self, on_wait: Callable[[], None] = lambda: None) -> None:
+        # reentrant, because garbage collection may end a waiting task while this thread holds it
+        self._mutex = new_rlock()
+        self._on_wait = on_wait
+        self.waiting: dict[Waiter, None] = {}
+
+    def add(self, waiter: Waiter) -> None:
+        """Wake `waiter` at the next notification. It must read the store once more, then wait."""
+        with self._mutex:
+            self.waiting[waiter] = None
+        self._on_wait()
+
+    def discard(self, waiter: Waiter) -> None:
+        """Remove a waiter."""
+        with self._mutex:
+            self.waiting.pop(waiter, None)
+
+    def notify(self) -> None:
+        """Wake all waiters and remove them. Each event loop gets one call."""
+        if not self.waiting:
+            return
+        waiters: dict[Waiter, None] = {}
+        try:
+            with self._mutex:
+                waiters, self.waiting = self.waiting, {}
+            _wake(waiters)
+        except BaseException:  # from a signal handler: the removed waiters must still be woken
+            _wake(waiters)
+            raise
+
+
+def _wake(waiters: Iterable[Waiter]) -> None:
+    by_loop: dict[AbstractEventLoop, list[AsyncWaiter]] = {}
+    for waiter in waiters:
+        if isinstance(waiter, AsyncWaiter):
+            by_loop.setdefault(waiter.loop, []).append(waiter)
+            continue
+        try:
+            waiter.wake()
+        except Exception:  # noqa: BLE001  (it must not reach the notifier or stop the others)
+            logger.exception("waking a waiter")
+    for loop, loop_waiters in by_loop.items():
+        _wake_on(loop, loop_waiters)
+
+
+class Head(Signal):
+    """The last position of a store known to this process. Notifies waiters when it advances."""
+
+    def __init__(self, on_wait: Callable[[], None] = lambda: None) -> None:
+        super().__init__(on_wait)
+        self.own = 0
+        """The last position that this process committed. Only the leader raises it."""
+        self._seen = 0
+        self.notified = 0
+        """All waiters were notified of a head at least as high as this."""
+
+    @property
+    def position(self) -> int:
+        """The last position known. It includes all commits of this process."""
+        return max(self.own, self._seen)
+
+    def committed(self, position: int) -> None:
+        """Record that this process committed up to `position`. Only for the leader, after COMMIT.
+
+        `own` has one writer and `_seen` has a mutex, so neither can decrease. Otherwise a follower
+        would miss an event.
+        """
+        if position > self.own:
+            self.own = position
+        if position > self.notified:
+            self._notify_of(position)
+
+    def seen(self, position: int) -> None:
+        """Record that a read found the store's head at `position`."""
+        if position <= self.notified:
+            return
+        with self._mutex:  # if two calls overlap, the higher position wins
+            self._seen = max(self._seen, position)
+        self._notify_of(position)
+
+    def _notify_of(self, position: int) -> None:
+        """Notify before recording, so that the next caller notifies again after an interrupt."""
+        self.notify()
+        self.notified = position

@@ -1,0 +1,54 @@
+"""Threads for code that a signal handler may interrupt at any point.
+
+Since Python 3.12 no thread can be started after the main thread has ended, although other threads
+continue and `atexit` functions run. The caller then does the work itself.
+
+Invariants:
+- Nothing here waits for a lock or for another thread.
+- No work is left to a thread that could not be started.
+"""
+
+import _thread
+import sys
+from collections.abc import Callable
+
+from pyesdb.runtime.telemetry.log import logger
+
+
+def start_thread(function: Callable[..., None], *args: object) -> bool:
+    """Start a thread without waiting for it; returns False if none can be started.
+
+    This is one C call, so a signal arrives before or after it and never in between.
+    """
+    if sys.is_finalizing():  # it would never run
+        return False
+    try:
+        _thread.start_new_thread(function, args)
+    except RuntimeError:
+        return False
+    return True
+
+
+def run_on_thread(function: Callable[..., None], *args: object) -> None:
+    """Call a function on a new thread, or on this one if no thread can be started."""
+    if not start_thread(function, *args):
+        function(*args)
+
+
+def run_despite_signals(step: Callable[[], object]) -> None:
+    """Run `step` to completion, and repeat it if a signal handler interrupts it by raising.
+
+    `step` must be safe to run twice. If this thread's stack is exhausted, another thread runs it.
+    """
+    while True:
+        try:
+            step()
+            return
+        except RecursionError:
+            if start_thread(run_despite_signals, step):
+                return
+            raise
+        except Exception:
+            raise
+        except BaseException as error:  # noqa: BLE001  (the caller raises the first one)
+            logger.debug("interrupted again while recovering from an interrupt: %r", error)

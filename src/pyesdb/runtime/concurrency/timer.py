@@ -1,0 +1,114 @@
+"""One thread per process that calls scheduled functions.
+
+It sends acknowledgements while a handler runs, and times a node's retries. Periodic tasks
+(`periodic`) have their own threads, because they may block for seconds.
+
+Invariants:
+- The thread does not wait for a store.
+- It ends when no function is left.
+- If no thread can be started, the caller learns that.
+"""
+
+import heapq
+import os
+import sys
+import threading
+import time
+from collections.abc import Callable
+from itertools import count
+
+from pyesdb.runtime.telemetry.log import logger
+
+Action = Callable[[], float | None]
+"""Does what is due without blocking. Returns when to be called again (monotonic), or None."""
+
+
+class Timer:
+    """A queue of functions, ordered by the time at which they are due."""
+
+    def __init__(self) -> None:
+        self._pid = os.getpid()
+        self._changed = threading.Condition()
+        self._actions: list[tuple[float, int, Action]] = []
+        self._number = count()
+        self._thread: threading.Thread | None = None
+        self._failing = False
+
+    @property
+    def running(self) -> bool:
+        """Whether the timer's thread is running."""
+        return self._thread is not None
+
+    def at(self, when: float, action: Action) -> bool:
+        """Call a function at `when` (monotonic seconds), or soon after.
+
+        Returns False if no thread can be started now.
+        """
+        with self._changed:
+            if self._thread is None and not self._start():
+                return False
+            is_earliest = not self._actions or when < self._actions[0][0]
+            heapq.heappush(self._actions, (when, next(self._number), action))
+            if is_earliest:
+                self._changed.notify()
+            return True
+
+    def _start(self) -> bool:
+        if sys.is_finalizing():  # starting a thread now may block for ever
+            return False
+        thread = threading.Thread(target=self._run, name="pyesdb-acks", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError as error:
+            if not self._failing:
+                logger.warning(
+                    "acknowledgements are delayed, no thread could be started: %s", error
+                )
+            self._failing = True
+            return False
+        self._thread, self._failing = thread, False
+        return True
+
+    def drop(self, action: Action) -> None:
+        """Cancel all scheduled calls of a function."""
+        with self._changed:
+            remaining = [entry for entry in self._actions if entry[2] != action]
+            if len(remaining) < len(self._actions):
+                self._actions = remaining
+                heapq.heapify(self._actions)
+                self._changed.notify()
+
+    def _run(self) -> None:
+        while True:
+            action = self._next()
+            if action is None:
+                return
+            try:
+                next_time = action()
+            except Exception:  # noqa: BLE001  (the other functions must be called)
+                logger.exception("a function of the timer failed")
+                next_time = None
+            if next_time is not None:
+                self.at(next_time, action)
+
+    def _next(self) -> Action | None:
+        """Wait until a function is due. Returns None if none is left, so that the thread ends."""
+        with self._changed:
+            while self._actions:
+                wait_s = self._actions[0][0] - time.monotonic()
+                if wait_s <= 0:
+                    return heapq.heappop(self._actions)[2]
+                self._changed.wait(wait_s)
+            self._thread = None
+            return None
+
+
+_timer = Timer()
+
+
+def timer() -> Timer:
+    """The timer of this process. A forked child has its own."""
+    global _timer
+    if _timer._pid != os.getpid():  # pyright: ignore[reportPrivateUsage]
+        _timer = Timer()
+    return _timer

@@ -1,0 +1,102 @@
+"""Sends the backup of a store as a download, and restores an uploaded backup."""
+
+from __future__ import annotations
+
+import asyncio
+from base64 import b64encode
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import suppress
+from hashlib import blake2b
+from typing import TYPE_CHECKING
+from uuid import uuid4
+
+from pyesdb.model.errors import PyesdbError
+from pyesdb.model.names import check_store_id
+from pyesdb.server.calls import keyed
+from pyesdb.server.gateway.bodies import body_parts
+from pyesdb.server.gateway.exchange import exchange_of
+from pyesdb.server.gateway.streamed import Streamed
+from pyesdb.wire import files
+
+if TYPE_CHECKING:
+    from pyesdb.server.asgi import Scope
+    from pyesdb.server.gateway.handles import Handle
+
+_SIZE_MAX = 1 << 60
+"""A larger Content-Length could not be encoded. The server refuses this size, too."""
+_ending: set[asyncio.Task[None]] = set()
+"""Keeps the tasks that delete a file alive, because their requests have ended."""
+
+
+def _new_transfer(scope: Scope, handle: Handle) -> bytes:
+    """Return the id of a transfer whose file is deleted however the request ends."""
+    transfer = uuid4().bytes
+
+    async def delete_file() -> None:
+        with suppress(PyesdbError):  # the server also deletes the file after a timeout
+            await handle.administer(files.EndTransfer(transfer))
+
+    def end() -> None:
+        task = asyncio.create_task(delete_file())
+        _ending.add(task)
+        task.add_done_callback(_ending.discard)
+
+    exchange_of(scope).at_end.append(end)
+    return transfer
+
+
+async def upload(
+    scope: Scope,
+    handle: Handle,
+    store_id: str,
+    content: AsyncIterator[bytes] | None = None,
+    *,
+    key: bytes | None = None,
+) -> None:
+    """Restore a backup as a new store. By default, its `content` is the body of the request.
+
+    With the same `key`, the same backup is restored only once.
+    """
+    handle.require(store_id, "manage")  # before the body is read
+    transfer, offset, pending = _new_transfer(scope, handle), 0, bytearray()
+    total = min(int(dict(scope["headers"]).get(b"content-length", 0)), _SIZE_MAX)
+    digest = blake2b()
+
+    async def send() -> int:
+        part = files.part(offset, bytes(pending[: files.PART_BYTES]))
+        del pending[: files.PART_BYTES]
+        return await handle.administer(files.SendPart(transfer, part, total))
+
+    async for data in content or body_parts(scope):
+        pending += data
+        if key is not None:
+            digest.update(data)
+        while len(pending) >= files.PART_BYTES:
+            offset = await send()
+    if pending or not offset:
+        await send()
+    restore = files.RestoreSent(transfer, store_id, "the uploaded file")
+    if key is None:
+        await handle.administer(restore)
+    else:
+        await handle.administer_once(restore, keyed.request_id(key, store_id, digest.digest()))
+
+
+async def download(scope: Scope, handle: Handle, store_id: str) -> Streamed:
+    """Write a backup, and return the response that sends it."""
+    name, transfer = f"{check_store_id(store_id)}.backup", _new_transfer(scope, handle)
+    info = await handle.administer(files.WriteBackup(transfer, store_id, name))
+
+    async def parts() -> AsyncGenerator[bytes]:
+        for offset in range(0, info.bytes, files.PART_BYTES):
+            yield files.check_part(await handle.administer(files.FetchPart(transfer, offset)))
+
+    if info.stale:  # a browser shows no header
+        name = f"{store_id}.stale.backup"
+    headers = {
+        "backup-stale": "true" if info.stale else "false",
+        "content-disposition": f'attachment; filename="{name}"',
+        "content-length": str(info.bytes),
+        "repr-digest": f"sha-256=:{b64encode(bytes.fromhex(info.sha256)).decode()}:",
+    }
+    return Streamed(parts(), "application/octet-stream", headers)

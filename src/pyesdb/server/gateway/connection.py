@@ -1,0 +1,260 @@
+"""The HTTP connection of `pyesdb serve`: adds the limits that uvicorn lacks.
+
+It wraps the protocol that uvicorn gives to the event loop, and calls only the methods that asyncio
+defines. So it depends on no class of uvicorn.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import sys
+import time
+import weakref
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
+
+from pyesdb.server.calls.loop import StandbyLoop
+from pyesdb.server.gateway.exchange import CONNECTION, PART_BYTES
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pyesdb.server.gateway.exchange import Exchange
+    from pyesdb.server.gateway.traffic import Traffic
+    from pyesdb.server.health import Health
+    from pyesdb.server.listening import Listener
+
+READ_BYTES = 8 << 10
+"""How much of one connection is parsed in one turn of the event loop.
+
+The parser is written in Python, so a large read of tiny headers or chunks would delay all clients.
+"""
+_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else -1)
+"""Some builds of Python for Linux, such as conda-forge's, lack this constant."""
+STEP_S = 0.001
+"""How long the server parses a long request before its connection waits for its turn."""
+HEAD_S = 10.0
+"""How long a new connection may take to send the head of its first request."""
+KEEP_ALIVE_S = 75
+"""How long a connection may take to send the head of its next request.
+
+Load balancers often reuse an idle connection for a minute, and fail a request if it closes first.
+"""
+LINGER_S = 1.0
+"""How long a client may continue to send after a response that closes its connection."""
+
+
+class ServerLoop(StandbyLoop):
+    """The event loop of a server. Other loops would also bypass `Listener.accept`."""
+
+    first_protocol: Callable[[HttpConnection, asyncio.Protocol], asyncio.Protocol] | None = None
+    """If set, receives a new connection and uvicorn's protocol, and returns the protocol to use."""
+
+    async def create_server(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, protocol_factory: Callable[[], asyncio.Protocol], *, sock: Listener, **options: Any
+    ) -> asyncio.Server:
+        """Serve a listener, and wrap the protocol of each connection in an `HttpConnection`."""
+        buffer, unauthenticated_turns = memoryview(bytearray(READ_BYTES)), asyncio.Lock()
+
+        def create_protocol() -> HttpConnection:
+            wrapper = HttpConnection(protocol_factory(), sock, buffer, unauthenticated_turns)
+            if self.first_protocol is not None:
+                wrapper.protocol = self.first_protocol(wrapper, wrapper.protocol)
+            return wrapper
+
+        return await super().create_server(create_protocol, sock=sock, **options)
+
+
+class HttpConnection(asyncio.BufferedProtocol):
+    """The connection of one HTTP client, or of a Python client until its WebSocket begins."""
+
+    def __init__(
+        self, http: asyncio.Protocol, listener: Listener, buffer: memoryview, turns: asyncio.Lock
+    ) -> None:
+        self.protocol, self._listener = http, listener
+        self._buffer = buffer
+        """The receive buffer of all connections of the listener."""
+        self._unauthenticated_turns = turns
+        """Gives turns to the connections without an accepted token."""
+        self._exchange: Exchange | None = None
+        self.backlog = 0
+        """An upper bound on the received bytes that no request has used. Requests reduce it.
+
+        uvicorn reads ahead for each request of a client that pipelines, without a limit.
+        """
+        self.is_writable = True
+        """False while a send must wait for the client to read."""
+        self._traffic: Traffic | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._deadline = 0.0
+        self._is_discarding = False
+        self._parsed_s = 0.0
+        self._turn: asyncio.Task[None] | None = None
+        self._lost = asyncio.Event()
+        self._stop_listening: Callable[[], object] | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Wait for the first request."""
+        self.protocol.connection_made(transport)
+        self._transport = cast("asyncio.Transport", transport)
+        self._abort_after(HEAD_S)
+
+    def continue_with(self, protocol: asyncio.Protocol, received: bytes) -> None:
+        """Replace the protocol, and give the new one the bytes that have arrived so far."""
+        self.protocol = protocol
+        protocol.connection_made(self._transport)
+        protocol.data_received(received)
+
+    def keep_open(self) -> None:
+        """Stop waiting for a request, because the protocol ends an unused connection itself."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        """Return the buffer for the next read."""
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        """Parse the bytes that have arrived."""
+        self.backlog += nbytes
+        began = time.perf_counter()
+        if not self._is_discarding:
+            # The tasks of requests inherit this. Tasks that outlive them must not keep this object.
+            CONNECTION.set(weakref.ref(self))
+            self.protocol.data_received(bytes(self._buffer[:nbytes]))
+        if self._is_websocket():
+            self._release()
+        elif nbytes == READ_BYTES:
+            self._parsed_s += time.perf_counter() - began
+            # While reading is paused here, uvicorn gets no bytes that would make it pause, too.
+            if self._parsed_s >= STEP_S and self._transport.is_reading():
+                self._transport.pause_reading()
+                self._turn = asyncio.create_task(self._resume_in_turn())
+
+    async def _resume_in_turn(self) -> None:
+        parsed_s, self._parsed_s = self._parsed_s, 0.0
+        if self._traffic is None:
+            async with self._unauthenticated_turns:
+                await asyncio.sleep(0)
+        else:
+            self._traffic.share.add_cost(time.monotonic(), parsed_s)
+            await self._traffic.step()
+        self._resume()
+
+    def _resume(self) -> None:
+        if not self._transport.is_closing():
+            self._transport.resume_reading()
+
+    def pause_writing(self) -> None:
+        """Note that the send buffer is full."""
+        self.is_writable = False
+        self.protocol.pause_writing()
+
+    def resume_writing(self) -> None:
+        """Note that the send buffer has room."""
+        self.is_writable = True
+        self.protocol.resume_writing()
+
+    def eof_received(self) -> bool | None:
+        """Pass on the end of the client's data."""
+        return self.protocol.eof_received()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Cancel the request, and stop counting the connection in its token's share."""
+        self.protocol.connection_lost(exc)
+        if self._exchange is not None:
+            self._exchange.cancel()
+        self._release()
+
+    def _is_websocket(self) -> bool:
+        return not self._transport.is_closing() and self._transport.get_protocol() is not self
+
+    def _release(self) -> None:
+        self._lost.set()
+        if self._stop_listening is not None:
+            self._stop_listening()
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._turn is not None:
+            self._turn.cancel()
+        if self._traffic is not None:
+            self._traffic.leave()
+            self._traffic = None
+
+    def admit(self, traffic: Traffic) -> None:
+        """Count the connection for a token from now on. Raises Unavailable if it has too many."""
+        if traffic is self._traffic or self._lost.is_set():
+            return
+        traffic.join()
+        if self._traffic is not None:  # a proxy sends the requests of several tokens
+            self._traffic.leave()
+        else:
+            self._listener.admit(self._transport)
+            # Otherwise the kernel buffers megabytes, and a slow reader looks like a stalled one.
+            with suppress(AttributeError, OSError):
+                option = socket.IPPROTO_TCP, _NOTSENT_LOWAT, PART_BYTES
+                self._transport.get_extra_info("socket").setsockopt(*option)
+        self._traffic = traffic
+
+    def request_began(self, exchange: Exchange) -> None:
+        """Stop waiting for a request."""
+        self._exchange = exchange
+        if self._lost.is_set():
+            asyncio.get_running_loop().call_soon(exchange.cancel)
+        elif self._stop_listening is None:
+            health = exchange.health
+            self._stop_listening = health.listen(partial(self._close_in_outage, health))
+
+    def _close_in_outage(self, health: Health) -> None:
+        """Close an idle connection, because its next request would wait until its deadline."""
+        if health.record.outage and self._exchange is None:
+            self._transport.close()
+
+    def request_ended(self, exchange: Exchange) -> None:
+        """Limit the time in which the client reads the rest, and sends its next request."""
+        if exchange is not self._exchange:  # the next request has begun
+            return
+        self._exchange = None
+        if self._is_websocket():
+            self._release()
+        elif not self._lost.is_set():
+            self._abort_after(KEEP_ALIVE_S)
+            self._close_in_outage(exchange.health)
+
+    def _abort_after(self, delay_s: float) -> None:
+        """Abort the connection unless a request begins in time. Requests share one timer."""
+        loop = asyncio.get_running_loop()
+        self._deadline = loop.time() + delay_s
+        if self._timer is not None and self._timer.when() > self._deadline:
+            self._timer.cancel()
+            self._timer = None
+        if self._timer is None:
+            self._timer = loop.call_at(self._deadline, self._check_deadline)
+
+    def _check_deadline(self) -> None:
+        self._timer = None
+        if self._exchange is not None:
+            return
+        if (remaining_s := self._deadline - asyncio.get_running_loop().time()) > 0:
+            self._abort_after(remaining_s)
+        else:
+            self._transport.abort()
+
+    async def linger(self) -> None:
+        """Discard what the client still sends, until it closes the connection.
+
+        Closing a socket with unread bytes resets it, and the client may then lose the response.
+        """
+        self._is_discarding = True
+        self._resume()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LINGER_S):
+                await self._lost.wait()
+
+    async def abort(self) -> None:
+        """Close the connection, even if the client does not read."""
+        if not self._lost.is_set():
+            self._transport.abort()
+            await self._lost.wait()

@@ -1,0 +1,273 @@
+"""Runs one HTTP request: cancels it when its client is gone, and limits how it sends."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from contextvars import ContextVar
+from functools import partial
+from typing import TYPE_CHECKING, Protocol
+from weakref import ref
+
+from pyesdb.model import limits
+from pyesdb.model.errors import RateLimited
+from pyesdb.model.events import ANSWER_BYTES
+from pyesdb.server.calls.shares import SMALL_BYTES
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pyesdb.server.asgi import Application, Message, Receive, Scope, Send
+    from pyesdb.server.gateway.traffic import Traffic
+    from pyesdb.server.health import Health
+
+CONNECTION: ContextVar[Callable[[], Connection | None]] = ContextVar("pyesdb.connection")
+"""A weak reference to the connection of this request. Only `pyesdb serve` sets it."""
+EXCHANGE: ContextVar[Callable[[], BaseExchange | None]] = ContextVar("pyesdb.exchange")
+"""A weak reference to the request of this task. Timers keep a context after its request."""
+SCOPE_KEY = "pyesdb.exchange"
+"""The key under which the scope of a request has its exchange."""
+PART_BYTES = 64 << 10
+"""A response is sent in parts of this size. A client must read one in `CLIENT_READ_MAX_S`."""
+BACKLOG_BYTES_MAX = 128 << 10
+"""A connection is closed once its client has sent this much ahead of the responses."""
+STALLED_S = 2.0
+"""How long a client may take to read a part while its token has too many unsent bytes.
+
+It is short, because a stalled client then delays all requests of its token.
+"""
+
+
+class Connection(Protocol):
+    """The connection of a request. `HttpConnection` documents these members."""
+
+    backlog: int
+    is_writable: bool
+
+    def admit(self, traffic: Traffic) -> None: ...  # noqa: D102
+    def request_began(self, exchange: Exchange) -> None: ...  # noqa: D102
+    def request_ended(self, exchange: Exchange) -> None: ...  # noqa: D102
+    async def linger(self) -> None: ...  # noqa: D102
+    async def abort(self) -> None: ...  # noqa: D102
+
+
+def exchange_of(scope: Scope) -> Exchange:
+    """Return the exchange of a request."""
+    return scope[SCOPE_KEY]
+
+
+class BaseExchange(ABC):
+    """The resource accounting of one HTTP request or gRPC call, for its token and its handle."""
+
+    def __init__(self) -> None:
+        self.at_end: list[Callable[[], object]] = []
+        """Callbacks that run after the response has ended."""
+        self.traffic: Traffic | None = None
+        """The traffic of the client's token, once the token is accepted."""
+        self._held = 0
+        self._is_over = False
+        self._loop = asyncio.get_running_loop()
+        self._limit = asyncio.timeout(None)
+
+    @abstractmethod
+    def admit(self, traffic: Traffic) -> None:
+        """Count the request for a token, and set `traffic`."""
+
+    @abstractmethod
+    def hold_answer(self, size: int, *, is_poll: bool) -> None:
+        """Count the answer of a query that the request has asked for. Raises RateLimited."""
+
+    def hold(self, size: int) -> None:
+        """Count memory of this request in the token's share. Raises RateLimited.
+
+        Waiting instead could deadlock, because all waiting requests would keep their memory.
+        """
+        if self.traffic is None or self._is_over:
+            return
+        share = self.traffic.share
+        if share.taken + size > limits.TOKEN_BYTES_MAX:
+            raise RateLimited(
+                "The requests of this token have too many bytes in flight. Nothing was changed. "
+                "Send fewer large requests at once, or read smaller pages.",
+                retry_after=1.0,
+            )
+        self._held += size
+        share.taken += size
+
+    def release(self, size: int) -> None:
+        """Stop counting memory of this request. The end of the request releases the rest."""
+        size = min(size, self._held)
+        if self.traffic is not None and size > 0:
+            self.traffic.share.taken -= size
+            self._held -= size
+
+    def cancel(self, delay_s: float = 0) -> None:
+        """Cancel the request's task, unless the response ends within the delay."""
+        deadline, previous = self._loop.time() + delay_s, self._limit.when()
+        if (
+            not self._is_over
+            and not self._limit.expired()
+            and (previous is None or deadline < previous)
+        ):
+            self._limit.reschedule(deadline)
+
+    def _end(self) -> None:
+        self._is_over = True
+        self.release(self._held)
+        while self.at_end:
+            self.at_end.pop()()
+
+
+class Exchange(BaseExchange):
+    """One HTTP request and its response."""
+
+    def __init__(self, scope: Scope, receive: Receive, send: Send, health: Health) -> None:
+        super().__init__()
+        self.health = health
+        self._scope, self._receive, self._send = scope, receive, send
+        reference = CONNECTION.get(None)
+        self._connection: Connection | None = reference and reference()
+        self.body: bytes | None = None
+        """The whole body, once `bodies.read_body` has read it."""
+        self._polled_bytes = 0
+        """The part of `_held` that the last poll has added."""
+        self._is_sending = False
+        self._has_unread_body = any(
+            name == b"transfer-encoding" or (name == b"content-length" and value != b"0")
+            for name, value in scope["headers"]
+        )
+        self._must_linger = False
+        self._stall_timer: asyncio.TimerHandle | None = None
+
+    async def run(self, application: Application) -> None:
+        """Let an application answer the request."""
+        EXCHANGE.set(ref(self))
+        if self._connection is not None:
+            self._connection.request_began(self)
+            self._connection.backlog -= _head_size(self._scope)
+            self.at_end.append(partial(self._connection.request_ended, self))
+        try:
+            async with self._limit:
+                await application(
+                    {**self._scope, SCOPE_KEY: self}, self.receive, self._send_message
+                )
+        except TimeoutError:
+            if not self._limit.expired():
+                raise
+            if self._connection is not None:
+                await self._connection.abort()
+        finally:
+            self._end()
+
+    def admit(self, traffic: Traffic) -> None:
+        """Count the request's connection for a token. Raises Unavailable if it has too many."""
+        if self._connection is not None:
+            self._connection.admit(traffic)
+        else:  # other ASGI servers do not reveal their connections
+            traffic.join()
+            self.at_end.append(traffic.leave)
+            self._listen()
+        self.traffic = traffic
+
+    def hold_answer(self, size: int, *, is_poll: bool) -> None:
+        """Count the answer of a query until the request sends something. Raises RateLimited.
+
+        A consumer or a follower may poll any number of times, and keeps only its last answer.
+        """
+        if self._is_over or (is_poll and self._is_sending):  # see `_send_message`
+            return
+        if is_poll:
+            self.release(self._polled_bytes)
+            self._polled_bytes = 0
+        if size > SMALL_BYTES:
+            self.hold(2 * size)  # the decoded answer, and its text in the response
+            self._polled_bytes += 2 * size if is_poll else 0
+
+    async def receive(self) -> Message:
+        """Return the next part of the request's body. A disconnect cancels the request instead."""
+        message = await self._receive()
+        if message["type"] != "http.request":
+            self.cancel()
+            await self._loop.create_future()
+        self._has_unread_body = message.get("more_body", False)
+        if self._connection is not None:
+            self._connection.backlog -= len(message.get("body", b""))
+        return message
+
+    def _listen(self) -> None:
+        """Receive on a task from now on, because ASGI reports a disconnect only to a receiver."""
+        receive, received = self._receive, asyncio.Queue["Message"](1)
+
+        async def listen() -> None:
+            while (message := await receive())["type"] == "http.request":
+                await received.put(message)
+            self.cancel()
+
+        self._receive = received.get
+        self.at_end.append(asyncio.create_task(listen()).cancel)
+
+    async def _send_message(self, message: Message) -> None:
+        if message["type"] == "http.response.start":
+            self._is_sending = True
+            await self._send_part(self._with_connection_header(message))
+            return
+        body, traffic = message.get("body", b""), self.traffic
+        is_last = not message.get("more_body")
+        ends_response = is_last and not self._must_linger
+        # A streamed response also keeps its page of events while it waits for the client.
+        size = len(body) + (0 if is_last else ANSWER_BYTES)
+        self.release(self._held - len(self.body or b""))
+        if traffic is not None:
+            traffic.unsent += size
+        try:
+            for offset in range(0, len(body) or 1, PART_BYTES):
+                if offset:  # a lost connection is noticed only in the loop's next turn
+                    await asyncio.sleep(0)
+                part, more = (
+                    body[offset : offset + PART_BYTES],
+                    not ends_response or offset + PART_BYTES < len(body),
+                )
+                await self._send_part({**message, "body": part, "more_body": more})
+        finally:
+            if traffic is not None:
+                traffic.unsent -= size
+        if is_last and self._must_linger and self._connection is not None:
+            await self._connection.linger()
+            await self._send_part({**message, "body": b""})
+        self._is_over = is_last
+
+    def _with_connection_header(self, message: Message) -> Message:
+        """Keep the connection open only if the client has a token and has nothing more to send.
+
+        During an outage it is closed, so that a load balancer can choose another node.
+        """
+        connection = self._connection
+        is_pipelining = connection is not None and connection.backlog > BACKLOG_BYTES_MAX
+        is_still_sending = self._has_unread_body or is_pipelining
+        if self.traffic is not None and not is_still_sending and not self.health.record.outage:
+            return message
+        self._must_linger = is_still_sending and connection is not None
+        return {**message, "headers": [*message.get("headers", ()), (b"connection", b"close")]}
+
+    async def _send_part(self, message: Message) -> None:
+        if self._connection is not None and self._connection.is_writable:  # it needs no timer
+            await self._send(message)
+            return
+        self._stall_timer = self._loop.call_later(STALLED_S, self._check_stalled, self._loop.time())
+        try:
+            await self._send(message)
+        finally:
+            self._stall_timer.cancel()
+
+    def _check_stalled(self, since: float) -> None:
+        is_late = self._loop.time() >= since + limits.CLIENT_READ_MAX_S
+        if is_late or (self.traffic is not None and self.traffic.is_full):
+            self.cancel()
+        else:
+            self._stall_timer = self._loop.call_later(STALLED_S, self._check_stalled, since)
+
+
+def _head_size(scope: Scope) -> int:
+    """Return a lower bound on the size of a request's head."""
+    headers = sum(len(name) + len(value) + 2 for name, value in scope["headers"])
+    return len(scope["path"]) + len(scope["query_string"]) + headers

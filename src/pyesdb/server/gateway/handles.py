@@ -1,0 +1,284 @@
+"""The database handles of HTTP clients. This is the only module of `web` that uses `Service`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
+
+from pyesdb.api.aio.database import AsyncDatabase
+from pyesdb.model.access import ANYBODY
+from pyesdb.model.commands import KEYS_SINCE
+from pyesdb.model.errors import DatabaseClosed, PyesdbError, StoreRemoved
+from pyesdb.server.access.audit import record_for
+from pyesdb.server.access.rights import Identity
+from pyesdb.server.calls.shares import SMALL_BYTES
+from pyesdb.server.gateway import pipe
+from pyesdb.server.gateway.exchange import SCOPE_KEY, BaseExchange
+from pyesdb.server.gateway.steps import run_in_steps
+from pyesdb.server.gateway.traffic import Traffic
+from pyesdb.server.native.session import Session
+
+if TYPE_CHECKING:
+    from pyesdb.api.aio.store import AsyncStore
+    from pyesdb.api.backend import AsyncStoreBackend, OnProgress
+    from pyesdb.model.access import Right
+    from pyesdb.model.administration import Request
+    from pyesdb.model.commands import Command
+    from pyesdb.model.console_records import Logouts
+    from pyesdb.model.outcomes import Outcome
+    from pyesdb.model.queries import Query
+    from pyesdb.server.asgi import Scope
+    from pyesdb.server.calls.service import Service
+
+T = TypeVar("T")
+IDLE_S = 60.0
+"""How long a handle stays open without a request."""
+IDLE_MAX = 256
+"""How many handles without a request are kept. Each counts as a connection."""
+STORES_MAX = 256
+"""How many stores a handle caches."""
+OBJECTS_ON_LOOP = 100
+"""Even a small body is decoded on a thread if it has more JSON objects than this.
+
+A small body can hold 1,000 events.
+"""
+LAST_WORDS_S = 5.0
+"""How long a request may take to send its error after its handle has ended."""
+
+
+class Handle:
+    """The database as one token sees it. All requests of that token from one host share it."""
+
+    def __init__(self, session: Session, traffic: Traffic, *, linearizable: bool) -> None:
+        self._backend = pipe.connect(session, traffic, linearizable=linearizable)
+        self.db = AsyncDatabase(self._backend)
+        self.identity = session.caller.client.identity
+        self._client = session.caller.client
+        self.health = self._client.shared.health
+        self.is_cluster = self._client.shared.options.overview is not None
+        self._traffic = traffic
+        self.exchanges: set[BaseExchange] = set()
+        """The requests that use this handle."""
+        self.ended: asyncio.Future[PyesdbError] = asyncio.get_running_loop().create_future()
+        """Completes with an error when the token is removed or the server stops. Calls raise it.
+
+        Requests share this future, so wait for it with `asyncio.wait`, which does not cancel it.
+        """
+        self._stores: dict[str, AsyncStore] = {}
+        self._link = self._backend.connection.link
+        assert self._link.reconnector.task is not None
+        self._link.reconnector.task.add_done_callback(self._on_link_closed)
+
+    def _on_link_closed(self, _: object) -> None:
+        assert self._link.closed is not None
+        if not self.ended.done():
+            self.ended.set_result(self._link.closed)
+        for exchange in self.exchanges:
+            exchange.cancel(LAST_WORDS_S)
+
+    @property
+    def is_open(self) -> bool:
+        """False once all calls fail."""
+        return self._link.closed is None
+
+    @property
+    def has_event_keys(self) -> bool:
+        """Whether stores deduplicate single events. In a cluster, that needs the upgrade."""
+        return self._client.shared.database.node.system.applier.next_machine >= KEYS_SINCE
+
+    def require(self, store_id: str, *rights: Right) -> None:
+        """Raise AccessDenied, and audit the refusal, unless the token has these rights.
+
+        Every call is checked anyway. This is for a request whose guarded call comes late or never.
+        """
+        self._client.guard([(right, store_id) for right in rights])
+
+    def store(self, store_id: str) -> AsyncStore:
+        """Return the cached handle of a store. Use it inside `run`."""
+        store = self._stores.pop(store_id, None) or self.db.store(store_id)
+        self._stores[store_id] = store
+        if len(self._stores) > STORES_MAX:
+            del self._stores[next(iter(self._stores))]
+        return store
+
+    async def run(self, handler: Callable[[], Awaitable[T]]) -> T:
+        """Run a request's handler. Run it once more if a cached store has been removed."""
+        try:
+            result = await handler()
+        except StoreRemoved:
+            self._stores.clear()
+            result = await handler()
+        await self._traffic.step_if_expensive()
+        return result
+
+    async def backend(self, store_id: str) -> AsyncStoreBackend:
+        """Look up the cached store, and return its backend, which knows the incarnation."""
+        return await self.store(store_id)._store()  # pyright: ignore[reportPrivateUsage]
+
+    async def ask(self, store_id: str, query: Query[T], timeout_s: float | None = None) -> T:
+        """Run a query that has no public method."""
+        answer = await (await self.backend(store_id)).ask(query, timeout_s)
+        await self._traffic.step_if_expensive()
+        return answer
+
+    async def submit(
+        self, store_id: str, command: Command, timeout_s: float | None = None
+    ) -> Outcome:
+        """Submit a command that has no public method. Raises an error if it is refused."""
+        return await (await self.backend(store_id)).submit(command, timeout_s)
+
+    async def administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
+        """Send an administrative request that has no public method."""
+        return await self._backend.administer(request, on_progress)
+
+    async def record(self, stream: str, kind: str, data: dict[str, object]) -> None:
+        """Append an audit entry in the token's name. No right is checked."""
+        node = self._client.shared.database.node
+        future: Future[None] = Future()
+
+        def work() -> None:
+            try:
+                record_for(node, self.identity, stream, kind, data)
+                future.set_result(None)
+            except Exception as error:  # noqa: BLE001  (the request raises it)
+                future.set_exception(error)
+
+        future.set_running_or_notify_cancel()  # a cancelled request must not drop the entry
+        self._client.share.waiting.put(work)
+        await asyncio.wrap_future(future)
+
+    async def administer_once(self, request: Request[T], id_: bytes) -> T:
+        """Send an administrative request under an id from `calls.keyed.request_id`."""
+        return await self._backend.administer_once(request, id_)
+
+    async def give_way(self, spent_s: float = 0.0) -> None:
+        """Yield to other clients. Call this between steps of about 100 events.
+
+        `spent_s` is work, in seconds, that the cost of the token's calls does not include.
+        """
+        if spent_s:
+            self._traffic.share.add_cost(time.monotonic(), spent_s)
+        await self._traffic.step(is_long=True)
+
+    async def decode(self, body: bytes, decode: Callable[[bytes], T]) -> T:
+        """Return `decode(body)`. A large body is decoded on a thread of the token's share."""
+        objects = body.count(b"{") if len(body) <= SMALL_BYTES else 0
+        return await self.work(partial(decode, body), len(body), objects)
+
+    async def work(self, decode: Callable[[], T], size: int, objects: int) -> T:
+        """Like `decode`, for a function that decodes `objects` objects from `size` bytes."""
+        if size <= SMALL_BYTES and objects <= OBJECTS_ON_LOOP:
+            return decode()
+        future: Future[T] = Future()
+        share = self._traffic.share
+        self._traffic.count_conversion(size)
+
+        def work() -> None:
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result(run_in_steps(share, decode))
+                except Exception as error:  # noqa: BLE001  (the request raises it)
+                    future.set_exception(error)
+
+        share.queries.put(work)
+        decoded = await asyncio.wrap_future(future)
+        await self.give_way()  # the request's next step encodes a large call on the event loop
+        return decoded
+
+    def close(self) -> None:
+        """Disconnect from the server."""
+        self._link.reconnector.give_up(DatabaseClosed())
+
+
+class Handles:
+    """Authenticates HTTP requests, and gives them handles."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self.options = service.shared.options
+        self.health = service.shared.health
+        self._idle_max = min(IDLE_MAX, self.options.connections_max // 8)
+        self._traffic: dict[str, Traffic] = {}
+        self._open_handles: dict[tuple[Identity, bool], Handle] = {}
+        self._idle: dict[Handle, asyncio.TimerHandle] = {}
+        """The handles without a request, the oldest first, and the timers that close them."""
+
+    @property
+    def is_open_to_all(self) -> bool:
+        """True if clients needed no token when the tokens were last read."""
+        return self._service.tokens.accepts(Identity(ANYBODY))
+
+    @property
+    def logouts(self) -> Logouts:
+        """The console's logouts on all nodes of a cluster, as of the last read of the tokens."""
+        return self._service.shared.database.node.catalog.logouts
+
+    async def identify(self, scope: Scope, digest: bytes | None = None) -> Identity:
+        """Return the sender of a request. Raises Unauthenticated, AccessDenied or Unavailable.
+
+        `digest` replaces the token of the Authorization header; b"" stands for no token.
+        """
+        identity = await self._service.identify_request(scope, digest)
+        exchange: BaseExchange = scope[SCOPE_KEY]
+        traffic = self._traffic_of(identity)
+        if exchange.traffic is None:
+            exchange.admit(traffic)
+            await traffic.start()
+        return identity
+
+    def _traffic_of(self, identity: Identity) -> Traffic:
+        traffic = self._traffic.get(identity.name)
+        if traffic is None:
+            traffic = self._traffic[identity.name] = Traffic(self._service.shared.shares, identity)
+        traffic.identity = identity  # the token's rate limit may have changed
+        return traffic
+
+    async def of(
+        self, scope: Scope, digest: bytes | None = None, *, linearizable: bool = True
+    ) -> Handle:
+        """Authenticate a request, and return its handle. See `identify` and `use`."""
+        return self.use(scope, await self.identify(scope, digest), linearizable=linearizable)
+
+    def use(self, scope: Scope, identity: Identity, *, linearizable: bool = True) -> Handle:
+        """Return the handle for a result of `identify`. It is held until the response has ended.
+
+        If `linearizable` is False, a node answers reads from its own replica, which may lag.
+        Raises Unavailable if the server is stopping, or the token has too many connections.
+        """
+        exchange: BaseExchange = scope[SCOPE_KEY]
+        handle = self._get_or_open(identity, linearizable=linearizable)
+        if exchange not in handle.exchanges:
+            handle.exchanges.add(exchange)
+            exchange.at_end.append(partial(self._release, handle, exchange))
+        if timer := self._idle.pop(handle, None):
+            timer.cancel()
+        return handle
+
+    def _get_or_open(self, identity: Identity, *, linearizable: bool) -> Handle:
+        key = identity, linearizable
+        handle = self._open_handles.get(key)
+        if handle is None or not handle.is_open:
+            session = Session(self._service, identity, f"{identity.host} (HTTP)")
+            traffic = self._traffic_of(identity)
+            handle = self._open_handles[key] = Handle(session, traffic, linearizable=linearizable)
+            handle.ended.add_done_callback(lambda _: self._forget(key, handle))
+        return handle
+
+    def _forget(self, key: tuple[Identity, bool], handle: Handle) -> None:
+        if self._open_handles.get(key) is handle:
+            del self._open_handles[key]
+
+    def _release(self, handle: Handle, exchange: BaseExchange) -> None:
+        handle.exchanges.remove(exchange)
+        if not handle.exchanges:
+            self._idle[handle] = asyncio.get_running_loop().call_later(IDLE_S, self._close, handle)
+            if len(self._idle) > self._idle_max:
+                self._close(next(iter(self._idle)))
+
+    def _close(self, handle: Handle) -> None:
+        self._idle.pop(handle).cancel()
+        handle.close()
