@@ -101,15 +101,24 @@ def test_every_lower_bound_is_the_release_that_is_tested() -> None:
             assert f"{tested[name]}.0.0.0".startswith(f"{bound}."), dependency
 
 
-def test_every_package_has_a_design_note() -> None:
+def main_packages() -> set[Path]:
     groups = [SRC, SRC / "engine", SRC / "runtime"]
     packages = {path.parent for group in groups for path in group.glob("*/__init__.py")}
-    packages -= {*groups, SRC / "store"}  # `store` only serves old pickles
-    assert sorted(path.name for path in packages if not (path / "DESIGN.md").is_file()) == []
+    return packages - {*groups, SRC / "store"}  # `store` only serves old pickles
 
 
-def test_a_room_s_design_note_names_its_files() -> None:
-    """Who looks for something reads there in which file it is; a new file is named with its day."""
+def test_every_package_has_a_design_note() -> None:
+    assert sorted(path.name for path in main_packages() if not (path / "DESIGN.md").is_file()) == []
+
+
+def test_the_diagram_of_the_packages_matches_the_tree() -> None:
+    diagram = (ROOT / "docs" / "internals.md").read_text("utf-8").split("```")[1]
+    shown = set(re.findall(r"^[A-Z ]{13}([a-z_/]+)", diagram, re.MULTILINE))
+    packages = {path.relative_to(SRC).as_posix() for path in main_packages()}
+    assert shown == packages | {path.stem for path in SRC.glob("[a-z]*.py")}
+
+
+def test_a_design_note_names_its_files() -> None:
     missing = []
     notes = sorted(SRC.rglob("DESIGN.md"))
     for note in notes:
