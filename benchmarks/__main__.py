@@ -21,7 +21,7 @@ def _measure(row: str, make: plan.Maker, home: Path) -> Result:
     folder = home / row
     folder.mkdir()
     chosen, about = make(folder, home / "prepared"), machine.describe(folder)
-    start, others = time.monotonic(), machine.Others()
+    start, others = time.monotonic(), machine.ForeignCpuUsage()
     cases = module.run(chosen)
     about["others_cores"] = others.cores()
     shutil.rmtree(folder)

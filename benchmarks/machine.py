@@ -9,9 +9,9 @@ from pathlib import Path
 
 from benchmarks import bare
 from benchmarks.peers import message_db, postgres
-from pyesdb.operations.environment import Others, cores, cpu, system
+from pyesdb.operations.environment import ForeignCpuUsage, cores, cpu, system
 
-__all__ = ["PACKAGES", "Others", "describe", "versions"]
+__all__ = ["PACKAGES", "ForeignCpuUsage", "describe", "versions"]
 
 PACKAGES = (
     "pyesdb",

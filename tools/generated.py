@@ -198,7 +198,7 @@ def _settings_table(settings: Iterable[Any], *, flags: bool) -> Iterator[str]:
 
 def settings_page() -> str:
     """docs/reference/settings.md, from the table of pyesdb.config.settings."""
-    from pyesdb.config.load import PLACES
+    from pyesdb.config.load import OTHER_VARIABLES
     from pyesdb.config.settings import PROCESS, SERVER, TABLE
 
     lines = [
@@ -226,7 +226,7 @@ def settings_page() -> str:
         "",
         "| variable | what it says |",
         "|---|---|",
-        *(f"| `{name}` | {about} |" for name, about in PLACES.items()),
+        *(f"| `{name}` | {about} |" for name, about in OTHER_VARIABLES.items()),
         "",
         "Generated from `pyesdb.config.settings` by `tools/generated.py`.",
     ]

@@ -141,7 +141,7 @@ def test_a_node_without_its_log_serves_until_a_token_is_removed(
 
     log = watched.queue.log._stream
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(log, "_call", lambda: None)  # no entry is delivered
+        patch.setattr(log, "_dispatch", lambda: None)  # no entry is delivered
         patch.setattr(catalog_watch, "ASK_S", 0.5)
         patch.setattr("pyesdb.engine.store.writing.proposer.GRACE_S", 0.0)
         add_token(nodes.databases[0], "new", stores=["*"], may=["read"])
@@ -151,7 +151,7 @@ def test_a_node_without_its_log_serves_until_a_token_is_removed(
         watched.check_refuses()
         patch.setattr(watched.watch, "_others", ())  # they fall silent
         assert not any(follows_after_a_check() for _ in range(2))
-    log._connection.soon(log._call)
+    log._connection.soon(log._dispatch)
     until(follows_after_a_check)
     assert (watched.status("/metrics", watched.token), watched.signals) == (401, [])
 
@@ -175,7 +175,8 @@ def test_a_node_ends_if_the_others_have_deleted_its_stream(
     database, periods = nodes.databases[0], periods_of(nodes, "a")
     purge_a_tenant(nodes)
     nodes.catch_up()
-    monkeypatch.setattr(watched.queue.log._stream, "_call", lambda: None)  # no entry is delivered
+    # no entry is delivered
+    monkeypatch.setattr(watched.queue.log._stream, "_dispatch", lambda: None)
     monkeypatch.setattr(watched.watch, "_differs_from", lambda _: False)
     until(lambda: periods.drop_erased_texts() or node_of(database).system.applier.end.entry)
     for _ in range(3):
@@ -207,7 +208,8 @@ def test_a_node_that_cannot_follow_the_catalog_creates_no_stream(
     purge_a_tenant(nodes)
     nodes.catch_up()
     periods = periods_of(nodes, "c")
-    monkeypatch.setattr(watched.queue.log._stream, "_call", lambda: None)  # no entry is delivered
+    # no entry is delivered
+    monkeypatch.setattr(watched.queue.log._stream, "_dispatch", lambda: None)
     monkeypatch.setattr(catalog_periods, "_ASK_S", 0.1)
     monkeypatch.setattr("pyesdb.engine.store.writing.proposer.GRACE_S", 0.0)
     for _ in range(2):
@@ -227,11 +229,11 @@ def test_a_node_that_has_not_heard_of_a_purge_does_not_confirm_it_early(
         monkeypatch.setattr(erasure, step, lambda *_: None)
     log = watched.queue.log._stream
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(log, "_call", lambda: None)  # no entry is delivered
+        patch.setattr(log, "_dispatch", lambda: None)  # no entry is delivered
         patch.setattr("pyesdb.cluster.admin.erasure.WAIT_S", 0.1)
         patch.setattr("pyesdb.engine.store.writing.proposer.GRACE_S", 0.0)
         purge_a_tenant(nodes)
         assert not erasure.finish_purge("tenant")
-    log._connection.soon(log._call)
+    log._connection.soon(log._dispatch)
     until(lambda: erasure.finish_purge("tenant"))
     assert "" not in periods_of(nodes, "a").names()

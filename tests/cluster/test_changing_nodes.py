@@ -107,7 +107,7 @@ def test_a_drained_node_that_does_not_run_has_what_the_others_lack(
         db.create_store("shop").append("s", NewEvent("E", 0))
         until(lambda: having(nodes, "shop") == hosts(nodes, "shop"))
         gone = max(hosts(nodes, "shop") - {"a"})
-        real, fetch, copied = nodes.ask, replica_files.make_copy, threading.Event()
+        real, fetch, copied = nodes.ask, replica_files.create_replica, threading.Event()
 
         def ask(member: Member, request: Any, timeout_s: float) -> Any:
             if member.name == gone:
@@ -119,7 +119,7 @@ def test_a_drained_node_that_does_not_run_has_what_the_others_lack(
             fetch(*args)
 
         monkeypatch.setattr(nodes, "ask", ask)
-        monkeypatch.setattr(replica_files, "make_copy", late)
+        monkeypatch.setattr(replica_files, "create_replica", late)
         drain(db, gone)
 
         def left() -> int | None:

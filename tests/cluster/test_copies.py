@@ -364,7 +364,7 @@ def test_what_is_erased_while_a_copy_is_cleaned_is_cleaned_next(
 
     erase("first")
     node = node_of(nodes.databases[1])
-    real, rewritten = scavenging._Emptying._rewrite, []
+    real, rewritten = scavenging._FileCleaner._rewrite, []
 
     def rewrite(emptying: Any, file: Any) -> bool:
         done = real(emptying, file)
@@ -374,7 +374,7 @@ def test_what_is_erased_while_a_copy_is_cleaned_is_cleaned_next(
                 erase("second")
         return done
 
-    monkeypatch.setattr(scavenging._Emptying, "_rewrite", rewrite)
+    monkeypatch.setattr(scavenging._FileCleaner, "_rewrite", rewrite)
     for _ in range(3):
         clean_copies(node)
     assert rewritten == [True, True]

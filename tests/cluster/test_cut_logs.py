@@ -33,7 +33,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stream_log, "_OLD_ANSWERS_S", 0.0)
-    monkeypatch.setattr(reconciler, "_AGAIN_S", 0.1)
+    monkeypatch.setattr(reconciler, "_RETRY_S", 0.1)
 
 
 @pytest.mark.parametrize("later", [0, 2])
@@ -44,7 +44,7 @@ def test_the_only_copy_of_an_event_that_the_log_has_lost_is_kept(
     nodes.open()
     third = nodes.databases[2]
     node: Any = node_of(third)
-    until(lambda: node.runtime("shop").queue._log.standing.error is not None)
+    until(lambda: node.runtime("shop").queue._log.status.error is not None)
     with pytest.raises(StoreFailed if later else Unavailable, match="log"):
         third.store("shop").append("s", NewEvent("E"))
     node.reconciler.reconcile_all()

@@ -79,7 +79,7 @@ def test_damaged_data_is_kept_until_it_can_be_replaced(
     until(lambda: guard.call_count > 2 or not snapshot.exists())
     assert snapshot.exists()
     assert caplog.text.count("Nothing was deleted") == 1
-    with monkeypatch.context() as patch, server._changing:
+    with monkeypatch.context() as patch, server._process_lock:
         patch.setattr(supervisor, "START_S", 0.0)
         with pytest.raises(Fault, match=r"node b does not answer.* move .* out of its directory"):
             server.wait_until_started()

@@ -86,6 +86,6 @@ def test_requests_in_flight_are_resent_after_a_restart_of_the_server() -> None:
         logs = stack.enter_context(closing(Replication(connection, Placement("a", "a", 1), unused)))
         logs.start()
         followed = logs._logs["pyesdb-3"] = Mock(after=0)
-        with server._changing:
-            server._start_again()
+        with server._process_lock:
+            server._restart()
         until(lambda: followed.resend.called)

@@ -106,7 +106,7 @@ def test_the_status_names_a_node_that_runs_twice(cluster: Cluster, tmp_path: Pat
     server.start()
     try:
         until(lambda: is_named("a") and is_named("c"))
-        until(server.group.has_met_its_name)
+        until(server.group.has_duplicate_name)
         with pytest.raises(InvalidConfig, match="name c runs"):
             Checks(server).wait()
     finally:

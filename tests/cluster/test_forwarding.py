@@ -26,7 +26,7 @@ from pyesdb.model import queries as q
 from pyesdb.model.access import Secret
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import forwarding
-from pyesdb.server.calls.forwarding import Forwarded, Forwarder, Forwarding
+from pyesdb.server.calls.forwarding import ForwardedCall, Forwarder, Forwarding
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.cluster.copies import last_entry
@@ -363,7 +363,7 @@ def test_nothing_more_is_asked_for_a_client_that_is_gone() -> None:
     async def leave() -> None:
         forwarder = Forwarder(Forwarding(silent), Identity("ada"))
         ended = asyncio.get_running_loop().create_future()
-        found = Forwarded(
+        found = ForwardedCall(
             forwarder,
             silent(5),
             m.Call(1, "command", "shop", 5, 600_000, b""),

@@ -238,10 +238,10 @@ def test_reads_do_not_go_back_with_a_new_handle_on_a_late_node(served: Served) -
         with late(served, second) as going_on, ThreadPoolExecutor(1) as pool:
             db.store("shop").append("s", NewEvent("E", 1))
             gc.collect()
-            assert not connection.known_of("shop")
+            assert not connection.histories_of("shop")
             link, place = connection.homes.of("shop"), ("127.0.0.1", served.servers[second].port)
             link.moving._is_home = False  # or it would go back
-            link.loop.call_soon_threadsafe(link.moving._go_to, place)
+            link.loop.call_soon_threadsafe(link.moving._move_to, place)
             until(lambda: link.reconnector.place == place and link.connected)
             version = pool.submit(lambda: db.store("shop").version("s"))
             waiting = served.servers[second].app.service.callers

@@ -15,7 +15,7 @@ def test_an_idle_copy_stays_closed_until_an_entry_comes(nodes: Nodes) -> None:
 
     def stays_closed() -> bool:
         clean_copies(node)
-        node.opened.close(copy)
+        node.open_stores.close(copy)
         clean_copies(node)
         return not copy.open
 
@@ -29,12 +29,12 @@ def test_an_idle_copy_stays_closed_until_an_entry_comes(nodes: Nodes) -> None:
 def test_nodes_have_more_stores_than_may_be_open(nodes: Nodes) -> None:
     names = [f"tenant-{number}" for number in range(8)]
     for database in nodes.databases:
-        node_of(database).opened.budget.stores = 2
+        node_of(database).open_stores.budget.stores = 2
     for name in names:
         nodes.databases[0].create_store(name)
     for version, database in enumerate(nodes.databases):
         for name in names:
             assert database.store(name).append("s", NewEvent("E")).version == version
     until(lambda: all(are_equal(nodes, name) for name in names))
-    opened = node_of(nodes.databases[0]).opened
+    opened = node_of(nodes.databases[0]).open_stores
     until(lambda: opened.trim() or len(opened) <= 2)

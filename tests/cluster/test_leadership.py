@@ -79,11 +79,11 @@ def test_only_a_node_that_hears_from_all_is_better_connected(
     lost: set[tuple[str, bytes]] = {("a", b"c"), ("c", b"a")}
     for name, own in beats.items():
 
-        async def heard(message: Any, name: str = name, real: Any = own._heard) -> None:
+        async def heard(message: Any, name: str = name, real: Any = own._on_heartbeat) -> None:
             if (name, message.data) not in lost:
                 await real(message)
 
-        monkeypatch.setattr(own, "_heard", heard)
+        monkeypatch.setattr(own, "_on_heartbeat", heard)
         own.start()
     until(lambda: [one.better_connected() for one in beats.values()] == [{"b"}, set(), {"b"}])
 

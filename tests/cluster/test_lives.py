@@ -180,8 +180,8 @@ def test_a_late_node_erases_a_store_of_which_it_has_not_heard(
     first, late, _ = nodes.databases
     nodes.catch_up()
     log = nodes.replications[1]._logs[f"{nodes.prefix}-0"]
-    real = log._call
-    monkeypatch.setattr(log, "_call", lambda: log._sending and real())
+    real = log._dispatch
+    monkeypatch.setattr(log, "_dispatch", lambda: log._sending and real())
     first.create_store("shop")
     late.remove_store("shop", purge=True, missing_ok=True)
     nodes.catch_up()

@@ -120,7 +120,7 @@ def test_copies_of_the_logs_that_an_administrator_has_made_stay(make: Make) -> N
     server.stop()
     server.start()
     assert server.data.generation == 1
-    assert server.begin_again(2)
+    assert server.begin_generation(2)
     assert [copy for copy in copies if not (copy / "server_name").exists()] == []
     assert not (server.folder / "streams").exists()
     server.stop()

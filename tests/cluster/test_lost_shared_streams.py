@@ -36,7 +36,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def tenants(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Tenants:
     monkeypatch.setattr(stream_log, "_OLD_ANSWERS_S", 0.0)
-    monkeypatch.setattr(reconciler, "_AGAIN_S", 0.1)
+    monkeypatch.setattr(reconciler, "_RETRY_S", 0.1)
     return Tenants(nodes)
 
 
@@ -52,7 +52,7 @@ def recovery_of(tenants: Tenants) -> Recovery:
     nodes: Any = tenants.nodes
     server, wanted = log_servers()[0], ListCopies(durable=True, marks=True, removed=True)
     recovery = Recovery(server.cluster, server, Mock(), tenants.logs, nodes, nodes.databases[0])
-    recovery._copies = lambda: {
+    recovery._sync_replicas = lambda: {
         name: list_copies(tenants.node(number), wanted) for number, name in enumerate(nodes.names)
     }
     return recovery

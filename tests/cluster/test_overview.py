@@ -13,10 +13,10 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, RequestError, Unavailable
 from pyesdb.cluster.admin import status
-from pyesdb.cluster.logs.comparison import compared
+from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import LogSize
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.remedies import replacing
+from pyesdb.cluster.remedies import replacement_advice
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.results import ClusterState, CopyState
@@ -49,7 +49,7 @@ LOG = LogSize("shop", 3, first=1, last=4, bytes=9, began=0, leader="b")
 
 def judged(*copies: CopyState | None, log: LogSize | None = LOG) -> list[tuple[bool | None, str]]:
     given = {name: found for name, found in zip(NAMES, copies, strict=False) if found}
-    store = compared(("shop", 3), given, NAMES[: len(copies)], log, "")
+    store = compare_replicas(("shop", 3), given, NAMES[: len(copies)], log, "")
     return [(found.equal, found.problem) for found in store.copies]
 
 
@@ -224,12 +224,12 @@ def test_a_damaged_copy_is_found_and_replaced(nodes: Nodes, data_dir: Path) -> N
     seen = of(nodes)
     assert seen.verify("c", "shop", None).ok
     follower: Any = node_of(nodes.databases[2]).reconciler
-    damaged = follower._kept["shop"]
+    damaged = follower._unsettled["shop"]
     damage(data_dir / "c" / "stores" / "shop" / "store.db")
     assert not seen.verify("c", "shop", None).ok
     assert seen.verify("b", "shop", None).ok
     # a call fails in several ways while the files are exchanged
-    until(lambda: follower._kept["shop"] is not damaged)
+    until(lambda: follower._unsettled["shop"] is not damaged)
     assert seen.verify("c", "shop", None).ok
     assert seen.verify("a", "$system", None).ok
     with pytest.raises(RequestError, match="'d' is not one of the nodes of this cluster: a, b, c"):
@@ -278,7 +278,7 @@ def test_the_commands_say_whether_all_is_well(
         assert (answer.code, found.ok, found.stores[0].store) == (1, False, "shop")
         answer = run_here("cluster", "status", "--url", url, "--store", "shop*")
         assert answer.lines[-1] == "NOT WELL: 1 store with a problem"
-        assert f"what to do: {replacing('shop', 'c')}" in answer.out
+        assert f"what to do: {replacement_advice('shop', 'c')}" in answer.out
         answer = run_here("cluster", "verify", "--store", "shop", "--url", url)
         assert answer.code == 1
         assert "its history differs from that of the other copies" in answer.out
@@ -305,5 +305,5 @@ def test_a_store_that_is_created_meanwhile_is_not_said_to_have_lost_its_log(
         return found
 
     monkeypatch.setattr(nodes.replications[0], "sizes", sizes)
-    monkeypatch.setattr(status, "AGAIN_S", 0.0)
+    monkeypatch.setattr(status, "RETRY_S", 0.0)
     assert [store.store_id for store in of(nodes).describe("*").stores] == ["$system", "default"]

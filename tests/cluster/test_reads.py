@@ -35,14 +35,14 @@ pytestmark = pytest.mark.slow
 def urls(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
     """The addresses of the nodes. All but the first apply entries late."""
     first = nodes.replications[0]._connection
-    real = StreamLog._hand_over
+    real = StreamLog._run_delivery
 
     def late(self: StreamLog, *args: Any) -> None:
         if self._connection is not first:
             time.sleep(0.1)
         real(self, *args)
 
-    monkeypatch.setattr(StreamLog, "_hand_over", late)
+    monkeypatch.setattr(StreamLog, "_run_delivery", late)
     with ExitStack() as stack:
         servers = [
             stack.enter_context(tools.serving(database, authenticate=lambda _: Identity("test")))
@@ -196,7 +196,7 @@ def test_a_client_that_changes_the_node_sees_what_it_has_seen(urls: list[str]) -
         read: Any = there.store("shop")
         for number in range(10):
             written.append("s", NewEvent("E", number))
-            read._store().known.seen.entry = written._store().known.seen.entry
+            read._store().history.seen.entry = written._store().history.seen.entry
             assert len(list(read.read("s"))) == number + 1
 
 

@@ -17,7 +17,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.admin import lost_logs
 from pyesdb.cluster.admin.lost_logs import Recovery
-from pyesdb.cluster.logs.comparison import chosen
+from pyesdb.cluster.logs.comparison import choose_history
 from pyesdb.cluster.logs.replication import LogSize, Replication
 from pyesdb.cluster.members import cluster_of
 from pyesdb.cluster.nats.connection import NatsConnection
@@ -62,7 +62,7 @@ def copy(marks: str, problem: str = "") -> CopyState:
 def test_the_newest_copy_of_the_history_that_most_have(
     copies: dict[str, str], node: str, entry: int, late: dict[str, int], differing: tuple[str, ...]
 ) -> None:
-    found = chosen("shop", 3, {name: copy(marks) for name, marks in copies.items()})
+    found = choose_history("shop", 3, {name: copy(marks) for name, marks in copies.items()})
     assert (found.node, found.entry) == (node, entry)
     assert (dict(found.late), found.differing) == (late, differing)
 
@@ -71,17 +71,19 @@ def test_the_newest_copy_of_the_history_that_most_have(
 @pytest.mark.parametrize("third", ["ab", "abX", "abXYZ"])
 def test_stopped_copies_outvote_the_copy_that_follows_the_log(cause: str, third: str) -> None:
     stopped = replace(copy("abc", "it has stopped"), cause=cause)
-    choice = chosen("shop", 3, {"a": copy(third), "b": stopped, "c": stopped})
+    choice = choose_history("shop", 3, {"a": copy(third), "b": stopped, "c": stopped})
     assert (choice.node, choice.differing) == ("b", ("a",) if "X" in third else ())
 
 
 def test_a_copy_that_fails_is_followed_only_if_there_is_no_other() -> None:
     damaged = copy("abcde", "a page is damaged")
-    found = chosen("shop", 3, {"a": damaged, "b": copy("abc")})
+    found = choose_history("shop", 3, {"a": damaged, "b": copy("abc")})
     assert (found.node, found.entry, found.differing) == ("b", 2, ("a",))
-    assert chosen("shop", 3, {"a": damaged}).entry == 4
-    assert chosen("shop", 3, {"a": CopyState("shop", 3, 0, "", "the disk is gone")}).node == ""
-    assert chosen("shop", 3, {}).node == ""
+    assert choose_history("shop", 3, {"a": damaged}).entry == 4
+    assert (
+        choose_history("shop", 3, {"a": CopyState("shop", 3, 0, "", "the disk is gone")}).node == ""
+    )
+    assert choose_history("shop", 3, {}).node == ""
 
 
 @pytest.mark.slow
@@ -179,12 +181,12 @@ def test_a_server_that_was_away_does_not_bring_back_logs_that_were_given_up(make
         logs.create("shop", 5, 10)
         servers["c"].stop()
         for name in "ab":
-            assert servers[name].begin_again(2)
-            assert not servers[name].begin_again(2)
+            assert servers[name].begin_generation(2)
+            assert not servers[name].begin_generation(2)
         servers["c"].start()
         until(lambda: len(servers["c"].group.refusing()) == 2)
         assert not servers["a"].group.connected() & {servers["c"].server_name}
-        servers["c"].begin_again(2)
+        servers["c"].begin_generation(2)
         servers["a"].wait_until_formed(60)
         until(lambda: sizes(logs) == [])
     finally:
@@ -200,7 +202,7 @@ def test_a_node_that_is_left_of_an_earlier_cluster_does_not_end_the_logs(
     asked: list[int] = []
     cluster = cluster_of("shop", "a", three(), SECRET)
     data = SimpleNamespace(generation=2)
-    server: Any = SimpleNamespace(cluster=cluster, data=data, begin_again=asked.append)
+    server: Any = SimpleNamespace(cluster=cluster, data=data, begin_generation=asked.append)
     rest: Any = None
     with pyesdb.open(tmp_path / "b") as db:
         identity = node_of(db).database
@@ -229,7 +231,7 @@ class Servers:
     def has_majority(self) -> bool:
         return self.formed
 
-    def begin_again(self, generation: int) -> bool:
+    def begin_generation(self, generation: int) -> bool:
         begins = generation > self.generation
         self.generation = max(generation, self.generation)
         return begins
@@ -279,7 +281,7 @@ def recovery(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
         server: Any = Servers(cluster)
         logs: Any = Logs({0, *known})
         found: Any = Recovery(cluster, server, rest, logs, rest, db)
-        found._copies = lambda: {"a": list_copies(node, ListCopies())}
+        found._sync_replicas = lambda: {"a": list_copies(node, ListCopies())}
         yield found
 
 
@@ -290,13 +292,13 @@ def test_a_log_that_does_not_answer_is_not_lost(recovery: Any) -> None:
 
 
 def test_a_second_operator_does_not_end_the_new_logs_of_the_first(recovery: Any) -> None:
-    copies = recovery._copies
+    copies = recovery._sync_replicas
 
     def meanwhile() -> Any:
-        recovery._server.begin_again(2)
+        recovery._server.begin_generation(2)
         return copies()
 
-    recovery._copies = meanwhile
+    recovery._sync_replicas = meanwhile
     assert recovery.recover().logs == ()
     assert recovery._server.data.generation == 2
     assert recovery._replication.made == []

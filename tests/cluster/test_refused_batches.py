@@ -65,7 +65,7 @@ class Scripted(Server):
 
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stream_log, "_AGAIN_S", 0.0)
+    monkeypatch.setattr(stream_log, "_RETRY_S", 0.0)
 
 
 @pytest.mark.parametrize(
@@ -82,22 +82,22 @@ def test_a_log_is_full_when_its_leaders_keep_saying_so(codes: Iterable[int], sta
         server = Scripted(codes)
         log, _ = await proposing(server)
         await until(lambda: server.sent > 10)
-        assert log.standing.state is state
+        assert log.status.state is state
 
     run(test)
 
 
 def test_a_log_that_has_taken_an_entry_is_no_longer_full(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each refusal restarts the confirmation, so the entry is read in a pause between two."""
-    monkeypatch.setattr(stream_log, "_AGAIN_S", 0.001)
+    monkeypatch.setattr(stream_log, "_RETRY_S", 0.001)
 
     async def test() -> None:
         server = Scripted(chain([LOG_FULL] * 3, repeat(NO_LEADER)))
         log, _ = await proposing(server)
-        await until(lambda: log.standing.state is State.FULL)
+        await until(lambda: log.status.state is State.FULL)
         server.stored.append(stored(2, 20))
-        log.arrived(server.stored[-1])
-        await until(lambda: log.standing.state is State.NO_LEADER)
+        log.on_message(server.stored[-1])
+        await until(lambda: log.status.state is State.NO_LEADER)
 
     run(test)
 
@@ -122,9 +122,9 @@ def test_no_batch_is_sent_to_a_leader_that_is_the_only_replica(alone: dict[str, 
         log, _ = await proposing(server)
         server.info = alone
         await until(lambda: server.asked > 5 or server.sent > 0)
-        assert (server.sent, log.standing.state) == (0, State.NO_LEADER)
+        assert (server.sent, log.status.state) == (0, State.NO_LEADER)
         server.info = info(2, 5)
-        await until(lambda: log.standing.state is State.OPEN)
+        await until(lambda: log.status.state is State.OPEN)
         assert server.sent == 1
 
     run(test)
@@ -190,7 +190,9 @@ def test_a_log_is_full_when_no_majority_of_its_servers_has_space(
     answers: Any = Answers({"streams": [stream], "total": 1, "limit": 256})
     with closing(Replication(answers, placed("     "), answers)) as logs:
         logs._logs = {"pyesdb-3": followed}
-        logs.full_servers._heard = dict.fromkeys(full, inf) | {"a": inf if "a" in full else -inf}
+        logs.full_servers._announced_at = dict.fromkeys(full, inf) | {
+            "a": inf if "a" in full else -inf
+        }
         answers.call(logs._check(), 60)
         (size,) = logs.sizes([stream])
     assert (followed.out_of_space.called, followed.works.called) == (is_full, not is_full)

@@ -22,7 +22,7 @@ import pyesdb
 from pyesdb import NewEvent, OutcomeUnknown
 from pyesdb.cluster.admin import status
 from pyesdb.cluster.logs import stream_log
-from pyesdb.cluster.logs.comparison import compared
+from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.process import process_of
 from pyesdb.cluster.remedies import Remedy
@@ -32,7 +32,7 @@ from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import reconciler
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.offline.commit import commit_into
-from pyesdb.model.commands import RaiseMachine, append_events, required, stream_append
+from pyesdb.model.commands import RaiseMachine, append_events, catalog_command, stream_append
 from pyesdb.model.events import new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.results import CopyState
@@ -155,7 +155,7 @@ def test_all_is_not_well_while_a_replica_cannot_stand_in(
     stream["cluster"]["replicas"] = [{"name": "b-1", "active": 1}, {"name": "c-1", **replica}]
     with closing(Replication(rest, placed("   "), rest)) as logs:
         (found,) = logs.sizes([stream])
-    problem = compared(("shop", 3), {}, [], found, "").problem
+    problem = compare_replicas(("shop", 3), {}, [], found, "").problem
     assert problem.endswith("restart node c") if is_late else not problem
 
 
@@ -164,7 +164,7 @@ def test_a_server_whose_name_is_unknown_is_not_named() -> None:
     stream["cluster"]["replicas"] = [{"name": "b-1", "active": 1}, {"name": "unknown (peer x)"}]
     with closing(Replication(rest, placed("   "), rest)) as logs:
         (size,) = logs.sizes([stream])
-    assert compared(("shop", 3), {}, [], size, "").problem.endswith(Remedy.START_OTHERS)
+    assert compare_replicas(("shop", 3), {}, [], size, "").problem.endswith(Remedy.START_OTHERS)
 
 
 WHOLE = CopyState("shop", 3, 4, "00", marks={4: b"whole"})
@@ -198,7 +198,7 @@ def test_a_copy_is_given_up_only_for_a_better_one(
 ) -> None:
     """The store has three nodes, of which the last may be down."""
     given = dict(zip("abc", copies, strict=False))
-    found = compared(("shop", 3), given, given, None, "", tuple("abc")).copies
+    found = compare_replicas(("shop", 3), given, given, None, "", tuple("abc")).copies
     assert [copy.remedy for copy in found] == [
         remedy.format(node=node, store="shop") for node, remedy in zip(given, remedies, strict=True)
     ]
@@ -210,9 +210,9 @@ def test_a_copy_is_given_up_only_for_a_better_one(
 
 @pytest.fixture
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(status, "AGAIN_S", 0.05)
+    monkeypatch.setattr(status, "RETRY_S", 0.05)
     monkeypatch.setattr(stream_log, "_OLD_ANSWERS_S", 0.0)
-    monkeypatch.setattr(reconciler, "_AGAIN_S", 0.1)
+    monkeypatch.setattr(reconciler, "_RETRY_S", 0.1)
 
 
 def status_when(url: str, wanted: str) -> str:
@@ -296,8 +296,8 @@ def test_a_problem_that_has_passed_goes_away(nodes: Nodes) -> None:
     shared._connection.soon(shared._fail, pyesdb.StoreFailed("the log has lost entries"))
     until(lambda: runtime.failure != "")
     assert "the log has lost entries" in advised(nodes, Remedy.RESTART_NODE)
-    runtime.queue._follows = False
-    runtime.queue._alone(runtime.queue._follow, wait=True)  # compares the log again
+    runtime.queue._is_following = False
+    runtime.queue._run_exclusively(runtime.queue._follow, wait=True)  # compares the log again
     check_well(nodes, 2)
     assert nodes.databases[2].get_store_status("shop") == pyesdb.StoreStatus.RUNNING
 
@@ -434,7 +434,7 @@ def test_a_copy_goes_on_with_the_later_release(
     last_entry(nodes, "shop")
     runtime = node_of(nodes.databases[0]).runtime("shop")
     with pytest.raises(OutcomeUnknown):
-        runtime.submit(required(RaiseMachine, ("", 0), LATER, LATER), 60)
+        runtime.submit(catalog_command(RaiseMachine, ("", 0), LATER, LATER), 60)
     advised(nodes, Remedy.UPGRADE_NODE)
     nodes.close()
     know_later(monkeypatch.setattr)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb import InvalidConfig, NewEvent, Unavailable
 from pyesdb.cluster.admin.take_over import TakeOver
-from pyesdb.cluster.logs.comparison import compared
+from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import leaving_server, next_change
@@ -60,14 +60,14 @@ def test_a_node_that_is_alone_leads_its_logs() -> None:
     del stream["cluster"]
     with closing(Replication(rest, placed("x", 1), rest)) as logs:
         (found,) = logs.sizes([stream])
-    assert compared(("shop", 3), {}, [], found, "").problem == ""
+    assert compare_replicas(("shop", 3), {}, [], found, "").problem == ""
 
 
 def test_all_is_not_well_until_the_new_replicas_have_the_log() -> None:
     rest: Any = None
     with closing(Replication(rest, placed(NO_ZONES, own=5), rest)) as logs:
         found = logs.sizes([log("abc"), log(FIVE, 5, desired={}), log(FIVE, 5)])
-    problems = [compared(("shop", 3), {}, [], one, "").problem for one in found]
+    problems = [compare_replicas(("shop", 3), {}, [], one, "").problem for one in found]
     assert list(map(bool, problems)) == [True, True, False]
 
 
@@ -119,7 +119,7 @@ def test_two_nodes_do_not_delete_their_copies_because_of_each_other(
     nodes.databases[0].update_store("shop", replicas=1)
     agree()
     record, end = by_name["a"].catalog.get("shop"), time.monotonic() + 120
-    home, second, third = nodes.replications[0].placement._ranked(record.incarnation)
+    home, second, third = nodes.replications[0].placement._ranking(record.incarnation)
     until(lambda: replica_files.release(by_name[third], record, end))
     real = by_name[second].replication.is_kept
 
@@ -156,7 +156,7 @@ def test_three_nodes(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Too many copies are refused, a template changes them, and backups keep the setting."""
-    monkeypatch.setattr(reconciler, "_AGAIN_S", 0.1)
+    monkeypatch.setattr(reconciler, "_RETRY_S", 0.1)
     db = nodes.databases[0]
     config = db.get_store_config("default")
     assert (config.replicas, config.origin("replicas")) == (3, "default")

@@ -13,7 +13,7 @@ import pytest
 
 from pyesdb import LeaderUnavailable
 from pyesdb.cluster.logs import replication
-from pyesdb.cluster.logs.comparison import compared
+from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import NO_STREAM, StreamError
 from pyesdb.cluster.placement import Placement
@@ -35,7 +35,7 @@ def test_a_log_says_how_many_replicas_it_lacks() -> None:
     for replicas, said in (1, ""), (3, ""), (5, "its log has fewer replicas than it should have"):
         with closing(Replication(rest, Placement("abcde", "a", replicas), rest)) as logs:
             (log,) = logs.sizes([stream])
-        assert compared(("shop", 3), {}, [], log, "").problem.partition(":")[0] == said
+        assert compare_replicas(("shop", 3), {}, [], log, "").problem.partition(":")[0] == said
 
 
 def test_a_log_is_found_though_the_leader_does_not_answer_at_first() -> None:

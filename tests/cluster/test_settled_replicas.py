@@ -9,7 +9,7 @@ import pytest
 
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.node.figures import Figures
+from pyesdb.engine.node.figures import StoreSampler
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import reconciler
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def node(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Any:
     """A node without callers, whose replica of the store "shop" is settled and open."""
-    monkeypatch.setattr(reconciler, "_AGAIN_S", 0.05)
+    monkeypatch.setattr(reconciler, "_RETRY_S", 0.05)
     nodes.raise_machine()
     for database in nodes.databases:
         periods = node_of(database).periods
@@ -52,7 +52,7 @@ def write(nodes: Nodes, store_id: str) -> None:
 
 def drop_runtime(node: Node) -> None:
     def has_ended() -> bool:
-        node.opened.close_idle(time.monotonic() + 3600)
+        node.open_stores.close_idle(time.monotonic() + 3600)
         gc.collect()
         return node.running("shop") is None
 
@@ -63,7 +63,7 @@ def test_a_settled_replica_has_no_runtime_until_its_next_entry(nodes: Nodes, nod
     assert node.running("shop") not in node.unsettled()
     drop_runtime(node)
     assert are_equal(nodes, "shop")
-    assert [sample.figures.events for sample in Figures().all(node, "shop".__eq__)] == [1]
+    assert [sample.figures.events for sample in StoreSampler().all(node, "shop".__eq__)] == [1]
     assert node.running("shop") is None
     write(nodes, "shop")
     assert are_equal(nodes, "shop")
@@ -94,8 +94,8 @@ def test_a_rotation_closes_the_files_of_idle_stores_only(nodes: Nodes, node: Any
     records.retire([key], lambda _: None)
     soon(lambda: not records.stores_in(key))
     soon(lambda: node.reconciler._kept.keys().isdisjoint(["shop", "busy"]))
-    soon(lambda: node.running("shop") not in node.opened)
-    node.opened.close_idle()
+    soon(lambda: node.running("shop") not in node.open_stores)
+    node.open_stores.close_idle()
     write(nodes, "busy")
     assert node.running("busy").applier._connection is connection is not None
 
@@ -103,8 +103,8 @@ def test_a_rotation_closes_the_files_of_idle_stores_only(nodes: Nodes, node: Any
 def test_a_listing_opens_no_closed_replica(nodes: Nodes, node: Any) -> None:
     write(nodes, "busy")
     shop = node.running("shop")
-    until(lambda: node.opened.close(shop))
-    node.opened.budget.stores = len(node.opened)
+    until(lambda: node.open_stores.close(shop))
+    node.open_stores.budget.stores = len(node.open_stores)
     listed = replica_files.list_copies(node, ListCopies(marks=True, store_ids=("shop", "busy")))
     assert [bool(replica.chain) for replica in listed] == [True, True]
     assert (shop.open, node.running("busy").open) == (False, True)
@@ -112,7 +112,7 @@ def test_a_listing_opens_no_closed_replica(nodes: Nodes, node: Any) -> None:
 
 def test_a_settled_replica_is_replaced_when_damage_is_found(nodes: Nodes, node: Any) -> None:
     damaged = node.running("shop")
-    damaged.give_up_copy("page 2")
+    damaged.mark_replica_damaged("page 2")
     soon(lambda: damaged.ended is not None and are_equal(nodes, "shop"))
 
 

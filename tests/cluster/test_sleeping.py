@@ -134,7 +134,7 @@ def test_the_stores_idle_longest_sleep_and_lose_their_runtimes(upgraded: Nodes) 
     for store_id in "abc":
         incarnation = first.create_store(store_id).append("s", NewEvent("E")).token.incarnation
         for upkeep in upgraded.sleeping:  # until it has seen the append
-            until(lambda one=incarnation, each=upkeep: each._written.get(one, [0])[0] == 1)
+            until(lambda one=incarnation, each=upkeep: each._last_writes.get(one, [0])[0] == 1)
     allow_awake(upgraded, 2)
     until(lambda: not record(upgraded, "a").periods)
     assert [record(upgraded, store_id).last for store_id in "bc"] == [None, None]
@@ -162,7 +162,7 @@ def test_an_idle_replica_empties_its_log_before_it_closes_unless_its_file_was_re
     writer = runtime.applier._connection
     if is_replaced:
         shutil.copy(runtime.path, runtime.path.with_name("copy")).replace(runtime.path)
-    until(lambda: node.opened.close(runtime))
+    until(lambda: node.open_stores.close(runtime))
     own: Any = SimpleNamespace(file_states=FileStates(tmp_path))
     replica_files.remember_state(own, runtime)
     assert (writer in prepared) != is_replaced
@@ -215,7 +215,7 @@ def test_the_events_of_a_sleeping_store_expire(upgraded: Nodes, is_read: bool) -
     assert record(upgraded, "shop").last is not None
     if is_read:
         assert len(data(second)) == 1
-        node_of(second).duties.run("age")
+        node_of(second).periodic_tasks.run("age")
     else:
         schedule = ScavengeSchedule(second, 86400)
         schedule._round -= 1
@@ -336,9 +336,9 @@ def test_a_start_and_a_status_open_only_the_sleeping_files_that_have_changed(
         upgraded.databases[0].store(store_id).append("s", NewEvent("E"))
     put_to_sleep(upgraded)
     node: Any = node_of(upgraded.databases[0])
-    until(lambda: all(map(node.opened.close, node.opened.all())))
+    until(lambda: all(map(node.open_stores.close, node.open_stores.all())))
     for store_id in "outdated", "unchanged":
-        replica_files.resting_state(node, node.catalog.get(store_id))
+        replica_files.idle_state(node, node.catalog.get(store_id))
     upgraded.close()
     shutil.rmtree(stores / "outdated")
     shutil.copytree(tmp_path / "outdated", stores / "outdated")
@@ -375,7 +375,7 @@ def test_the_state_of_a_new_replica_is_cached_as_its_file_has_it(upgraded: Nodes
     until(lambda: "shop" in node.reconciler._known)
     store, stamp = node.catalog.get("shop"), content_stamp(node.layout.file("shop"))
     cached = node.file_states.get(store.incarnation, stamp).of("shop", store.incarnation)
-    assert cached == replica_files.resting_state(node, store, durable=True)
+    assert cached == replica_files.idle_state(node, store, durable=True)
 
 
 def test_the_state_of_a_store_that_falls_asleep_is_cached_as_its_file_has_it(
@@ -385,11 +385,11 @@ def test_the_state_of_a_store_that_falls_asleep_is_cached_as_its_file_has_it(
     node: Any = node_of(upgraded.databases[1])
     runtime = node.runtime("shop")
     put_to_sleep(upgraded)
-    until(lambda: node.opened.close(runtime))
+    until(lambda: node.open_stores.close(runtime))
     own: Any = SimpleNamespace(file_states=FileStates(tmp_path))
     replica_files.remember_state(own, runtime)
     cached = own.file_states.get(runtime.incarnation, content_stamp(runtime.path))
-    read: Any = replica_files.resting_state(node, node.catalog.get("shop"), durable=True)
+    read: Any = replica_files.idle_state(node, node.catalog.get("shop"), durable=True)
     assert (cached.entry, cached.chain.hex(), cached.is_clean) == (read.entry, read.chain, True)
 
     own.file_states.forget(runtime.incarnation)

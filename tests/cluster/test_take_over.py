@@ -17,7 +17,13 @@ import pyesdb
 from pyesdb import NewEvent, operations, select
 from pyesdb.cluster import join
 from pyesdb.cluster.admin import take_over
-from pyesdb.cluster.admin.take_over import TakeOver, check_new, give_back, is_unfinished, make_logs
+from pyesdb.cluster.admin.take_over import (
+    TakeOver,
+    check_new,
+    is_unfinished,
+    make_logs,
+    undo_take_over,
+)
 from pyesdb.cluster.logs.catalog_log import (
     find_catalog,
     find_or_make_catalog,
@@ -181,7 +187,7 @@ def test_the_stores_of_a_large_directory_begin_asleep(
         patch.setattr(take_over, "STREAMS_MAX", 2)
         with pytest.raises(Unavailable):
             make_logs(base, cast("Any", interrupted))
-    take_over._give_back(base, database := cast("Any", directory.known(base)).database)
+    take_over._give_back(base, database := cast("Any", directory.read_marker(base)).database)
     with pyesdb.open(base) as db:
         db.store("shop").append("s", NewEvent("E", 4))
     TakeOver(base, None).finish()
@@ -249,7 +255,7 @@ def test_there_is_a_way_back_until_other_nodes_may_have_the_stores(
     data_dir: Path, replication: Replication
 ) -> None:
     fill(data_dir)
-    give_back(data_dir)
+    undo_take_over(data_dir)
     for most in (3, 5):
         TakeOver(data_dir, None).finish()
         (data_dir / "cluster.json").write_text('{"cluster": "shop", "node": "a"}')
@@ -258,11 +264,11 @@ def test_there_is_a_way_back_until_other_nodes_may_have_the_stores(
             make_logs(data_dir, interrupted)
         if most == 3:
             with pytest.raises(pyesdb.InvalidTarget, match="programs can open it again as before"):
-                give_back(data_dir)
+                undo_take_over(data_dir)
             assert not (data_dir / "cluster.json").exists()
             with pyesdb.open(data_dir) as db:
                 assert len(list(db.store("shop").read("s"))) == 4
-    give_back(data_dir)  # only the log of the catalog is missing, or its answer was lost
+    undo_take_over(data_dir)  # only the log of the catalog is missing, or its answer was lost
     with pytest.raises(pyesdb.AccessDenied, match="belongs to a node of a cluster"):
         pyesdb.open(data_dir)
 

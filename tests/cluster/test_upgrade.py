@@ -27,7 +27,7 @@ from pyesdb.model.commands import (
     RaiseMachine,
     Settle,
     append_events,
-    required,
+    catalog_command,
     with_digest,
     with_keys,
 )
@@ -128,7 +128,9 @@ def test_a_backup_of_a_later_version_is_restored_only_after_the_upgrade(
     know_later(monkeypatch.setattr)
     with pyesdb.open(tmp_path / "other") as other:
         other.create_store("shop")
-        node_of(other).runtime("shop").submit(required(RaiseMachine, ("", 0), LATER, LATER), 60)
+        node_of(other).runtime("shop").submit(
+            catalog_command(RaiseMachine, ("", 0), LATER, LATER), 60
+        )
         other.backup_store("shop", tmp_path / "backup")
     with pytest.raises(NewerFormat, match="pyesdb cluster upgrade"):
         nodes.databases[0].restore_backup(tmp_path / "backup")
@@ -163,7 +165,7 @@ def test_a_running_node_ends_at_an_entry_of_the_catalog_that_it_does_not_know(no
         watch.check()
         assert not sent
         with pytest.raises(OutcomeUnknown, match=f"machine version {LATER}"):
-            node.system.submit(required(RaiseMachine, ("", 0), LATER, LATER), 60)
+            node.system.submit(catalog_command(RaiseMachine, ("", 0), LATER, LATER), 60)
         watch.check()
         watch.check()
     assert sent == [signal.SIGTERM]
@@ -273,7 +275,7 @@ def test_the_last_node_gets_the_later_release(cluster: Cluster) -> None:
 
 def test_nothing_of_version_4_is_used_before_the_upgrade(nodes: Nodes) -> None:
     database, node = nodes.databases[0], node_of(nodes.databases[0])
-    node.system.submit(required(RaiseMachine, ("", 0), 3, 3), 60)
+    node.system.submit(catalog_command(RaiseMachine, ("", 0), 3, 3), 60)
     database.create_store("before")
     assert node.runtime("before").peek(answers.machine) == 2
     keyed = with_keys(append_events(bytes(16), [], many=True), EventKeys("cloudevents", []))

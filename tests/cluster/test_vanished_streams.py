@@ -29,7 +29,7 @@ from pyesdb.engine.log.periods import LogRecord, Period
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.periods.periods import log_of
 from pyesdb.engine.node.replicas import abandoning
-from pyesdb.engine.node.replicas.files import check_copy, make_copy
+from pyesdb.engine.node.replicas.files import check_copy, create_replica
 from pyesdb.model.administration import AbandonStream
 from pyesdb.model.errors import RequestError
 from pyesdb.model.results import CopyState
@@ -187,7 +187,7 @@ def test_a_file_that_cannot_be_read_counts_with_the_entries_that_it_was_given(
 
     monkeypatch.setattr(log_of(shop.nodes[1].runtime("shop")), "last_offered", lambda: None)
     assert shop.abandon(1) == found  # from the cache, or the file
-    monkeypatch.setattr(abandoning, "resting_state", lambda *_: None)
+    monkeypatch.setattr(abandoning, "idle_state", lambda *_: None)
     with pytest.raises(Unavailable, match="cannot be read"):
         shop.abandon(1)
 
@@ -214,7 +214,7 @@ def test_a_file_that_is_leaving_the_trash_does_not_count_as_no_replica(
     shop.nodes[1] = node
     monkeypatch.setattr(abandoning, "is_here", lambda *_: False)
     monkeypatch.setattr(abandoning, "list_copies", Mock(return_value=[]))
-    monkeypatch.setattr(abandoning, "resting_state", lambda *_: None)
+    monkeypatch.setattr(abandoning, "idle_state", lambda *_: None)
     monkeypatch.setattr(abandoning, "trash_folder", lambda *_: tmp_path / "trashed")
     assert shop.abandon(1) is None
     (tmp_path / "trashed").mkdir()
@@ -231,7 +231,7 @@ def test_a_file_that_has_moved_to_a_newer_id_does_not_count_as_no_replica(nodes:
     [removed] = node.catalog.trash("shop")
     nodes.databases[0].recover_store("shop", as_="market")
     assert node.layout.file("market").exists()
-    assert abandoning._is_anywhere(node, removed)
+    assert abandoning._has_replica(node, removed)
 
 
 @pytest.mark.slow
@@ -289,7 +289,7 @@ def test_a_late_node_moves_its_file_from_the_oldest_former_id_instead_of_copying
             nodes.databases[0].recover_store(former, as_=new)
         nodes.catch_up()
         assert late.layout.file("shop").exists()
-        make_copy(late, late.catalog.get("mall"), time.monotonic() + 60)
+        create_replica(late, late.catalog.get("mall"), time.monotonic() + 60)
         assert late.layout.file("mall").exists()
         fetch.assert_not_called()
     finally:

@@ -16,7 +16,7 @@ import pytest
 
 from pyesdb import NewEvent, RequestError, Unavailable
 from pyesdb.cluster.admin.drain import stores_left
-from pyesdb.cluster.logs.comparison import compared
+from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.stream_info import incarnation_of, is_moving, key_of, nodes_of
 from pyesdb.cluster.nats.connection import NO_SERVERS, NO_STREAM, StreamError
@@ -131,7 +131,9 @@ def test_all_is_not_well_until_a_log_is_spread() -> None:
     rest: Any = None
     with closing(Replication(rest, placed("xxyyz"), rest)) as logs:
         found = logs.sizes([log("ace"), log("abc"), log("abcde", 5)])
-    said = [compared(("shop", 3), {}, [], one, "").problem.partition(":")[0] for one in found]
+    said = [
+        compare_replicas(("shop", 3), {}, [], one, "").problem.partition(":")[0] for one in found
+    ]
     assert said == ["", "its log is not spread over the zones yet", ""]
 
 
@@ -247,7 +249,7 @@ class Five:
 def five(
     data_dir: Path, servers: list[LogServer], monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Five]:
-    monkeypatch.setattr(reconciler, "_AGAIN_S", 0.1)
+    monkeypatch.setattr(reconciler, "_RETRY_S", 0.1)
     nodes = Nodes(data_dir, FIVE, servers)
     nodes.open()
     yield Five(nodes, servers)

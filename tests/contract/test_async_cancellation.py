@@ -319,7 +319,7 @@ def test_a_cancelled_scan_ends_at_its_next_piece(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     entered, go_on = threading.Event(), threading.Event()
-    real, pieces = Read.piece, list[int]()
+    real, pieces = Read.next_piece, list[int]()
 
     def piece(read: Read) -> Any:
         pieces.append(read.head)
@@ -327,7 +327,7 @@ def test_a_cancelled_scan_ends_at_its_next_piece(
         assert go_on.wait(60)
         return real(read)
 
-    monkeypatch.setattr(Read, "piece", piece)
+    monkeypatch.setattr(Read, "next_piece", piece)
 
     async def main() -> None:
         async with pyesdb.open_async(data_dir, durability="os") as db:

@@ -314,7 +314,7 @@ def test_others_come_in_between_the_pieces_of_a_scan(
     play: Any, monkeypatch: pytest.MonkeyPatch, entered: bool
 ) -> None:
     answered = threading.Event()
-    real, waited = Read.piece, list[bool]()
+    real, waited = Read.next_piece, list[bool]()
 
     def piece(read: Read) -> Any:
         if threading.current_thread().name.startswith("alone"):
@@ -343,7 +343,7 @@ def test_others_come_in_between_the_pieces_of_a_scan(
         db._backend.node.pool.shutdown()
         db._backend.node.pool = whole
 
-    monkeypatch.setattr(Read, "piece", piece)
+    monkeypatch.setattr(Read, "next_piece", piece)
     play(body)
 
 

@@ -172,7 +172,7 @@ def test_macos_flushes_the_drive_as_appends_do(
         flushed.add(Path(os.readlink(f"/proc/self/fd/{descriptor}")).name.partition(".")[0])
         return 0
 
-    monkeypatch.setattr(flushing, "_FULL", full)
+    monkeypatch.setattr(flushing, "_FULLFSYNC", full)
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", full, raising=False)
     monkeypatch.setattr(fcntl, "fcntl", play)
     for name in ("backups", "exports"):

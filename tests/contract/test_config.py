@@ -136,7 +136,7 @@ def test_max_stores_belongs_to_the_handle(open_db: Any, data_dir: Path) -> None:
 
 def test_max_open_stores_belongs_to_the_directory_in_this_process(data_dir: Path) -> None:
     def most(db: pyesdb.Database) -> int:
-        return db._backend.node.opened.budget.stores
+        return db._backend.node.open_stores.budget.stores
 
     with pyesdb.open(data_dir, durability="os") as db:
         assert most(db) == 20_000

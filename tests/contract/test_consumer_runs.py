@@ -274,7 +274,7 @@ def test_a_consumer_that_waits_for_itself_is_not_in_the_way_of_others(sub: Any, 
         found: list[Any] = []
         waiting = threading.Thread(target=lambda: found.append(consumer.get()))
         waiting.start()
-        while not consumer._steps._waiting:
+        while not consumer._steps._waiters:
             pass
         assert [event.position for event in taken(other, 3)] == [2, 4, 6]
         consumer.ack(held)

@@ -252,7 +252,7 @@ def test_a_get_without_waiting_counts_what_the_background_is_still_storing(
     with sub.consume("sub") as consumer, monkeypatch.context() as patch:
         (first,) = taken(consumer, 1)
         backend = _store(consumer)
-        post, use = backend.post, steps.ConsumerSteps._use
+        post, use = backend.post, steps.ConsumerSteps._apply_poll
 
         def send_after_the_poll(*args: Any) -> None:
             use(*args)
@@ -268,7 +268,7 @@ def test_a_get_without_waiting_counts_what_the_background_is_still_storing(
         patch.setattr(steps, "_GRACE_S", 0.05)
         assert consumer.get(0) is None  # the wait for the batch is bounded
         patch.setattr(steps, "_GRACE_S", SOON_S)
-        patch.setattr(steps.ConsumerSteps, "_use", send_after_the_poll)
+        patch.setattr(steps.ConsumerSteps, "_apply_poll", send_after_the_poll)
         found = consumer.get(0)
     assert found is not None
     assert (found.position, found.attempt) == wanted

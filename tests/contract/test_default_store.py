@@ -162,7 +162,7 @@ def test_it_is_moved_while_another_call_opens_its_file(
 ) -> None:
     moved, go_on = threading.Event(), threading.Event()
     restored: list[str] = []
-    real = default_store.repaired
+    real = default_store.try_repair
 
     def hook(step: str) -> None:
         if step == "in the trash":
@@ -183,7 +183,7 @@ def test_it_is_moved_while_another_call_opens_its_file(
                 assert moved.wait(60)
 
         monkeypatch.setattr(reconcile, "hook", hook)
-        monkeypatch.setattr(default_store, "repaired", before_the_open)
+        monkeypatch.setattr(default_store, "try_repair", before_the_open)
         try:
             with pytest.raises(pyesdb.StoreAlreadyExists):
                 db.restore_backup(backup)
@@ -237,7 +237,7 @@ def test_one_whose_change_of_key_was_cut_short_is_used(data_dir: Path, backup: P
         assert [event.version for event in db.store().read("s")] == [0, 1, 2]
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(stores, "replace", late)
-            patch.setattr(stores, "used", lambda *_: False)
+            patch.setattr(stores, "is_used", lambda *_: False)
             with pytest.raises(pyesdb.StoreAlreadyExists, match="has been used"):
                 db.restore_backup(backup)
         assert db.trash() == []

@@ -271,8 +271,8 @@ def test_duties_pass_over_what_is_frozen(
     store.append("s", new_events(2))
     db.freeze_store("a")
     clock.move(hours=1)
-    duties = core(db).duties
-    core(db).start_duties()
+    duties = core(db).periodic_tasks
+    core(db).start_periodic_tasks()
     with caplog.at_level(logging.DEBUG, "pyesdb"):
         for name in ("age", "refresh", "trash"):
             duties.run(name)

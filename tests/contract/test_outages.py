@@ -18,7 +18,7 @@ class OperationalError(Exception):
 
 @pytest.fixture
 def consumer(own_store: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
-    monkeypatch.setattr(consumers, "_RETRY_MOST_S", 0.001)
+    monkeypatch.setattr(consumers, "_RETRY_MAX_S", 0.001)
     own_store.append("a", [NewEvent("T"), NewEvent("T")])
     own_store.append("b", NewEvent("T"))
     own_store.save_subscription("work", select.everything, after=0)

@@ -19,7 +19,7 @@ from pyesdb import NewEvent, RequestError, Token
 from pyesdb.engine.node.recovery import drafts
 from pyesdb.engine.sqlite import archive
 from pyesdb.engine.store.offline import commit
-from pyesdb.model.commands import Seal, required
+from pyesdb.model.commands import Seal, catalog_command
 from tests.support.contract.tools import everything, new_events, positions, versions
 
 TRAILER = Struct(">8sIQ32s")
@@ -36,7 +36,9 @@ def remade(path: Path, version: int = archive.VERSION, **changes: Any) -> None:
     length = TRAILER.unpack(content[-TRAILER.size :])[2]
     manifest = json.loads(content[-TRAILER.size - length : -TRAILER.size])
     encoded = json.dumps({**manifest, **changes}).encode()
-    trailer = TRAILER.pack(archive.MAGIC, version, len(encoded), archive._proof(version, encoded))
+    trailer = TRAILER.pack(
+        archive.MAGIC, version, len(encoded), archive._trailer_hash(version, encoded)
+    )
     path.write_bytes(content[: -TRAILER.size - length] + encoded + trailer)
 
 
@@ -137,7 +139,7 @@ def test_the_seal_of_a_removal_is_lifted(db: Any, target: Path, data_dir: Path) 
     """A backup that is taken while its store is being removed restores to one that runs."""
     db.create_store("tenant").append("s", new_events(1))
     path = data_dir / "stores" / "tenant" / "store.db"
-    commit.commit_into(path, [required(Seal, ("", 1), 1, True, 1)], None)
+    commit.commit_into(path, [catalog_command(Seal, ("", 1), 1, True, 1)], None)
     db.backup_store("tenant", target)
     db.remove_store("tenant", purge=True)
     assert db.restore_backup(target).append("s", new_events(1)).version == 1

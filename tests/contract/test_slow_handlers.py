@@ -41,7 +41,7 @@ def test_acknowledgements_are_stored_while_a_handler_runs(sub: Any) -> None:
 def test_the_timer_has_no_thread_when_nothing_is_to_be_said(
     sub: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(background, "FAR_S", 0.05)
+    monkeypatch.setattr(background, "TIMER_MAX_S", 0.05)
     with sub.consume("sub", window=1) as consumer:
         consumer.ack(consumer.get(0))
         assert timer().running

@@ -41,9 +41,10 @@ def test_a_scan_that_finds_little_goes_in_spans_and_finds_it_all(
     wide: Any, case: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(read, "SPAN", 30)
-    monkeypatch.setattr(plan, "_NARROW", 5)
+    monkeypatch.setattr(plan, "_RARE_TAG_EVENTS", 5)
     monkeypatch.setattr(plan, "_STREAMS_MAX", 2)
-    monkeypatch.setattr(plan, "_BROAD", 200)  # the prefix "b-" has more streams, and "a-" fewer
+    # the prefix "b-" has more streams, and "a-" fewer
+    monkeypatch.setattr(plan, "_BROAD_PREFIX_STREAMS", 200)
     pieces: list[AllRead] = []
     real = AllRead._rows
     monkeypatch.setattr(AllRead, "_rows", lambda r, *more: (pieces.append(r), real(r, *more))[1])

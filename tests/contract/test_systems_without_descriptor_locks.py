@@ -17,7 +17,7 @@ UNKNOWN = 9999
 def test_a_store_is_opened_used_and_closed(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch, command: int | None
 ) -> None:
-    monkeypatch.setattr(descriptor_locks, "_SET", command)
+    monkeypatch.setattr(descriptor_locks, "_OFD_SETLK", command)
     for number in range(2):
         with pyesdb.open(data_dir) as db:
             assert db.store().append("s", pyesdb.NewEvent("T")).version == number

@@ -103,7 +103,7 @@ def test_no_file_is_opened_by_it_and_closed_stores_have_it_before_their_next_com
     stores = [db.create_store(f"s{n}", template="t") for n in range(5)]
     for store in stores:
         store.append("s", one(data={"n": 1}))
-    opened = core(db).opened
+    opened = core(db).open_stores
     for _ in range(1000):  # a leader may still be handing on its lead
         opened.close_idle(math.inf)
         if len(opened) == 0:

@@ -179,8 +179,8 @@ def test_retention_and_snapshots_follow(clock: Any, db: Any) -> None:
     assert versions(store.read("s")) == [4, 5]
     store.record_snapshot("A", "s", 3, {})
     assert [found.version for found in store.list_snapshots()] == [3]
-    duties = core(db).duties
-    core(db).start_duties()
+    duties = core(db).periodic_tasks
+    core(db).start_periodic_tasks()
     duties.run("age")
     clock.move(hours=1)
     duties.run("age")

@@ -9,11 +9,11 @@ from msgspec import UNSET
 
 from pyesdb.model import commands as c
 from pyesdb.model import limits
-from pyesdb.model.appends import Append, Types, over, part_of, target_of
+from pyesdb.model.appends import Append, Types, limit_error, part_of, target_of
 from pyesdb.model.checks import check_int, check_uuid
 from pyesdb.model.errors import InvalidEvent, RequestError
-from pyesdb.model.event_classes import listed
-from pyesdb.model.event_ids import give_back, take
+from pyesdb.model.event_classes import to_event_list
+from pyesdb.model.event_ids import assign_ids, record_failure
 from pyesdb.model.events import NewEvent, Place, Store
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.names import check_label, valid_stream
@@ -37,7 +37,7 @@ def events_of(events: Any, stream: object, expected: object, types: Types | None
     else:
         if types is None:
             target_of(stream, expected)
-        items = [*listed(events)]
+        items = [*to_event_list(events)]
     return items[0] if len(items) == 1 and items[0].__class__ is NewEvent else items
 
 
@@ -64,10 +64,10 @@ def append(
     source = None if tracking is None else _check_tracking(tracking)
     place = store, part.stream
     if is_single and events._reuse is None:
-        events._reuse = place  # as in `take`
+        events._reuse = place  # as in `assign_ids`
     else:
         keep_ids = part.expected >= NO_STREAM or command_id is not None or source is not None
-        part = _with_ids(part, place, events, same=keep_ids)
+        part = _with_ids(part, place, events, keep_ids=keep_ids)
     return c.append_events(id_, (part,), guard, source)
 
 
@@ -96,30 +96,30 @@ def append_many(
     keep_ids = command_id is not None or source is not None
     keep_ids = keep_ids or any(part.expected >= NO_STREAM for part in parts)
     parts = [
-        _with_ids(part, (store, part.stream), append.events, same=keep_ids)
+        _with_ids(part, (store, part.stream), append.events, keep_ids=keep_ids)
         for part, append in zip(parts, appends, strict=True)
     ]
     return c.append_events(id_, parts, guard, source, many=True, begins=tuple(begins) or UNSET)
 
 
-def _with_ids(part: c.StreamAppend, place: Place, events: Any, *, same: bool) -> c.StreamAppend:
+def _with_ids(part: c.StreamAppend, place: Place, events: Any, *, keep_ids: bool) -> c.StreamAppend:
     """Return `part` with its final event ids. An event that was appended before gets a new id.
 
     If `same` is true, the call detects duplicates in another way, so all events keep their ids.
     """
-    records = take(_to_list(events), part.events, place, same=same)
+    records = assign_ids(_to_list(events), part.events, place, same=keep_ids)
     if records is part.events:
         return part
     return c.stream_append(part.stream, part.expected, records)
 
 
-def failed(store: Store, command: c.AppendEvents, events: list[Any]) -> None:
+def release_ids(store: Store, command: c.AppendEvents, events: list[Any]) -> None:
     """Record a failed append, so that a retry with the same events reuses their ids.
 
     `events` has one item for each part of the append.
     """
     for part, part_events in zip(command.appends, events, strict=True):
-        give_back(_to_list(part_events), part.events, (store, part.stream))
+        record_failure(_to_list(part_events), part.events, (store, part.stream))
 
 
 def _to_list(events: Any) -> list[Any]:
@@ -142,12 +142,14 @@ def appends_of(appends: object) -> list[Append]:
 def _check_many(parts: list[c.StreamAppend]) -> None:
     events = sum(len(part.events) for part in parts)
     if events > limits.APPEND_EVENTS_MAX:
-        raise over("events in one append", "max_append_events", limits.APPEND_EVENTS_MAX, events)
+        raise limit_error(
+            "events in one append", "max_append_events", limits.APPEND_EVENTS_MAX, events
+        )
     size = sum(part.size for part in parts)
     if size > limits.APPEND_BYTES_MAX:
-        raise over("bytes in one append", "max_append_bytes", limits.APPEND_BYTES_MAX, size)
+        raise limit_error("bytes in one append", "max_append_bytes", limits.APPEND_BYTES_MAX, size)
     if len(parts) > limits.APPEND_EVENTS_MAX:
-        raise over(
+        raise limit_error(
             "streams in one append", "max_append_events", limits.APPEND_EVENTS_MAX, len(parts)
         )
 
@@ -165,7 +167,7 @@ def _check_tracking(tracking: object) -> tuple[str, int]:
     return check_label(pair[0], "tracking source"), check_int(pair[1], "tracking position")
 
 
-def appended(command: c.AppendEvents, outcome: Outcome, token: Token) -> Any:
+def to_result(command: c.AppendEvents, outcome: Outcome, token: Token) -> Any:
     """Build the result of `append` or `append_many`."""
     if isinstance(outcome, Appended) and not command.many:
         return _stream_result(command.appends[0].stream, outcome, token)
@@ -207,7 +209,7 @@ def _to_result(
     )
 
 
-def recorded(
+def to_recorded_result(
     found: Recorded, token: Token
 ) -> AppendResult | AppendManyResult | Literal["not applied"] | None:
     """Rebuild an append's result from the recorded outcome of its command."""

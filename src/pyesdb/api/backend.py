@@ -36,7 +36,7 @@ class ReadPosition(Protocol):
     """The state of a read in progress."""
 
     @property
-    def over(self) -> bool:
+    def is_done(self) -> bool:
         """Whether there are no more pages."""
         ...
 
@@ -73,8 +73,8 @@ class AsyncRead(ReadPosition, Protocol):
         """Determine where the read ends, and return the first page."""
         ...
 
-    def piece(self) -> Awaitable[list[RecordedEvent]]:
-        """Return the next page. Call this only after `begin`, and while `over` is false."""
+    def next_piece(self) -> Awaitable[list[RecordedEvent]]:
+        """Return the next page. Call this only after `begin`, and while `is_done` is false."""
         ...
 
 
@@ -122,7 +122,7 @@ class RunningStore(Protocol):
         """Send a command without waiting for its outcome."""
         ...
 
-    def is_away(self, error: BaseException) -> bool:
+    def is_unreachable(self, error: BaseException) -> bool:
         """Return True if a call raised this error because the store's server is unreachable."""
         ...
 

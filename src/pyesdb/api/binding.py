@@ -26,17 +26,17 @@ class Binding(Generic[S]):
         """The same store as `last`, or None until the store has been found."""
         self._incarnation: int | None = None
 
-    def bind(self, found: S) -> S:
-        """Bind the handle to `found`. Raises StoreRemoved if the incarnation has changed."""
+    def bind(self, store: S) -> S:
+        """Bind the handle to `store`. Raises StoreRemoved if the incarnation has changed."""
         self._check_history()
         if self._incarnation is None:
-            self._incarnation = found.incarnation
-        elif self._incarnation != found.incarnation:
+            self._incarnation = store.incarnation
+        elif self._incarnation != store.incarnation:
             raise self._replaced_error()
-        self.store = self.last = found
-        return found
+        self.store = self.last = store
+        return store
 
-    def checked(self, info: StoreInfo) -> StoreInfo:
+    def check_incarnation(self, info: StoreInfo) -> StoreInfo:
         """Return `info`. Raises StoreRemoved if it describes another incarnation of the store."""
         self._check_history()
         if info.incarnation != self._incarnation:

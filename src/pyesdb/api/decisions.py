@@ -18,7 +18,7 @@ from pyesdb.model.checks import check_optional_int, check_uuid
 from pyesdb.model.config import StoreConfig
 from pyesdb.model.errors import DeadlineExceeded, RequestError
 from pyesdb.model.event_classes import listed_or_one
-from pyesdb.model.event_ids import used
+from pyesdb.model.event_ids import is_id_used
 from pyesdb.model.events import NewEvent, Store, with_id
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.names import EVENTS, check_target
@@ -31,7 +31,7 @@ S = TypeVar("S")
 Result = AppendResult | AppendManyResult
 
 
-class Order(msgspec.Struct, Generic[S]):
+class DecideCall(msgspec.Struct, Generic[S]):
     """One call of `handle`, with checked arguments."""
 
     decider: Decider[S]
@@ -55,8 +55,8 @@ def order_of(
     snapshot_every: int | None,
     command_id: UUID | None,
     types: Types | None,
-) -> Order[S]:
-    """Validate the arguments of `handle` before anything is read, and return them as an `Order`."""
+) -> DecideCall[S]:
+    """Validate the arguments of `handle` before anything is read, and return a `DecideCall`."""
     if not isinstance(decider, Decider):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise RequestError(f"decider must be a Decider, not {type(decider).__name__}")
     if not callable(decide):
@@ -71,15 +71,17 @@ def order_of(
         check_target(target)
     repeated = command_id is not None
     id_ = check_uuid(command_id, "command_id") if repeated else UUID(bytes=uuid7_bytes())
-    return Order(decider, target, decide, retries, snapshot_every, id_, repeated, types)
+    return DecideCall(decider, target, decide, retries, snapshot_every, id_, repeated, types)
 
 
-def load_order_of(decider: Decider[S], target: str | Selector, types: Types | None) -> Order[S]:
-    """Validate the arguments of `state`, and return them as an `Order` that decides nothing."""
+def load_order_of(
+    decider: Decider[S], target: str | Selector, types: Types | None
+) -> DecideCall[S]:
+    """Validate the arguments of `state`, and return a `DecideCall` that decides nothing."""
     return order_of(decider, target, lambda _: None, None, None, None, types)
 
 
-def decided(decide: Callable[[S], Any], state: S) -> Any:
+def call_decide(decide: Callable[[S], Any], state: S) -> Any:
     """Call `decide`, and convert a StopIteration into a RuntimeError that names it."""
     try:
         return decide(state)
@@ -152,8 +154,8 @@ class Deadline:
         return left_s
 
 
-def proposal(
-    order: Order[Any], events: list[Any], at: StreamVersion, place: Store, deadline: Deadline
+def build_append(
+    order: DecideCall[Any], events: list[Any], at: StreamVersion, place: Store, deadline: Deadline
 ) -> tuple[str, list[Any], dict[str, Any]]:
     """Return the method name, arguments and keyword arguments that append a decision.
 
@@ -182,7 +184,7 @@ def proposal(
     return "append_many", [guarded], options
 
 
-def _with_new_ids(order: Order[Any], items: list[Append], place: Store) -> list[Append]:
+def _with_new_ids(order: DecideCall[Any], items: list[Append], place: Store) -> list[Append]:
     appends: list[Append] = []
     counts = Counter[str | None]()
     for item in items:
@@ -196,7 +198,7 @@ def _with_new_ids(order: Order[Any], items: list[Append], place: Store) -> list[
 
 
 def _renew_ids(
-    order: Order[Any], events: list[Any], stream: str | None, store: Store, offset: int = 0
+    order: DecideCall[Any], events: list[Any], stream: str | None, store: Store, offset: int = 0
 ) -> list[Any]:
     """Assign new ids to events that were appended before, for example constant events.
 
@@ -206,7 +208,7 @@ def _renew_ids(
     place = store, stream or EVENTS
     return [
         with_id(event, derived_id(order.command_id, stream, number).bytes)
-        if isinstance(event, NewEvent) and used(event, place)
+        if isinstance(event, NewEvent) and is_id_used(event, place)
         else event
         for number, event in enumerate(events, offset)
     ]
@@ -229,7 +231,7 @@ def _position(version: StreamVersion) -> int:
     return version if isinstance(version, int) else 0
 
 
-def cut(info: StreamInfo, config: StoreConfig) -> bool:
+def is_at_max_count(info: StreamInfo, config: StoreConfig) -> bool:
     """Return True if the stream has reached its `max_count`, so that retention hides events."""
     max_count = config.max_count if info.max_count is None else info.max_count
     return max_count is not None and info.count >= max_count
@@ -241,7 +243,7 @@ def part_of(result: Result, stream: str) -> AppendResult | None:
     return next((part for part in parts if part.stream == stream), None)
 
 
-def stored_span(order: Order[Any], result: Result) -> dict[str, Any] | None:
+def stored_span(order: DecideCall[Any], result: Result) -> dict[str, Any] | None:
     """Return the `read_all` arguments that reread the events just appended to the target.
 
     Return None if no events were appended to it.

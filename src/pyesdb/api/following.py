@@ -24,7 +24,7 @@ _SERVER_WAIT_MIN_S = 1.0
 """The minimum time that a call with a timeout waits for an unreachable server."""
 
 
-def passed(end: float | None) -> bool:
+def has_expired(end: float | None) -> bool:
     """Return True if the deadline `end` (monotonic seconds, or None for never) has passed."""
     return end is not None and time.monotonic() >= end
 
@@ -73,7 +73,7 @@ class Following:
         self._page = _FIRST_PAGE
         self._events: Sequence[RecordedEvent] = ()
         self._next = 0
-        store.changes.head.seen(head)
+        store.changes.head.on_read(head)
         self.outage = Outage(store, f"a follower of store {store.store_id!r}")
 
     def take(self) -> RecordedEvent | None:
@@ -96,7 +96,7 @@ class Following:
         changes = self.store.changes
         return changes.head.position > self.scanned or changes.failures != self._failures
 
-    def patience(self, end: float | None) -> float | None:
+    def query_timeout_s(self, end: float | None) -> float | None:
         """Return the timeout for one query to a server, given the deadline `end` (monotonic)."""
         if end is None:
             return None
@@ -110,18 +110,18 @@ class Following:
         query = q.Examine(self.scanned, self._selector, self._system, self._page, self._hidden)
         return query, self.store.changes.failures
 
-    def put(self, found: q.Examined, failures: int) -> None:
+    def put(self, part: q.Examined, failures: int) -> None:
         """Record a query's result.
 
         The result may be empty although later parts of the store have events (see `behind`).
         """
-        self.store.changes.head.seen(found.position)
-        self.outage.over()
+        self.store.changes.head.on_read(part.position)
+        self.outage.on_answer()
         # nothing is called from here on, so no signal handler can interrupt these assignments
-        self._events = found.events
+        self._events = part.events
         self._next = 0
-        self.scanned = found.scanned
-        self._page = found.page
+        self.scanned = part.scanned
+        self._page = part.page
         self._failures = failures
 
     @property

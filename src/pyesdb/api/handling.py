@@ -13,11 +13,11 @@ from typing import Any, Generic, TypeVar
 from msgspec.structs import replace
 
 from pyesdb.api import decisions
-from pyesdb.api.decisions import Deadline, Order, Result, part_of
+from pyesdb.api.decisions import Deadline, DecideCall, Result, part_of
 from pyesdb.deciders.decider import CurrentState, Handled, keeping_of
 from pyesdb.deciders.folding import Fold
 from pyesdb.deciders.queueing import Ticket
-from pyesdb.deciders.snapshots import Keeping
+from pyesdb.deciders.snapshots import SnapshotCodec
 from pyesdb.model import errors as e
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.names import EVENTS
@@ -34,9 +34,9 @@ _LOADS = 20
 class DecisionCall(ABC, Generic[S]):
     """One call of `handle` or `state`. A subclass for each API defines how the call waits."""
 
-    def __init__(self, store: Any, order: Order[S], timeout_s: float) -> None:
+    def __init__(self, store: Any, order: DecideCall[S], timeout_s: float) -> None:
         self._store, self._order, self._deadline = store, order, Deadline(timeout_s)
-        self._keeping: Keeping[S] | None = None
+        self._keeping: SnapshotCodec[S] | None = None
         self._retries = 0
 
     @abstractmethod
@@ -134,12 +134,12 @@ class DecisionCall(ABC, Generic[S]):
         return fold, version, await self._decide(fold.state)
 
     async def _decide(self, state: S) -> list[Any]:
-        answer = decisions.decided(self._order.decide, state)
+        answer = decisions.call_decide(self._order.decide, state)
         return decisions.decision_of(await self._decision(answer))
 
     def _append(self, events: list[Any], version: StreamVersion) -> Awaitable[Result]:
         place = self._store._place
-        name, arguments, options = decisions.proposal(
+        name, arguments, options = decisions.build_append(
             self._order, events, version, place, self._deadline
         )
         return self._result(getattr(self._store, name)(*arguments, **options))
@@ -164,7 +164,7 @@ class DecisionCall(ABC, Generic[S]):
                 await self._for_each(events, fold.add_selected)
                 return fold, events.head
             version = await self._fold_stream(fold, target)
-            if not fold.torn(version):
+            if not fold.has_gap(version):
                 return fold, version
         raise e.Corrupt(f"stream {target!r} has a gap in its events: run verify()")
 
@@ -173,7 +173,9 @@ class DecisionCall(ABC, Generic[S]):
         loaded = await result(store.load(stream, source=source))
         if source and loaded.snapshot is None and isinstance(loaded.version, int):
             first = (await result(store.stream_info(stream))).first_version
-            other = first and fold.instead(await result(store.list_snapshots(stream=stream)), first)
+            other = first and fold.find_substitute(
+                await result(store.list_snapshots(stream=stream)), first
+            )
             if other:
                 loaded = await result(store.load(stream, source=other))
         if not fold.start(loaded.snapshot):
@@ -225,7 +227,7 @@ class DecisionCall(ABC, Generic[S]):
         last = fold.base if fold.source == keeping.source else -1
         if part is None or part.version is None or part.version - last < every:
             return
-        if fold.fresh != part.count:  # a scavenge removed events, so the state is incomplete
+        if fold.stored_count != part.count:  # a scavenge removed events, so the state is incomplete
             return
         try:
             if fold.old and isinstance(version, int) and await self._is_deleted(fold, version):
@@ -254,7 +256,7 @@ class DecisionCall(ABC, Generic[S]):
         info = await self._result(store.stream_info(stream))
         if info.first_version <= version:
             return False
-        return not decisions.cut(info, (await self._result(store.info())).config)
+        return not decisions.is_at_max_count(info, (await self._result(store.info())).config)
 
 
 def _may_belong_to(result: Result, target: str | Selector) -> bool:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from pyesdb.model import commands as c
 from pyesdb.model import encoding, limits
 from pyesdb.model import queries as q
-from pyesdb.model.appends import over
+from pyesdb.model.appends import limit_error
 from pyesdb.model.checks import (
     check_bool,
     check_int,
@@ -28,7 +28,7 @@ from pyesdb.model.refusals import over_limit
 from pyesdb.model.results import Snapshot, StreamInfo, snapshot_of
 from pyesdb.model.selectors import Selector, check_selector, restriction
 from pyesdb.model.subscriptions import (
-    checked_settings,
+    check_settings,
 )
 from pyesdb.model.versions import Cursor, Token, expected_code
 
@@ -100,7 +100,7 @@ def stream_metadata(
     )
 
 
-def revised(info: StreamInfo, outcome: Outcome) -> StreamInfo:
+def with_revision(info: StreamInfo, outcome: Outcome) -> StreamInfo:
     """Return `info` with the revision that the command created, even if a later revision exists."""
     revision = outcome.value if isinstance(outcome, Done) else None
     return info if revision is None else replace(info, revision=revision)
@@ -109,7 +109,9 @@ def revised(info: StreamInfo, outcome: Outcome) -> StreamInfo:
 def _encode_custom(custom: object) -> bytes:
     encoded = encoding.encode_metadata(custom, "custom metadata")
     if len(encoded) > limits.EVENT_BYTES_MAX:
-        raise over("bytes of custom", "max_event_bytes", limits.EVENT_BYTES_MAX, len(encoded))
+        raise limit_error(
+            "bytes of custom", "max_event_bytes", limits.EVENT_BYTES_MAX, len(encoded)
+        )
     return encoded
 
 
@@ -121,7 +123,7 @@ def snapshot(
     meta = encoding.encode_metadata(metadata)
     if len(encoded) + len(meta) > limits.APPEND_BYTES_MAX:
         size = len(encoded) + len(meta)
-        raise over("bytes of a snapshot", "max_append_bytes", limits.APPEND_BYTES_MAX, size)
+        raise limit_error("bytes of a snapshot", "max_append_bytes", limits.APPEND_BYTES_MAX, size)
     return c.with_digest(
         c.RecordSnapshot,
         uuid7_bytes(),
@@ -134,7 +136,7 @@ def snapshot(
     )
 
 
-def snapshotted(command: c.RecordSnapshot, outcome: Outcome) -> Snapshot:
+def to_snapshot(command: c.RecordSnapshot, outcome: Outcome) -> Snapshot:
     """Return the snapshot that this call, or an earlier identical call, recorded."""
     created = outcome.value if isinstance(outcome, Done) else 0
     return snapshot_of(
@@ -229,7 +231,7 @@ def read_all(
     return q.ReadAll(
         check_int(after, "after"),
         check_optional_int(before, "before"),
-        selected(select),
+        check_select(select),
         check_optional_int(limit, "limit"),
         check_bool(backwards, "backwards"),
         check_bool(system, "system"),
@@ -253,7 +255,7 @@ def _split_as_of(as_of: object) -> tuple[int | None, int | None]:
     return check_int(as_of, "as_of"), None
 
 
-def selected(select: object) -> Selector | None:
+def check_select(select: object) -> Selector | None:
     """Validate the selector of a read or a follower. Return None if it selects everything."""
     return None if select is None else restriction(check_selector(select))
 
@@ -288,7 +290,7 @@ def check_consistency(consistency: object, at_least: object) -> None:
         check_int(at_least, "at_least")
 
 
-def reached(found: q.Reached, at_least: Token | int, store_id: str, incarnation: int) -> bool:
+def has_reached(found: q.Reached, at_least: Token | int, store_id: str, incarnation: int) -> bool:
     """Return True if the store has reached a position or a token. Raises HistoryChanged."""
     if not isinstance(at_least, Token):
         return found.position >= at_least
@@ -351,7 +353,7 @@ def save_subscription(
         check_subscription(name),
         check_selector(select).clauses,
         _after(after),
-        checked_settings(settings),
+        check_settings(settings),
         check_bool(exist_ok, "exist_ok"),
         _optional_flag(exclusive, "exclusive"),
         _subscription_custom(custom) or UNSET,
@@ -362,7 +364,7 @@ def update_subscription(
     name: object, settings: Mapping[str, Any], custom: object = UNCHANGED
 ) -> c.UpdateSubscription:
     """Build the command that changes a subscription's settings."""
-    changes = checked_settings(settings)
+    changes = check_settings(settings)
     metadata = UNSET if custom is UNCHANGED else _subscription_custom(custom)
     return c.with_digest(
         c.UpdateSubscription, uuid7_bytes(), check_subscription(name), changes, metadata

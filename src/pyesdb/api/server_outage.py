@@ -26,16 +26,16 @@ class Outage:
         self._description = who
         self._is_logged = False
 
-    def began(self, error: BaseException) -> bool:
+    def on_error(self, error: BaseException) -> bool:
         """Return True if the error means that the server is unreachable, so the caller retries."""
-        if not self._store.is_away(error):
+        if not self._store.is_unreachable(error):
             return False
         if not self._is_logged and isinstance(error, DeadlineExceeded):
             self._is_logged = True
             logger.warning("%s is waiting for the server: %s", self._description, error)
         return True
 
-    def over(self) -> None:
+    def on_answer(self) -> None:
         """Record that the server has answered."""
         if self._is_logged:
             self._is_logged = False

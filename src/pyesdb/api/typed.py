@@ -21,7 +21,7 @@ class Types(Makes, Bodies, Protocol):
         ...
 
 
-def resolved(types: "EventTypes | None") -> Types | None:
+def resolve_types(types: "EventTypes | None") -> Types | None:
     """Resolve the types registered so far. Raises a RequestError that lists all their problems."""
     if types is None:
         return None

@@ -148,7 +148,7 @@ def main() -> None:
 @json_option
 def version() -> None:
     """Print the version of pyesdb."""
-    show.say(f"pyesdb {pyesdb.__version__}", Version(version=pyesdb.__version__))
+    show.print_result(f"pyesdb {pyesdb.__version__}", Version(version=pyesdb.__version__))
 
 
 for _command in (*lifecycle.COMMANDS, *copies.COMMANDS, stats, template, verify, rekey):

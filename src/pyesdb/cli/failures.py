@@ -20,7 +20,7 @@ import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.options.settings import current
 from pyesdb.cli.output import text as people
-from pyesdb.model.access import masked
+from pyesdb.model.access import mask_secrets
 from pyesdb.model.error_text import message_of
 
 NEXT: dict[str, str] = {
@@ -63,7 +63,7 @@ def report(error: pyesdb.PyesdbError, *, as_json: bool, store_id: str = "") -> i
             **fields,
             **({"store": store_id} if store_id else {}),
             "code": error.code,
-            "message": masked(str(error)),
+            "message": mask_secrets(str(error)),
             "next": advice,
             "retryable": error.retryable,
             "retry_after": error.retry_after,
@@ -79,7 +79,11 @@ def report(error: pyesdb.PyesdbError, *, as_json: bool, store_id: str = "") -> i
 def report_system(error: OSError, *, as_json: bool) -> int:
     """Print an error of the operating system, like a full disk. Returns the exit code."""
     if as_json:
-        document = {"code": "system", "message": masked(str(error)), "exit_code": exits.FAILED}
+        document = {
+            "code": "system",
+            "message": mask_secrets(str(error)),
+            "exit_code": exits.FAILED,
+        }
         click.echo(json.dumps(document), err=True)
     else:
         _print_error("system error", str(error), "")
@@ -99,7 +103,7 @@ def report_warning(
 
 def _print_error(name: str, message: str, advice: str) -> None:
     """Print one line; on a terminal with colours, and wrapped between words."""
-    message = masked(message)
+    message = mask_secrets(message)
     if not sys.stderr.isatty():
         text = f"{name}: {message}"
         click.echo(_one_line(f"{text.rstrip('.')}. Next: {advice}" if advice else text), err=True)
@@ -149,19 +153,19 @@ def report_usage(error: click.ClickException, *, as_json: bool) -> int:
         )
     if as_json:
         code = "usage" if error.exit_code == exits.USAGE else "failed"
-        message = masked(error.format_message())
+        message = mask_secrets(error.format_message())
         document = {"code": code, "message": message, "exit_code": error.exit_code}
         click.echo(json.dumps(document), err=True)
     else:
         output = StringIO()
         error.show(output)
-        lines = masked(output.getvalue()).rstrip("\n").split("\n")
-        click.echo("\n".join(map(people.visible, lines)), err=True)
+        lines = mask_secrets(output.getvalue()).rstrip("\n").split("\n")
+        click.echo("\n".join(map(people.printable, lines)), err=True)
     return error.exit_code
 
 
 def _one_line(text: str) -> str:
-    return people.visible(" ".join(text.split()))
+    return people.printable(" ".join(text.split()))
 
 
 def _to_json(value: object) -> Any:

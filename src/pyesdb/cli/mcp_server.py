@@ -18,7 +18,7 @@ import pyesdb
 from pyesdb.cli.output.documents import Subscription
 from pyesdb.cli.output.show import base64_of, fields
 from pyesdb.model import browsing as b
-from pyesdb.model.access import masked
+from pyesdb.model.access import mask_secrets
 from pyesdb.model.encoding import is_json
 from pyesdb.model.error_text import message_of
 from pyesdb.model.filters import filter_selector
@@ -96,7 +96,7 @@ def _with_tool_errors(tool: Callable[..., str]) -> Callable[..., str]:
         try:
             return escape_separators(tool(**arguments).encode()).decode()
         except pyesdb.PyesdbError as error:
-            text = masked(message_of(error).render(TERMS))
+            text = mask_secrets(message_of(error).render(TERMS))
             raise ToolError(f"{error.code}: {text:.2000}") from None
 
     return call

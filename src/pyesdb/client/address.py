@@ -51,7 +51,7 @@ class Address(NamedTuple):
         store = f"/{self.default}" if self.default else ""
         return f"{SCHEME}://{hosts}{store}" + (f"?path={self.path}" if self.path else "")
 
-    def door(self, host: str, port: int) -> tuple[str, Secret]:
+    def url_and_token(self, host: str, port: int) -> tuple[str, Secret]:
         """Return the WebSocket URL of one of the hosts, and the token to send to it.
 
         The local token changes whenever the server starts, so it is read for each connection.

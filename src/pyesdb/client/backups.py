@@ -51,8 +51,8 @@ if TYPE_CHECKING:
             ...
 
 
-_AT_ONCE, _QUICK_S = 4, 0.25
-"""`_AT_ONCE` parts are kept in flight while each part takes less than `_QUICK_S`.
+_WINDOW, _QUICK_S = 4, 0.25
+"""`_WINDOW` parts are kept in flight while each part takes less than `_QUICK_S`.
 
 On a slow connection, several parts would share the bandwidth and might miss their deadlines.
 """
@@ -60,7 +60,7 @@ _DATA_ENTRIES = ("pyesdb.json", "stores", "trash", "locks", "drafts", "swap")
 """The entries of a database's directory."""
 
 
-def _answers(begin: Begin, requests: Iterable[Request[T]]) -> Iterator[T]:
+def _pipeline(begin: Begin, requests: Iterable[Request[T]]) -> Iterator[T]:
     """Yield the answers to pipelined requests, in order. The first request is sent alone."""
     in_flight: deque[tuple[float, Callable[[], T]]] = deque()
     window = 1
@@ -69,7 +69,7 @@ def _answers(begin: Begin, requests: Iterable[Request[T]]) -> Iterator[T]:
         while len(in_flight) >= window:
             began, wait = in_flight.popleft()
             answer = wait()
-            window = _AT_ONCE if time.monotonic() - began < _QUICK_S else 1
+            window = _WINDOW if time.monotonic() - began < _QUICK_S else 1
             yield answer
     for _, wait in in_flight:
         yield wait()
@@ -78,7 +78,7 @@ def _answers(begin: Begin, requests: Iterable[Request[T]]) -> Iterator[T]:
 def back_up(
     ask: Ask,
     begin: Begin,
-    wanted: BackUpStore,
+    operation: BackUpStore,
     on_progress: OnProgress | None = None,
     *,
     own: bool = False,
@@ -92,8 +92,8 @@ def back_up(
     complete.
     """
     if not own:
-        check_store_id(wanted.store_id)
-    target = new_file.checked_path(wanted.path)
+        check_store_id(operation.store_id)
+    target = new_file.checked_path(operation.path)
     new_file.check_new(target)
     if not own:
         _check_outside_database(target)
@@ -111,7 +111,7 @@ def back_up(
     transfer = uuid4().bytes
     part = target.with_name(f"{target.name}.{uuid4().hex}.part")
     try:
-        names = transfer, wanted.store_id, str(target)
+        names = transfer, operation.store_id, str(target)
         request = files.WriteTrashBackup(*names, removed) if removed else files.WriteBackup(*names)
         info = ask(request, on_written)
         total = total or info.bytes
@@ -135,7 +135,7 @@ def _fetch(
         descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     offsets = range(0, info.bytes, files.PART_BYTES)
     with os.fdopen(descriptor, "wb") as file:
-        for answer in _answers(begin, (files.FetchPart(transfer, offset) for offset in offsets)):
+        for answer in _pipeline(begin, (files.FetchPart(transfer, offset) for offset in offsets)):
             data = files.check_part(answer)
             with typed_errors(part):
                 file.write(data)
@@ -149,12 +149,14 @@ def _fetch(
         raise Corrupt("the backup was damaged during the download and was not saved. Try again")
 
 
-def restore(ask: Ask, begin: Begin, wanted: RestoreBackup, on_progress: OnProgress | None) -> str:
+def restore(
+    ask: Ask, begin: Begin, operation: RestoreBackup, on_progress: OnProgress | None
+) -> str:
     """Upload a backup to the server, which restores it as a store. Return the store's id."""
-    source = new_file.checked_path(wanted.path)
+    source = new_file.checked_path(operation.path)
     manifest = read_manifest(source)
-    if wanted.as_ is not None:
-        check_store_id(wanted.as_)
+    if operation.as_ is not None:
+        check_store_id(operation.as_)
 
     def report(done: int) -> None:
         if on_progress is not None:
@@ -167,9 +169,9 @@ def restore(ask: Ask, begin: Begin, wanted: RestoreBackup, on_progress: OnProgre
         with file:
             size = os.fstat(file.fileno()).st_size
             parts = (files.SendPart(transfer, part, size) for part in _read_parts(file, source))
-            for done in _answers(begin, parts):
+            for done in _pipeline(begin, parts):
                 report(manifest.bytes * done // max(size, done))
-        request = files.RestoreSent(transfer, wanted.as_, str(source))
+        request = files.RestoreSent(transfer, operation.as_, str(source))
         return ask(request, lambda done, _: report(manifest.bytes + done // 2))
     finally:
         _end_transfer(ask, transfer)

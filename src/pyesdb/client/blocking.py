@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 OPEN_AFTER = 50
 """The connection is opened after this many consecutive calls that could have used it."""
-_OPEN_S, _AGAIN_S = 2.0, 60.0
+_OPEN_S, _RETRY_S = 2.0, 60.0
 """The timeout for opening the connection, and the pause before a retry after a failure."""
 _OPEN_SHARE = 0.25
 """The fraction of a call's timeout that may be spent on opening this connection.
@@ -47,11 +47,11 @@ If opening fails, the link needs the remaining time to send the call.
 _IDLE_S = 15.0
 """A connection that was idle for longer is not reused. The server starts to ping after 20 seconds,
 and closes a connection that does not answer."""
-_LOOK_S = 1.0
+_CHECK_S = 1.0
 """How often a waiting caller checks whether the link is still connected."""
 _STALLED_S = 2.0
 """Past its deadline, a follower's or consumer's query fails only if it stalls for this long."""
-_ALIVE_S = 5.0
+_PONG_S = 5.0
 """How often a pong is sent while a long message arrives.
 
 The server's pings are queued after that message.
@@ -130,8 +130,8 @@ class BlockingConnection:
             self._send(message)
             answer = self._receive_answer()
         except HistoryChanged as error:
-            if call.known is not None:
-                call.known.end(error)
+            if call.history is not None:
+                call.history.end(error)
             raise
         except PyesdbError:
             raise
@@ -183,14 +183,14 @@ class BlockingConnection:
         self._eligible_calls += 1
         if self._eligible_calls <= OPEN_AFTER or now < self._not_before or self._closed:
             return False
-        self._eligible_calls, self._not_before = 0, now + _AGAIN_S
+        self._eligible_calls, self._not_before = 0, now + _RETRY_S
         limit = min(_OPEN_S, timeout_s * _OPEN_SHARE)
         self._deadline, self._follows = now + limit, False
         try:
             self._welcome, reconnector = self._link.welcome, self._link.reconnector
             first = cast("WebSocket | None", reconnector.socket)  # only a server has other sockets
-            url, token, peer = reconnector.dialer.beside(first, *reconnector.place)
-            self._socket = connected(url, token, peer, reconnector.address.context(), limit)
+            url, token, peer = reconnector.dialer.second_endpoint(first, *reconnector.place)
+            self._socket = open_socket(url, token, peer, reconnector.address.context(), limit)
             self._unparsed, self._half_sent = b"", False
             self._send(m.encode(m.Hello(m.PROTOCOL, m.package_version())))
             (welcome,) = m.from_server(self._receive_message())
@@ -241,13 +241,13 @@ class BlockingConnection:
             if (sock := self._socket) is None:
                 raise ConnectionError("the connection was closed")
             left = self._deadline - time.monotonic()
-            wait_s = _LOOK_S if left > _LOOK_S else max(left, 0.001)
+            wait_s = _CHECK_S if left > _CHECK_S else max(left, 0.001)
             if wait_s != sock.gettimeout():
                 sock.settimeout(wait_s)
             try:
                 return getattr(sock, method)(data)
             except TimeoutError:
-                if left <= _LOOK_S or not self._is_link_unchanged:
+                if left <= _CHECK_S or not self._is_link_unchanged:
                     raise
 
     def _receive_message(self) -> bytes | bytearray:
@@ -280,7 +280,7 @@ class BlockingConnection:
                 now = time.monotonic()
                 if self._follows:
                     self._deadline = max(self._deadline, now + _STALLED_S)
-                if now > last_pong + _ALIVE_S:
+                if now > last_pong + _PONG_S:
                     last_pong = now
                     self._send_pong(b"")
                 offset += self._receive_into(view[offset:])
@@ -295,7 +295,7 @@ class BlockingConnection:
         return count
 
 
-def connected(
+def open_socket(
     url: str, token: Secret, peer: tuple[str, int], tls: ssl.SSLContext | None, timeout_s: float
 ) -> socket.socket:
     """Open a blocking socket to `peer`, and complete the WebSocket handshake for `url`."""

@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from pyesdb.client.blocking import LostError, Value
-from pyesdb.client.link import late
+from pyesdb.client.link import timeout_error
 from pyesdb.runtime.concurrency.signals import SyncWaiter
 
 if TYPE_CHECKING:
@@ -93,7 +93,7 @@ def call(
         if was_sent or (time.monotonic() - began) > _BRIEF_S:  # connecting takes time, too
             left = began + sent.timeout_s - time.monotonic()
             if was_sent and left <= 0:
-                raise late(sent)
+                raise timeout_error(sent)
             sent = sent.within(max(left, _BRIEF_S))
     reply = AwaitedAnswer()
     report = reply.progressed if on_progress else None

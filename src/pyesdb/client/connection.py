@@ -19,7 +19,7 @@ from pyesdb.model.mutexes import new_lock, new_rlock
 from pyesdb.runtime.concurrency.changes import Changes
 from pyesdb.runtime.concurrency.groups import close_members
 from pyesdb.runtime.concurrency.signals import Signal
-from pyesdb.runtime.concurrency.weak import alive
+from pyesdb.runtime.concurrency.weak import live_values
 from pyesdb.wire import messages as m
 from pyesdb.wire.errors import decode_error
 
@@ -49,7 +49,7 @@ class Seen:
     entry: int = 0
 
 
-class Known:
+class StoreHistory:
     """The client's state for one history of a store. All handles that saw this history share it."""
 
     def __init__(
@@ -58,7 +58,7 @@ class Known:
         found: m.Found,
         welcome: m.Welcome | None,
         seen: Seen,
-        watch: Callable[[Known], None],
+        watch: Callable[[StoreHistory], None],
     ) -> None:
         self.store_id = store_id
         self.incarnation = found.incarnation
@@ -151,7 +151,7 @@ class RemoteConnection:
         """
 
         def link_to(hosts: Address) -> Link:
-            callbacks = self._on_changed, self._on_connected, self._ended
+            callbacks = self._on_changed, self._on_connected, self._on_ended
             return Link(hosts, running, *callbacks, caller, reconnector)
 
         self.homes = Homes(address, link_to, self._store_ids)
@@ -162,7 +162,7 @@ class RemoteConnection:
         """See `api.backend.WatchedDatabase`."""
         self._watches_all = False
         _open[id(self)] = self
-        self._known: WeakValueDictionary[tuple[str, int], Known] = WeakValueDictionary()
+        self._histories: WeakValueDictionary[tuple[str, int], StoreHistory] = WeakValueDictionary()
         self._seen: OrderedDict[tuple[str, int], Seen] = OrderedDict()
         """The last seen log entry of each store.
 
@@ -205,31 +205,35 @@ class RemoteConnection:
         if self.read_only:
             raise AccessDenied("the database was opened with read_only=True, so it cannot write")
 
-    def known(self, store_id: str, found: m.Found) -> Known:
+    def history(self, store_id: str, found: m.Found) -> StoreHistory:
         """Return the shared state of a store. There is one object for each history."""
         key, welcome = (store_id, found.incarnation), self.homes.of(store_id).welcome
         with self._mutex:
-            history = self._known.get(key)
+            history = self._histories.get(key)
             if history is None or history.ended is not None:  # the store may have been recovered
                 self._seen[key] = seen = self._seen.pop(key, None) or Seen()
                 if len(self._seen) > SEEN_MAX:
                     self._seen.popitem(last=False)
-                self._known[key] = history = Known(store_id, found, welcome, seen, self._watch)
+                self._histories[key] = history = StoreHistory(
+                    store_id, found, welcome, seen, self._watch
+                )
             history.timeout_s = found.timeout_s
             return history
 
-    def known_of(self, store_id: str) -> list[Known]:
+    def histories_of(self, store_id: str) -> list[StoreHistory]:
         """Return this client's state for each history of a store id that still has handles."""
         with self._mutex:
-            return [history for history in alive(self._known) if history.store_id == store_id]
+            return [
+                history for history in live_values(self._histories) if history.store_id == store_id
+            ]
 
     def _store_ids(self) -> list[str]:
         with self._mutex:
-            return [history.store_id for history in alive(self._known)]
+            return [history.store_id for history in live_values(self._histories)]
 
     # -- changes
 
-    def _watch(self, history: Known) -> None:
+    def _watch(self, history: StoreHistory) -> None:
         """Ask the server to report changes. Called when a follower or consumer starts to wait."""
         with self._watch_lock:  # a watch replaces the previous one, so it lists all subscriptions
             subscriptions = history.subscriptions()
@@ -238,7 +242,7 @@ class RemoteConnection:
             history.watched, history.reported = True, subscriptions
             self._send_watch(history)
 
-    def _send_watch(self, history: Known) -> None:
+    def _send_watch(self, history: StoreHistory) -> None:
         def on_done(_: bytes, __: int, error: PyesdbError | None) -> None:
             if error is not None:  # waiters read again, and raise the error if it persists
                 history.watched = False
@@ -247,7 +251,7 @@ class RemoteConnection:
         history.link = self.homes.of(history.store_id)
         body = _encode(m.Watch(on=True, subscriptions=history.reported))
         call = OutgoingCall(
-            "watch", history.store_id, history.incarnation, body, _WATCH_S, known=history
+            "watch", history.store_id, history.incarnation, body, _WATCH_S, history=history
         )
         self.call(call, on_done)
 
@@ -275,7 +279,7 @@ class RemoteConnection:
             self._identity, self.catalog = link.welcome.database, 0
         if link is self.link:
             self._renew_watch_of_all()
-        for history in alive(self._known):
+        for history in live_values(self._histories):
             if self.homes.of(history.store_id) is link:
                 history.check_database(link.welcome)
             if history.watched and history.link is link:
@@ -283,19 +287,19 @@ class RemoteConnection:
                     self._send_watch(history)
                 history.changes.notify_all()
 
-    def _ended(self, link: Link, error: PyesdbError) -> None:
+    def _on_ended(self, link: Link, error: PyesdbError) -> None:
         """Wake all waiters. Their next read raises the error that ended the link."""
         if link is self.link:
             for other in self.homes.links[1:]:
                 other.reconnector.give_up(error)
             self._renew_watch_of_all()
-        for history in alive(self._known):
+        for history in live_values(self._histories):
             history.changes.notify_all()
 
     def _on_changed(self, message: m.Changed) -> None:
         if message.store == m.ALL_STORES:
             self.stores_changed.notify()
-        history = self._known.get((message.store, message.incarnation))
+        history = self._histories.get((message.store, message.incarnation))
         if history is None:
             return
         if message.ended is not None:
@@ -304,19 +308,21 @@ class RemoteConnection:
             return
         if message.reset:
             history.changes.groups.reset()
-        history.changes.head.seen(message.position)
+        history.changes.head.on_read(message.position)
         history.changes.external.notify()
         for number in message.subscriptions:
             history.changes.groups.changed(number)
 
     def close_members(self) -> None:
         """Make this client's consumers release their events, and wait briefly for them."""
-        close_members([history.changes.groups for history in alive(self._known)], of_all=True)
+        close_members(
+            [history.changes.groups for history in live_values(self._histories)], of_all=True
+        )
 
 
 def _on_exit() -> None:
     """At exit, make unclosed consumers send their acks and release their events."""
-    for connection in alive(_open):
+    for connection in live_values(_open):
         if connection.link.ended is None:
             connection.close_members()
 

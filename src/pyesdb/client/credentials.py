@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
-from pyesdb.model.access import Secret, has_token, masked
+from pyesdb.model.access import Secret, has_token, mask_secrets
 from pyesdb.model.errors import InvalidTarget
 
 _FILE_BYTES_MAX = 64 << 10
@@ -31,7 +31,7 @@ def check_token(text: str, origin: str) -> Secret:
 
 def read_token(path: str) -> Secret:
     """Read the token from the file that PYESDB_TOKEN_FILE names. Raises InvalidTarget."""
-    origin = f"{masked(path)} (PYESDB_TOKEN_FILE)"
+    origin = f"{mask_secrets(path)} (PYESDB_TOKEN_FILE)"
     try:
         with open(path, "rb") as file:
             return check_token(file.read(_FILE_BYTES_MAX).decode("utf-8", "replace"), origin)

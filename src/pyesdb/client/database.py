@@ -17,7 +17,7 @@ import msgspec
 
 from pyesdb.client.blocking import BlockingConnection
 from pyesdb.client.calls import AwaitedAnswer, Value, call, call_async
-from pyesdb.client.connection import Known, RemoteConnection
+from pyesdb.client.connection import RemoteConnection, StoreHistory
 from pyesdb.client.link import OutgoingCall
 from pyesdb.client.loop_thread import LoopThread
 from pyesdb.client.store import AsyncRemoteStore, SyncRemoteStore
@@ -125,7 +125,7 @@ class RemoteDatabase:
     def _invalidate_if_removed(self, request: Request[Any]) -> Generator[None]:
         """Invalidate a removed store's handles now, because the server's notice may arrive late."""
         is_removal = isinstance(request, RemoveStore)
-        histories = self.connection.known_of(request.store_id) if is_removal else []
+        histories = self.connection.histories_of(request.store_id) if is_removal else []
         yield
         for history in histories:
             history.end(StoreRemoved(f"store {history.store_id!r} was removed"))
@@ -138,7 +138,7 @@ class RemoteDatabase:
 
     def _look_up(
         self, store_id: str, timeout_s: float | None
-    ) -> Generator[OutgoingCall, Value, Known]:
+    ) -> Generator[OutgoingCall, Value, StoreHistory]:
         """Yield the calls that look up a store for a new handle. Usually one call is enough.
 
         A new handle shares its history with the store's older handles, so the server must verify
@@ -150,11 +150,13 @@ class RemoteDatabase:
         welcome = self.connection.homes.of(store_id).welcome
         if history.welcome is not welcome:
             left = max(0.001, end - time.monotonic())
-            yield OutgoingCall("find", store_id, history.incarnation, b"", left, known=history)
+            yield OutgoingCall("find", store_id, history.incarnation, b"", left, history=history)
             history.welcome = welcome
         return history
 
-    def _look_up_at_home(self, store_id: str, end: float) -> Generator[OutgoingCall, Value, Known]:
+    def _look_up_at_home(
+        self, store_id: str, end: float
+    ) -> Generator[OutgoingCall, Value, StoreHistory]:
         """Yield the calls that look up a store on its home node, before `end` (monotonic)."""
         connection, homes = self.connection, self.connection.homes
 
@@ -165,17 +167,17 @@ class RemoteDatabase:
             )
             return _found_decoder.decode(value.body)
 
-        if homes.is_due(store_id) and not connection.known_of(store_id):
+        if homes.is_due(store_id) and not connection.histories_of(store_id):
             homes.forget(store_id)
         if homes.knows(store_id):
             answer = yield from find()
             if homes.knows(store_id, answer.incarnation):
-                return connection.known(store_id, answer)
+                return connection.history(store_id, answer)
         asked_link = homes.of(store_id)
         answer = yield from find(m.encode(m.Find(connection.address.hosts)))
-        if homes.settle(store_id, answer.incarnation, answer.home) is not asked_link:
+        if homes.assign(store_id, answer.incarnation, answer.home) is not asked_link:
             answer = yield from find()  # the home node's catalog may not list the store yet
-        return connection.known(store_id, answer)
+        return connection.history(store_id, answer)
 
     def _answer(self, request: Request[T], value: Value) -> T:
         connection, applied = self.connection, value.applied

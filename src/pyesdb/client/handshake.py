@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from pyesdb.client.address import Address
     from pyesdb.client.websocket import WebSocket
 
-Place = tuple[str, int]
+HostPort = tuple[str, int]
 _CLOSE_S = 1.0
 """How long to wait for the server when the connection is closed."""
 _TOKENS_MAX = 3
@@ -87,7 +87,9 @@ class Dialer:
             raise result
         raise ConnectionLost("the token was replaced during each attempt to connect")
 
-    def beside(self, first: WebSocket | None, host: str, port: int) -> tuple[str, Secret, Place]:
+    def second_endpoint(
+        self, first: WebSocket | None, host: str, port: int
+    ) -> tuple[str, Secret, HostPort]:
         """Return the URL, token and peer address for a second connection to `first`'s server."""
         if first is None or first in self._proxied:  # the token must not be sent to a proxy
             raise ConnectionError("the first connection is lost, or goes through a proxy")
@@ -116,7 +118,7 @@ class Dialer:
                 self._token = token or self._token
             except InvalidTarget as error:
                 self._file_problem = str(error)
-        url, token = self._address._replace(token=self._token).door(host, port)
+        url, token = self._address._replace(token=self._token).url_and_token(host, port)
         return url, Secret("") if token == self._stale_token else token
 
     async def _handshake(

@@ -88,7 +88,7 @@ class Homes:
         with self._mutex:
             self._by_store.pop(store_id, None)
 
-    def settle(self, store_id: str, incarnation: int, host: int | None) -> Link:
+    def assign(self, store_id: str, incarnation: int, host: int | None) -> Link:
         """Cache the home that a node has chosen, unless the store already has a home.
 
         `host` is an index into the address's hosts. Return the store's link.

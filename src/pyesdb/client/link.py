@@ -53,13 +53,13 @@ _BATCH_CALLS = 32
 """Once tasks have queued this many calls, the calls are sent before the loop's iteration ends. The
 server processes them while the other tasks prepare their calls. Smaller batches cost both sides
 more CPU time, without a higher rate."""
-_AWAY_S = 1.0
+_CONNECTION_WAIT_S = 1.0
 """How long the query of a follower or consumer waits for a connection. Its caller then checks
 whether it was stopped, and retries."""
 
 
 class History(Protocol):
-    """The client's record of one store's history; see `connection.Known`."""
+    """The client's record of one store's history; see `connection.StoreHistory`."""
 
     def mark_for(self, welcome: m.Welcome) -> m.Mark | None:
         """Return the mark that the server must check, if any. Raises HistoryChanged."""
@@ -86,7 +86,7 @@ class OutgoingCall(msgspec.Struct, frozen=True):
     follows: bool = False
     """Whether this is a query that a follower or consumer retries after a failure. Its deadline is
     extended while long messages arrive; otherwise no attempt would succeed on a slow network."""
-    known: History | None = None
+    history: History | None = None
     """The history that the caller's handle belongs to."""
     mark: m.Mark | None = None
     """For a forwarded call: the mark that the original client sent."""
@@ -98,7 +98,7 @@ class OutgoingCall(msgspec.Struct, frozen=True):
     def encode(self, n: int, welcome: m.Welcome, left_s: float, trace: str, again: bool) -> bytes:  # noqa: FBT001
         """Return the message for a connection. Raises HistoryChanged."""
         left_ms = int(left_s * 1000) if left_s > 0.001 else 1
-        mark = self.mark if self.known is None else self.known.mark_for(welcome)
+        mark = self.mark if self.history is None else self.history.mark_for(welcome)
         id_ = self.id if self.kind == "request" else b""
         call = m.Call(
             n, self.kind, self.store, self.incarnation, left_ms, self.body, self.applied, trace,
@@ -114,7 +114,7 @@ class PendingCall:
     """
 
     __slots__ = (
-        "doubtful", "end", "late", "n", "on_done", "on_progress", "parts", "paused", "sent",
+        "doubtful", "end", "is_cancelled", "n", "on_done", "on_progress", "parts", "paused", "sent",
         "size", "trace",
     )  # fmt: skip
 
@@ -138,7 +138,7 @@ class PendingCall:
         """The call's number on the current connection, or 0 if it was not sent there."""
         self.paused = False
         """Whether the server has refused the call temporarily, and asked for a pause."""
-        self.late = False
+        self.is_cancelled = False
         """Whether a `Cancel` was sent, because the deadline passed or the caller cancelled."""
         self.doubtful = False
         """Whether the call was sent on an earlier connection. If so, it may have been executed."""
@@ -278,7 +278,7 @@ class Link:
 
     def _cancel(self, call: PendingCall) -> None:
         if call.n in self._sent:
-            call.late = True
+            call.is_cancelled = True
             self._out.append(m.encode(m.Cancel(call.n)))
             self._send_waiting()
         elif call in self._waiting:
@@ -303,14 +303,14 @@ class Link:
         self._send_waiting()
 
     def _limit_waiting(self, call: PendingCall) -> None:
-        """Fail the query of a follower or consumer if there is no connection after `_AWAY_S`."""
+        """Fail the query of a follower or consumer if disconnected after `_CONNECTION_WAIT_S`."""
 
         def check() -> None:
             if not self.connected:
                 self._cancel(call)
 
         if call.sent.follows:
-            self.loop.call_later(_AWAY_S, check)
+            self.loop.call_later(_CONNECTION_WAIT_S, check)
 
     def _send_waiting(self) -> None:
         """Send the calls that the server has capacity for, in as few frames as possible."""
@@ -373,11 +373,11 @@ class Link:
                 call.end = now + GRACE_S
             elif not call.changes:
                 self._out.append(m.encode(m.Cancel(call.n)))
-                self._complete(call, b"", 0, late(call.sent))
-            elif call.late:
-                self._complete(call, b"", 0, late(call.sent))
+                self._complete(call, b"", 0, timeout_error(call.sent))
+            elif call.is_cancelled:
+                self._complete(call, b"", 0, timeout_error(call.sent))
             else:  # the server either cancels the command or answers after its commit
-                call.late = True
+                call.is_cancelled = True
                 call.end = now + GRACE_S
                 self._out.append(m.encode(m.Cancel(call.n)))
         self._send_waiting()
@@ -412,7 +412,7 @@ class Link:
                 self._complete(call, b"", 0, error)
                 continue
             call.n, call.doubtful = 0, call.changes
-            if call.late:  # the call was cancelled, so it must not be stored later
+            if call.is_cancelled:  # the call was cancelled, so it must not be stored later
                 self._complete(call, b"", 0, _not_sent_error(call, self.reconnector))
             else:
                 self._waiting.appendleft(call)
@@ -446,16 +446,16 @@ class Link:
         if not message.n:
             if not is_retryable:
                 raise error
-            self._is_draining, self.reconnector.trouble = True, error
+            self._is_draining, self.reconnector.last_error = True, error
             if not self._sent:
                 self.reconnector.hang_up()
             return
         call = self._sent.get(message.n)
         if call is None:
             return
-        if isinstance(error, HistoryChanged) and call.sent.known is not None:
-            call.sent.known.end(error)
-        if is_retryable and not call.late:
+        if isinstance(error, HistoryChanged) and call.sent.history is not None:
+            call.sent.history.end(error)
+        if is_retryable and not call.is_cancelled:
             self._retry_later(call, error.retry_after or 0.0)
         else:
             self._complete(call, b"", 0, error)
@@ -509,7 +509,7 @@ class Link:
         self._on_ended(self, error)
 
 
-def late(sent: OutgoingCall) -> PyesdbError:
+def timeout_error(sent: OutgoingCall) -> PyesdbError:
     """Build the error for a call that was sent but not answered in time."""
     reason = "the server did not answer in time"  # `unanswered` marks an error raised by the client
     return _unknown_outcome(sent, reason) if sent.id else DeadlineExceeded(reason, unanswered=True)
@@ -520,7 +520,7 @@ def _not_sent_error(call: PendingCall, reconnector: Reconnector) -> PyesdbError:
     if call.doubtful:
         return _unknown_outcome(call.sent, _LOST)
     if reconnector.socket is None:
-        reason = f" ({reconnector.trouble})" if reconnector.trouble else ""
+        reason = f" ({reconnector.last_error})" if reconnector.last_error else ""
         return ConnectionLost(
             f"there was no connection to {reconnector.address} before the deadline{reason}, so "
             "nothing was stored. Check the server, and try again"

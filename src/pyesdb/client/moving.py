@@ -12,7 +12,7 @@ from collections.abc import Coroutine, Generator, Sequence
 from contextlib import contextmanager, suppress
 
 from pyesdb.client import reconnecting
-from pyesdb.client.handshake import Place
+from pyesdb.client.handshake import HostPort
 from pyesdb.client.reconnecting import Calls, Reconnector
 from pyesdb.model.errors import Unavailable
 from pyesdb.wire.messages import Welcome
@@ -55,7 +55,7 @@ class Moving:
             return
         self._is_home = True
         if self._reconnector.task is None:
-            self._reconnector.start_further()
+            self._reconnector.start_additional()
         elif self._reconnector.socket is not None:
             self._probe()
 
@@ -82,7 +82,7 @@ class Moving:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _go_home(self, unreachable: int, home: Place) -> None:
+    async def _go_home(self, unreachable: int, home: HostPort) -> None:
         was_healthy = False
         while True:
             await asyncio.sleep(HOME_S)
@@ -94,17 +94,17 @@ class Moving:
                 return
             was_healthy = is_healthy
 
-    async def _find_better_node(self, unreachable: int, others: Sequence[Place]) -> None:
+    async def _find_better_node(self, unreachable: int, others: Sequence[HostPort]) -> None:
         pause = PAUSE_S
         while True:
             await asyncio.sleep(pause)
             pause = min(OUTAGE_PAUSE_MAX_S if self.outage else PAUSE_MAX_S, 2 * pause)
             for host in others:
                 welcome = await self._fetch_welcome(host, pause if self.outage else 0.0)
-                if welcome and welcome.unheard < unreachable and self._go_to(host):
+                if welcome and welcome.unheard < unreachable and self._move_to(host):
                     return
 
-    def _go_to(self, host: Place) -> bool:
+    def _move_to(self, host: HostPort) -> bool:
         """Move to a host, unless that would abort a job or a transfer. Return True if it moved."""
         if self._transfers or "job" in self._calls.kinds_in_flight():
             return False
@@ -113,7 +113,7 @@ class Moving:
         )
         return self._reconnector.switch_to(host, cause)
 
-    async def _fetch_welcome(self, host: Place, min_timeout_s: float = 0.0) -> Welcome | None:
+    async def _fetch_welcome(self, host: HostPort, min_timeout_s: float = 0.0) -> Welcome | None:
         """Probe another node over a new connection. Return its greeting, or None on failure.
 
         `min_timeout_s` extends the timeout, because even a busy node is better than an outage.

@@ -28,7 +28,7 @@ AFTER_PAGES = 3
 """Prefetching begins after this many pages, because many callers stop after the first events."""
 
 
-class _Asked:
+class _Prefetch:
     """A call for a page. Its answer may arrive before or after the caller requests the page."""
 
     def __init__(self, connection: RemoteConnection, sent: OutgoingCall) -> None:
@@ -62,7 +62,7 @@ class ReadAhead:
     ) -> None:
         self._connection = connection
         self._call_for = call_for
-        self._next: _Asked | None = None
+        self._next: _Prefetch | None = None
 
     def call(self, sent: OutgoingCall, done: OnDone) -> Callable[[], None]:
         """Request a page, like `RemoteConnection.call`. Use the prefetched page if it matches."""
@@ -93,7 +93,7 @@ class ReadAhead:
 
     def _deliver(self, done: OnDone, value: bytes, applied: int, error: PyesdbError | None) -> None:
         with suppress(PyesdbError):  # the caller gets the error with this page or the next
-            if error is None and (state := codec.following_of(value)) is not None:
-                self._next = _Asked(self._connection, self._call_for(state))
+            if error is None and (state := codec.next_read_state(value)) is not None:
+                self._next = _Prefetch(self._connection, self._call_for(state))
         # send the prefetch first, or the caller would hold the GIL and delay it until its next wait
         self._connection.link.after_sending(partial(done, value, applied, error))

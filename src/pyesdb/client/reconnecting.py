@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
-from pyesdb.client.handshake import Dialer, Place
+from pyesdb.client.handshake import Dialer, HostPort
 from pyesdb.model.errors import ConnectionLost, DatabaseClosed, PyesdbError
 from pyesdb.runtime.concurrency.threads import start_thread
 from pyesdb.runtime.telemetry.log import logger
@@ -84,7 +84,7 @@ class Reconnector:
         """The current connection, once the server has welcomed it."""
         self.place = address.hosts[0]
         """The host and port of the current or last connection."""
-        self.trouble: BaseException | None = None
+        self.last_error: BaseException | None = None
         """The error that explains why there is no connection."""
         self.blocking_call_waits: Callable[[], bool] = lambda: False
         """Whether a call on the blocking connection is unanswered."""
@@ -119,7 +119,7 @@ class Reconnector:
         if self._started.done():
             self._started.result()
 
-    def start_further(self) -> None:
+    def start_additional(self) -> None:
         """Connect an additional link in the background. Calls are queued until it is connected."""
         self._is_additional = True
         self._started.set_result(None)
@@ -131,7 +131,7 @@ class Reconnector:
             self._was_cancelled = False
             self._begin()
 
-    def switch_to(self, place: Place, cause: PyesdbError | None = None) -> bool:
+    def switch_to(self, place: HostPort, cause: PyesdbError | None = None) -> bool:
         """Drop the connection and try `place` next. Return False if there is no connection.
 
         If a cause is given, the switch counts as a lost connection: it is logged, and a pause
@@ -140,7 +140,7 @@ class Reconnector:
         if self.socket is None:
             return False
         self._next_host = self.address.hosts.index(place)
-        self.trouble = cause or self.trouble
+        self.last_error = cause or self.last_error
         self._skips_pause |= cause is None
         self.socket.transport.abort()
         return True
@@ -207,20 +207,20 @@ class Reconnector:
             attempt += 1
             failures += 1
             try:
-                await self._use(
+                await self._run_connection(
                     min(FIRST_CONNECT_S, self._host_timeout_s) if is_brief else _CONNECT_S
                 )
                 pause_s, failures = _RETRY_S, 0
             except PyesdbError as error:
                 if self._end_if_final(error):
                     return
-                self.trouble = error
+                self.last_error = error
             except Exception as error:  # noqa: BLE001  (from the network, library or server)
-                self.trouble = error
+                self.last_error = error
                 if is_brief and isinstance(error, TimeoutError):
                     max_attempts = attempt + len(hosts)  # retry this host with the longer timeout
             if not self._started.done() and attempt >= max_attempts:
-                self._started.set_exception(self.dialer.unreachable(self.trouble))
+                self._started.set_exception(self.dialer.unreachable(self.last_error))
                 return
             if self._caller is not None:
                 self._calls.end(ConnectionLost(f"the connection to {self.address} was lost"))
@@ -241,7 +241,7 @@ class Reconnector:
         self._calls.end(error)
         return True
 
-    async def _use(self, connect_s: float) -> None:
+    async def _run_connection(self, connect_s: float) -> None:
         """Connect to the current host, and use the connection until it ends."""
         from websockets.exceptions import ConnectionClosed
 
@@ -251,7 +251,7 @@ class Reconnector:
         watchdog = asyncio.create_task(keepalive)
         try:
             welcome = await self.greet(socket, f"{host}:{port}", connect_s)
-            self.socket, self.trouble = socket, None
+            self.socket, self.last_error = socket, None
             socket.on_message = self._on_message
             calls.attach(welcome)
             if not self._started.done():
@@ -263,9 +263,10 @@ class Reconnector:
                 calls.receive(await socket.recv(decode=False))
         except ConnectionClosed as error:
             if watchdog.done():
-                self.trouble = TimeoutError(f"{host} does not answer")
-            elif self.socket is None or self.trouble is None:  # else the cause is already recorded
-                self.trouble = error
+                self.last_error = TimeoutError(f"{host} does not answer")
+            # else the cause is already recorded
+            elif self.socket is None or self.last_error is None:
+                self.last_error = error
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
             raise ConnectionLost(f"{host}:{port} sent an invalid message: {error}") from None
         finally:
@@ -280,7 +281,7 @@ class Reconnector:
         """Handle a message. Return False if it raises an error that must end the connection."""
         try:
             self._calls.receive(data)
-        except Exception:  # noqa: BLE001  (`_use` handles the message again, and raises)
+        except Exception:  # noqa: BLE001  (`_run_connection` handles the message again, and raises)
             return False
         return True
 
@@ -296,7 +297,7 @@ class Reconnector:
         now = self._calls.loop.time()
         if not self._is_loss_logged and now >= self._reported_at + _WARN_EVERY_S:
             self._is_loss_logged, self._reported_at = True, now
-            why = str(self.trouble or "the server closed it")
+            why = str(self.last_error or "the server closed it")
             text = "the connection to %s was lost (%s): calls, followers and consumers wait for it"
             _log(logging.WARNING, text, self.address, why)
 

@@ -27,7 +27,7 @@ from pyesdb.wire import messages as m
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnAnswer, OnProgress
     from pyesdb.api.typed import Types
-    from pyesdb.client.connection import Known, RemoteConnection
+    from pyesdb.client.connection import RemoteConnection, StoreHistory
     from pyesdb.model.administration import Job
 
 T = TypeVar("T")
@@ -47,19 +47,21 @@ _FOLLOWING = frozenset((q.Examine, q.EventsAt, q.Poll))
 class RemoteStore:
     """The base class of both store backends; see `api.backend.RunningStore`."""
 
-    def __init__(self, connection: RemoteConnection, known: Known, types: Types | None) -> None:
+    def __init__(
+        self, connection: RemoteConnection, history: StoreHistory, types: Types | None
+    ) -> None:
         self.connection = connection
-        self.known = known
-        self.store_id = known.store_id
-        self.incarnation = known.incarnation
-        self.changes = known.changes
-        self.timeout_s = connection.timeout_s or known.timeout_s
-        self._origin = Origin(known.store_id, known.incarnation, types)
+        self.history = history
+        self.store_id = history.store_id
+        self.incarnation = history.incarnation
+        self.changes = history.changes
+        self.timeout_s = connection.timeout_s or history.timeout_s
+        self._origin = Origin(history.store_id, history.incarnation, types)
 
     @property
     def ended(self) -> PyesdbError | None:
         """The error that ended the store; None while it runs."""
-        return self.known.ended or self.connection.link.ended
+        return self.history.ended or self.connection.link.ended
 
     @property
     def may_lag(self) -> bool:
@@ -72,9 +74,9 @@ class RemoteStore:
 
         If `applied` is later, the token refers to that entry.
         """
-        return Token(self.incarnation, max(applied, self.known.seen.entry))
+        return Token(self.incarnation, max(applied, self.history.seen.entry))
 
-    def is_away(self, error: BaseException) -> bool:
+    def is_unreachable(self, error: BaseException) -> bool:
         """Return True if the server did not answer, and False if the server raised the error."""
         return isinstance(error, ConnectionLost) or getattr(error, "unanswered", False)
 
@@ -103,7 +105,7 @@ class RemoteStore:
         limit = self.timeout_s if timeout_s is None else timeout_s
         latest = self.connection.reads_latest() and not isinstance(query, _FROM_ANY_REPLICA)
         latest = latest and not q.accepts_lag.get()
-        applied = m.LATEST if latest else self.known.seen.entry
+        applied = m.LATEST if latest else self.history.seen.entry
         body, follows = codec.encode_query(query), type(query) in _FOLLOWING
         return OutgoingCall(
             "query",
@@ -115,7 +117,7 @@ class RemoteStore:
             applied,
             "",
             follows,
-            self.known,
+            self.history,
         )
 
     def read_ahead(self, read: q.ReadStream | q.ReadAll) -> ReadAhead:
@@ -132,7 +134,14 @@ class RemoteStore:
         self, kind: m.Kind, body: bytes, timeout_s: float, id_: bytes = b"", applied: int = 0
     ) -> OutgoingCall:
         return OutgoingCall(
-            kind, self.store_id, self.incarnation, body, timeout_s, id_, applied, known=self.known
+            kind,
+            self.store_id,
+            self.incarnation,
+            body,
+            timeout_s,
+            id_,
+            applied,
+            history=self.history,
         )
 
     def _barrier_call(self, timeout_s: float) -> OutgoingCall | None:
@@ -146,7 +155,7 @@ class RemoteStore:
         return self._call("query", codec.encode_query(q.Progress()), timeout_s, applied=m.LATEST)
 
     def _record_applied(self, applied: int) -> None:
-        seen = self.known.seen
+        seen = self.history.seen
         if applied > seen.entry:  # not max(): a function call would allow a thread switch
             seen.entry = applied
 
@@ -173,18 +182,18 @@ class RemoteStore:
         head = 0
         for _, _, _, position in outcome.results:
             head = position if position > head else head  # noqa: FURB136  (faster than max)
-        self.changes.head.seen(head)
+        self.changes.head.on_read(head)
         if isinstance(command, AppendEvents) and command.appends and not outcome.duplicate:
             events = command.appends[-1].events
             if events and not command.keys:  # with keys, the last event may have been skipped
-                self.known.saw(outcome.results[-1][3], events[-1][1])
+                self.history.saw(outcome.results[-1][3], events[-1][1])
 
     def _record_read(self, answer: q.Page | q.Examined | q.PollResult) -> None:
         """Record the newest event of an answer, whose events may be in reverse order."""
         for event in answer.events[:1] + answer.events[-1:]:
-            self.known.saw(event.position, event._id)  # pyright: ignore[reportPrivateUsage]
+            self.history.saw(event.position, event._id)  # pyright: ignore[reportPrivateUsage]
         if isinstance(answer, q.Examined) and answer.scanned_id:
-            self.known.saw(answer.scanned, answer.scanned_id)
+            self.history.saw(answer.scanned, answer.scanned_id)
 
     def _result(self, job: Job[T], value: Value) -> T:
         """Decode a job's result, and correct `erased`, which older nodes set wrongly."""
@@ -236,7 +245,7 @@ class _Position(Generic[R]):
         self._page: q.Page | None = None
         self._pages = 0
         self._ahead: ReadAhead | None = None
-        self.over = query.limit == 0
+        self.is_done = query.limit == 0
 
     @property
     def version(self) -> StreamVersion:
@@ -254,7 +263,7 @@ class _Position(Generic[R]):
         return q.ContinueRead(self._query, self._page.following, columns=True)
 
     def _take(self, page: q.Page) -> list[RecordedEvent]:
-        self._page, self.over = page, page.following is None
+        self._page, self.is_done = page, page.following is None
         self._pages += 1
         if self._pages == AFTER_PAGES:
             self._ahead = self._store.read_ahead(self._query)
@@ -270,12 +279,12 @@ class PagedRead(_Position[SyncRemoteStore]):
         The page is empty only if the read is finished.
         """
         events = self._take(self._store.ask(self._next()))
-        return events if events or self.over else self.next_page()
+        return events if events or self.is_done else self.next_page()
 
     def next_page(self) -> list[RecordedEvent]:
         """Return the next page, or an empty list if the read is over."""
         events: list[RecordedEvent] = []
-        while not events and not self.over:
+        while not events and not self.is_done:
             events = self._take(self._store.ask(self._next(), ahead=self._ahead))
         return events
 
@@ -287,7 +296,7 @@ class AsyncPagedRead(_Position["AsyncRemoteStore"]):
         """Determine where the read ends, and return the first page."""
         return self._take(await self._store.ask(self._next()))
 
-    async def piece(self) -> list[RecordedEvent]:
+    async def next_piece(self) -> list[RecordedEvent]:
         """Return the next page, which may be empty."""
         return self._take(await self._store.ask(self._next(), ahead=self._ahead))
 

@@ -52,7 +52,7 @@ class WebSocket(ClientConnection):
         self._fragments: list[BytesLike] = []
         """The frames received so far, if a proxy has fragmented the current message."""
         self._incoming = Frames(masked=False)
-        self._heard = False
+        self._has_received = False
         """Whether something was received since the last tick."""
         self._last_part = -inf
         """When a part of a long message last arrived (monotonic seconds)."""
@@ -64,7 +64,7 @@ class WebSocket(ClientConnection):
 
     def data_received(self, data: bytes) -> None:
         """Handle bytes from the server. Called by the event loop."""
-        self._heard = True
+        self._has_received = True
         for whole, part in self._incoming.split(data):
             if not whole:
                 if len(part) > CONTROL_BYTES_MAX:
@@ -125,8 +125,8 @@ class WebSocket(ClientConnection):
         ahead: int | None = None  # bytes of the calls sent before the first unanswered ping
         for tick in count(1):
             await asyncio.sleep(TICK_S)
-            if self._heard:
-                self._heard, silent, urgent, ahead = False, 0, 0, None
+            if self._has_received:
+                self._has_received, silent, urgent, ahead = False, 0, 0, None
             else:
                 silent, urgent = silent + 1, urgent + 1 if is_urgent() else 0
             if (urgent == PING_TICKS or tick % KEEPALIVE_TICKS == 0) and self._is_open:

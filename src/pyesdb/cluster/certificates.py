@@ -11,7 +11,7 @@ from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.results import CertificateState
 from pyesdb.runtime.telemetry.log import logger
-from pyesdb.wire.certificates import Checked, check_for_nodes, expiry_warning, has_expired
+from pyesdb.wire.certificates import ValidCertificate, check_for_nodes, expiry_warning, has_expired
 
 RETRY_S = 10.0
 """How often to recheck rejected TLS files.
@@ -30,7 +30,7 @@ class Tls(NamedTuple):
     """Certificates of the authority; None means the system's trust store."""
 
 
-def check_tls(tls: Tls, host: str, *, is_alone: bool = False) -> Checked:
+def check_tls(tls: Tls, host: str, *, is_alone: bool = False) -> ValidCertificate:
     """Check that other nodes accept the certificate for a host; raises RequestError."""
     return check_for_nodes(tls.cert, tls.key, tls.ca, host, is_alone=is_alone)
 

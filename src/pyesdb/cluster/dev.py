@@ -27,7 +27,7 @@ from pyesdb.cluster.members import (
 from pyesdb.cluster.nats.ports import LOOPBACK, free_ports
 from pyesdb.cluster.nats.process import PID, process_of
 from pyesdb.cluster.nats.program import find_program
-from pyesdb.cluster.nats.supervisor import end_left_server
+from pyesdb.cluster.nats.supervisor import stop_orphaned_server
 from pyesdb.cluster.private_files import write_private
 from pyesdb.model.errors import Fault, InvalidTarget, RequestError
 from pyesdb.model.system_entries import is_system_entry
@@ -81,7 +81,7 @@ class LocalNode:
         pids = [process_of(file.parent) for file in self.data.glob(f"*/{PID}")]
         return [pid for pid in pids if pid is not None]
 
-    def last_words(self) -> str:
+    def last_log_line(self) -> str:
         """Return the last line of the node's log.
 
         If the line is a JSON error, return its message.
@@ -141,7 +141,8 @@ class LocalCluster:
         while not all(node.ready for node in self.nodes):
             for node in self._wait():
                 raise Fault(
-                    f"node {node.name} did not start: {node.last_words()} (the log is {node.log})"
+                    f"node {node.name} did not start: {node.last_log_line()} "
+                    f"(the log is {node.log})"
                 )
 
     def kill(self, node: LocalNode) -> None:
@@ -189,7 +190,7 @@ class LocalCluster:
                 assert node.process.stdout is not None
                 node.process.stdout.close()
                 for file in node.data.glob(f"*/{PID}"):  # a killed node leaves its server running
-                    end_left_server(file.parent)
+                    stop_orphaned_server(file.parent)
             self._events.close()
 
     def _wait(self) -> Iterator[LocalNode]:

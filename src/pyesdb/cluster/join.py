@@ -24,7 +24,13 @@ from pyesdb.api.sync.database import Database
 from pyesdb.cluster.admin.erasure import Erasure
 from pyesdb.cluster.admin.lost_logs import REPORT_EVERY_S, Recovery
 from pyesdb.cluster.admin.status import Overview
-from pyesdb.cluster.admin.take_over import TakeOver, check_new, give_back, is_unfinished, make_logs
+from pyesdb.cluster.admin.take_over import (
+    TakeOver,
+    check_new,
+    is_unfinished,
+    make_logs,
+    undo_take_over,
+)
 from pyesdb.cluster.admin.upgrade import begin_at_first_version
 from pyesdb.cluster.admin.vanished_streams import VanishedStreams
 from pyesdb.cluster.logs.catalog_log import (
@@ -111,7 +117,7 @@ def join(
     with ExitStack() as stack:
         _check_settings(config)
         base.mkdir(mode=0o700, parents=True, exist_ok=True)
-        marker = directory.known(base)
+        marker = directory.read_marker(base)
         takeover = _take_over(cluster, base, marker, config)
         if takeover is None:
             _claim_directory(cluster, base)
@@ -171,31 +177,31 @@ def join(
             ("zones", zones.check, ZONE_EVERY_S),
             ("lost logs", recovery.report, REPORT_EVERY_S),
         ):
-            node.duties.add(name, task, every_s)
+            node.periodic_tasks.add(name, task, every_s)
         with (
             database,
             catalog.running(has_log=has_log),
             health.running(
-                node.duties,
+                node.periodic_tasks,
                 MissingReplicas(node, cluster.others, peers, is_new=marker is None),
                 node.system.catch_up,
             ),
-            truncation.running(node.duties),
+            truncation.running(node.periodic_tasks),
             leadership.running(),
             erasure.running(),
             Sleeping(node, replication, peers, cluster.others).running(),
             VanishedStreams(node, replication, peers, cluster.others).running(),
-            LogScrubbing(node, replication, truncation).running(node.duties),
+            LogScrubbing(node, replication, truncation).running(node.periodic_tasks),
             Scrubbing(node, placement).running(),
             Trash(node, placement, peers).running(),
             overview.running(),
         ):
-            _record(node, replication, zones, is_new=marker is None)
+            _register_node(node, replication, zones, is_new=marker is None)
             yield Joined(database, overview, peers, recovery, health, placement)
         catalog.raise_reason()
 
 
-def _record(node: Node, replication: Replication, zones: Zones, *, is_new: bool) -> None:
+def _register_node(node: Node, replication: Replication, zones: Zones, *, is_new: bool) -> None:
     """Record this node's zone in the catalog. A new node also raises the machine version."""
     if is_new:
         begin_at_first_version(node, replication)
@@ -252,13 +258,13 @@ def _take_over(
 
 
 def _start(server: LogServer, peers: Peers, base: Path, stack: ExitStack) -> None:
-    """Start the log server. Without --take-over, undo an unfinished take-over (`give_back`)."""
+    """Start the log server. Without --take-over, undo an unfinished take-over."""
     server.check_replaceable = partial(check_others_have_logs, server.cluster, peers)
     # start the server first: its lock prevents another process from creating the logs
     server.start(partial(check_only_one, server.cluster, peers))
     stack.callback(server.stop)
     if not server.cluster.take_over:
-        give_back(base)
+        undo_take_over(base)
     server.wait_until_started()
 
 
@@ -290,7 +296,7 @@ def _find_logs(
     replication: Replication, connection: NatsConnection, cluster: Cluster, base: Path
 ) -> bool:
     """Find the logs, or create them in a new cluster. Return False if they are unavailable."""
-    marker = directory.known(base)
+    marker = directory.read_marker(base)
     if is_unfinished(base):
         make_logs(base, replication)
     elif marker is not None:

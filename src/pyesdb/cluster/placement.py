@@ -28,13 +28,13 @@ class Placement:
         self.replicas = replicas
         """The number of replicas for stores that do not set `replicas`."""
         self.rules = PlacementRules()
-        self._known: dict[int, tuple[str, ...]] = {}
+        self._rankings: dict[int, tuple[str, ...]] = {}
 
     def follow(self, rules: PlacementRules) -> None:
         """Place the stores by these rules from now on."""
         if rules != self.rules:
             self.rules = rules
-            self._known = {}  # must be assigned last: see `_ranked`
+            self._rankings = {}  # must be assigned last: see `_ranking`
 
     def hosts(self, incarnation: int) -> tuple[str, ...]:
         """Return the nodes that keep a store, in the order in which calls are routed to them.
@@ -44,7 +44,7 @@ class Placement:
         """
         if incarnation == 0:
             return self.nodes
-        return self._ranked(incarnation)[: self.replicas_of(incarnation)]
+        return self._ranking(incarnation)[: self.replicas_of(incarnation)]
 
     def replicas_of(self, incarnation: int) -> int:
         """Return the number of replicas that a store should have. Not valid for the catalog."""
@@ -60,11 +60,11 @@ class Placement:
 
         A store from a backup or from the trash may request more replicas.
         """
-        available = len(self.taking)
+        available = len(self.active_nodes)
         return min(count, available - 1 + available % 2)
 
     @property
-    def taking(self) -> Sequence[str]:
+    def active_nodes(self) -> Sequence[str]:
         """The nodes that accept stores. Drained nodes are excluded, unless all are drained."""
         drained = self.rules.drained
         return [node for node in self.nodes if node not in drained] or self.nodes
@@ -73,12 +73,14 @@ class Placement:
         """Whether this node keeps a store."""
         return self.own in self.hosts(incarnation)
 
-    def _ranked(self, incarnation: int) -> tuple[str, ...]:
+    def _ranking(self, incarnation: int) -> tuple[str, ...]:
         """Rank the nodes that accept stores. A store with n replicas is placed on the first n."""
-        cache = self._known  # read first, so that a stale ranking never enters the new cache
+        cache = self._rankings  # read first, so that a stale ranking never enters the new cache
         ranking = cache.get(incarnation)
         if ranking is None:
-            ranked = sorted(self.taking, key=lambda node: _weight(node, incarnation), reverse=True)
+            ranked = sorted(
+                self.active_nodes, key=lambda node: _weight(node, incarnation), reverse=True
+            )
             ranking = self._spread(ranked)
             if len(cache) >= _RANKINGS_MAX:
                 cache.clear()
@@ -133,7 +135,7 @@ class Placement:
 
         `order` is a sort key that overrides which nodes of each zone are preferred.
         """
-        ranked = self._ranked(incarnation)
+        ranked = self._ranking(incarnation)
         return (ranked if order is None else self._spread(sorted(ranked, key=order)))[:count]
 
     def is_crowded(self, nodes: Collection[str], count: int) -> bool:

@@ -13,12 +13,12 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Self
 
-from pyesdb.config.paths import from_home
+from pyesdb.config.paths import expand_home
 from pyesdb.model.errors import AccessDenied, InvalidConfig, PyesdbError
 from pyesdb.model.keys import KEY_BYTES, Key, parse_key
 from pyesdb.model.names import SYSTEM
 
-Look = Callable[[str], object]
+Lookup = Callable[[str], object]
 _PLACEHOLDER = re.compile(r"\{[^{}]*\}")
 _FILE = "the file "
 _SOURCES = ("key_file", "key_env", "key")
@@ -29,17 +29,17 @@ class KeySource:
 
     def __init__(
         self,
-        look: Look,
+        lookup: Lookup,
         where: str,
         *,
         required: bool | None = None,
         given: object = None,
         fault: Callable[[], str] = str,
     ) -> None:
-        self._lookup = look
+        self._lookup = lookup
         self._location = where
         self._required = required
-        self._setting = look if given is None else given
+        self._setting = lookup if given is None else given
         self.fault = fault
         """Why this source has no key for any store (a typo, a missing directory), or ""."""
 
@@ -96,7 +96,7 @@ class KeySource:
             ) from error
         return _parse_keys(value, f"the value from {self._location} for store {store_id!r}")
 
-    def places(self) -> tuple[str, ...]:
+    def private_paths(self) -> tuple[str, ...]:
         """The forms in which messages may mention the paths of the key files."""
         location = self._location.removeprefix(_FILE)
         if location == self._location:
@@ -104,7 +104,7 @@ class KeySource:
         folder = os.path.dirname(location.partition("{store}")[0])
         return str(self._setting), location, folder, self._location, _FILE + folder
 
-    def misses(self, store_id: str) -> bool:
+    def may_be_plain_by_mistake(self, store_id: str) -> bool:
         """Whether a store may be unencrypted by mistake.
 
         True if the store has a key now. Also True if a file or variable has no key for it, unless
@@ -159,7 +159,7 @@ def _split_keys(value: str | bytes | bytearray) -> Iterable[object]:
     return [raw] if len(raw) == KEY_BYTES else raw.split() or [raw]
 
 
-Reader = tuple[Look, str, Callable[[], str]]
+Reader = tuple[Lookup, str, Callable[[], str]]
 
 
 def _unknown_placeholder(pattern: str, valid: str, name: str) -> str:
@@ -175,7 +175,7 @@ def _file_reader(pattern: Any) -> Reader:
     if not isinstance(pattern, (str, os.PathLike)) or not os.fspath(pattern):
         raise InvalidConfig('encryption.key_file must be a path such as "/keys/{store}.key"')
     setting = str(os.fspath(pattern))  # type: ignore[arg-type]  # pyright: ignore[reportUnknownArgumentType]
-    path = os.path.abspath(from_home(setting))
+    path = os.path.abspath(expand_home(setting))
 
     def lookup(store_id: str) -> bytes | None:
         try:

@@ -15,14 +15,14 @@ from typing import Any, NamedTuple, cast
 
 from pyesdb.config import text
 from pyesdb.config.mistyped_addresses import looks_like_an_address
-from pyesdb.config.paths import from_home
-from pyesdb.config.settings import BY_NAME, EVERY, unknown
+from pyesdb.config.paths import expand_home
+from pyesdb.config.settings import BY_NAME, SETTINGS, explain_unknown
 from pyesdb.model.errors import InvalidConfig
 
 Config = Mapping[str, Any] | str | PathLike[str]
 
 PREFIX = "PYESDB_"
-PLACES = {
+OTHER_VARIABLES = {
     "PYESDB_URL": "what open() without a target opens",
     "PYESDB_DATA_DIR": "the directory that open() without a target opens, unless PYESDB_URL is set",
     "PYESDB_TOKEN": "the access token for a server whose address has none",
@@ -40,17 +40,17 @@ CODE = "config="
 """The origin of values from a mapping."""
 
 
-class Given(NamedTuple):
+class SettingValue(NamedTuple):
     """A given value in its stored form, and its origin: a file, a variable, `config=`."""
 
     value: Any
     origin: str
 
 
-class Loaded(NamedTuple):
+class LoadedConfig(NamedTuple):
     """All given settings. The others have their defaults."""
 
-    given: dict[str, Given]
+    given: dict[str, SettingValue]
     encryption: Mapping[str, Any] | None = None
 
     def server(self) -> dict[str, Any]:
@@ -62,9 +62,9 @@ class Loaded(NamedTuple):
         """A setting of this process, or its default."""
         return self.effective(name).value
 
-    def effective(self, name: str) -> Given:
+    def effective(self, name: str) -> SettingValue:
         """A setting with its origin, which may be "default"."""
-        return self.given.get(name) or Given(EVERY[name].default, "default")
+        return self.given.get(name) or SettingValue(SETTINGS[name].default, "default")
 
 
 def variable(name: str) -> str:
@@ -72,7 +72,7 @@ def variable(name: str) -> str:
     return PREFIX + name.upper()
 
 
-def load(config: Config | None, environ: Mapping[str, str]) -> Loaded:
+def load(config: Config | None, environ: Mapping[str, str]) -> LoadedConfig:
     """Settings from `config` (a mapping, a path, or None: PYESDB_CONFIG) and `environ`.
 
     Raises InvalidConfig, which names the origin of the invalid value.
@@ -81,25 +81,25 @@ def load(config: Config | None, environ: Mapping[str, str]) -> Loaded:
         config = environ.get("PYESDB_CONFIG") or None
     from_environ = _from_environ(environ)
     if config is None:
-        return Loaded(from_environ)
+        return LoadedConfig(from_environ)
     if isinstance(config, Mapping):
         layer = _from_mapping(config, CODE)
-        return Loaded({**from_environ, **layer.given}, layer.encryption)
+        return LoadedConfig({**from_environ, **layer.given}, layer.encryption)
     layer = _from_file(config)
-    return Loaded({**layer.given, **from_environ}, layer.encryption)
+    return LoadedConfig({**layer.given, **from_environ}, layer.encryption)
 
 
-def _from_environ(environ: Mapping[str, str]) -> dict[str, Given]:
+def _from_environ(environ: Mapping[str, str]) -> dict[str, SettingValue]:
     """Settings from variables. An empty variable counts as missing."""
-    settings: dict[str, Given] = {}
-    for name in EVERY:
+    settings: dict[str, SettingValue] = {}
+    for name in SETTINGS:
         origin = variable(name)
         if value := environ.get(origin):
-            settings[name] = Given(_check_value(name, value, origin, is_text=True), origin)
+            settings[name] = SettingValue(_check_value(name, value, origin, is_text=True), origin)
     return settings
 
 
-def _from_file(path: str | PathLike[str]) -> Loaded:
+def _from_file(path: str | PathLike[str]) -> LoadedConfig:
     try:
         origin = os.fspath(path)
     except TypeError:
@@ -113,8 +113,8 @@ def _from_file(path: str | PathLike[str]) -> Loaded:
     import tomllib  # imported only if there is a file
 
     try:
-        with open(from_home(origin), "rb") as file:
-            values = tomllib.loads(text.decoded(file.read()))
+        with open(expand_home(origin), "rb") as file:
+            values = tomllib.loads(text.decode_file(file.read()))
     except tomllib.TOMLDecodeError as error:
         raise InvalidConfig(f"{origin} is not TOML: {error}") from None
     except UnicodeDecodeError:
@@ -128,17 +128,17 @@ def _from_file(path: str | PathLike[str]) -> Loaded:
     return _from_mapping(values, origin)
 
 
-def _from_mapping(values: Mapping[str, Any], origin: str) -> Loaded:
-    settings: dict[str, Given] = {}
+def _from_mapping(values: Mapping[str, Any], origin: str) -> LoadedConfig:
+    settings: dict[str, SettingValue] = {}
     encryption: Mapping[str, Any] | None = None
     for name, value in values.items():
         if name == ENCRYPTION:
             encryption = _check_table(value, origin)
-        elif name not in EVERY:
-            raise InvalidConfig(f"{origin}: {unknown(name, [*EVERY, ENCRYPTION])}")
+        elif name not in SETTINGS:
+            raise InvalidConfig(f"{origin}: {explain_unknown(name, [*SETTINGS, ENCRYPTION])}")
         else:
-            settings[name] = Given(_check_value(name, value, origin, is_text=False), origin)
-    return Loaded(settings, encryption)
+            settings[name] = SettingValue(_check_value(name, value, origin, is_text=False), origin)
+    return LoadedConfig(settings, encryption)
 
 
 def _check_value(name: str, value: Any, origin: str, *, is_text: bool) -> Any:
@@ -146,7 +146,7 @@ def _check_value(name: str, value: Any, origin: str, *, is_text: bool) -> Any:
     try:
         if is_text or (isinstance(value, str) and text.KINDS[name] in ("duration", "size")):
             value = text.parse(name, value)
-        return EVERY[name].check(value)
+        return SETTINGS[name].check(value)
     except InvalidConfig as error:
         raise InvalidConfig(f"{origin}: {error}") from None
 
@@ -165,7 +165,9 @@ def unknown_variables(environ: Mapping[str, str]) -> dict[str, str]:
 
     `open` ignores them, because other programs may use the prefix.
     """
-    valid_names = [name.removeprefix(PREFIX) for name in (*PLACES, *map(variable, EVERY))]
+    valid_names = [
+        name.removeprefix(PREFIX) for name in (*OTHER_VARIABLES, *map(variable, SETTINGS))
+    ]
     suggestions: dict[str, str] = {}
     for name in sorted(environ):
         suffix = name.removeprefix(PREFIX)

@@ -3,7 +3,7 @@
 import os
 
 
-def from_home(path: str) -> str:
+def expand_home(path: str) -> str:
     """Expand `~` to the home directory, like a shell.
 
     Early releases used `~` as a plain name. Such a directory is still used if it exists and the

@@ -7,7 +7,7 @@ import json
 from collections.abc import Iterator
 
 from pyesdb.config import text
-from pyesdb.config.settings import EVERY, Setting
+from pyesdb.config.settings import SETTINGS, Setting
 
 _HEAD = """\
 # Settings for pyesdb.open(config="pyesdb.toml"), or the file that PYESDB_CONFIG names.
@@ -27,7 +27,7 @@ _EXAMPLES = {"backup_to": '"/srv/backups"', "replicas": "3"}
 _UNITS = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 
 
-def spelled(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """Format seconds for people: "15min". A fraction stays in seconds."""
     for size, unit in _UNITS:
         if seconds >= size and seconds % size == 0:
@@ -41,12 +41,12 @@ def default(setting: Setting) -> str:
         return ""
     value = setting.default
     if text.KINDS[setting.name] == "duration":
-        value = spelled(value)
+        value = format_duration(value)
     return json.dumps(value)
 
 
 def _lines() -> Iterator[str]:
-    for setting in EVERY.values():
+    for setting in SETTINGS.values():
         yield f"# {setting.about}"
         value = default(setting)
         if value:

@@ -297,15 +297,15 @@ SERVER = (
 """The settings of `pyesdb serve`. Other programs ignore them."""
 
 BY_NAME = {setting.name: setting for setting in TABLE}
-EVERY = {setting.name: setting for setting in (*TABLE, *PROCESS, *SERVER)}
+SETTINGS = {setting.name: setting for setting in (*TABLE, *PROCESS, *SERVER)}
 
 
-def offered(*, is_cluster: bool) -> dict[str, Setting]:
+def available_settings(*, is_cluster: bool) -> dict[str, Setting]:
     """The settings of a store that this kind of database has, by name."""
     return {name: BY_NAME[name] for name in BY_NAME if is_cluster or name not in CLUSTER_SINCE}
 
 
-def unknown(name: object, known: Iterable[str]) -> str:
+def explain_unknown(name: object, known: Iterable[str]) -> str:
     """The message for an unknown setting, with the most similar known one."""
     known = list(known)
     similar = get_close_matches(str(name), known, 1, 0.5)
@@ -313,7 +313,7 @@ def unknown(name: object, known: Iterable[str]) -> str:
     return f"unknown setting {name!r:.60}: {hint}"
 
 
-def checked(settings: Mapping[str, Any], *, clearing: bool = False) -> dict[str, Any]:
+def check_settings(settings: Mapping[str, Any], *, clearing: bool = False) -> dict[str, Any]:
     """Convert settings into their stored form. Raises InvalidConfig.
 
     `clearing`: None is allowed, and resets a setting to the layer below.
@@ -323,7 +323,7 @@ def checked(settings: Mapping[str, Any], *, clearing: bool = False) -> dict[str,
         if name == "data_dir":
             raise InvalidConfig("data_dir cannot be set: a store lives in <base>/stores/<id>")
         if name not in BY_NAME:
-            raise InvalidConfig(unknown(name, BY_NAME))
+            raise InvalidConfig(explain_unknown(name, BY_NAME))
         values[name] = None if clearing and value is None else BY_NAME[name].check(value)
     return values
 
@@ -371,7 +371,9 @@ def from_machine(found: Mapping[str, Any]) -> dict[str, Any]:
         for name, value in found.items()
         if name in BY_NAME
     }
-    return checked({k: v for k, v in values.items() if as_tuple(v) != as_tuple(BY_NAME[k].default)})
+    return check_settings(
+        {k: v for k, v in values.items() if as_tuple(v) != as_tuple(BY_NAME[k].default)}
+    )
 
 
 MACHINE = (

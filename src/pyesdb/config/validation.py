@@ -6,7 +6,7 @@ from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from msgspec.structs import replace
 
-from pyesdb.config.settings import checked
+from pyesdb.config.settings import check_settings
 from pyesdb.model.administration import Request
 from pyesdb.model.names import check_template_name
 
@@ -37,7 +37,7 @@ def _check_changes(settings: Mapping[str, Any]) -> dict[str, Any]:
     if (template := settings.get("template")) is not None:
         check_template_name(template)
     changes = {name: value for name, value in settings.items() if name != "template"}
-    return {**settings, **checked(changes, clearing=True)}
+    return {**settings, **check_settings(changes, clearing=True)}
 
 
-_NAMED_CHECKS: dict[Any, Any] = {"settings": checked, "setting changes": _check_changes}
+_NAMED_CHECKS: dict[Any, Any] = {"settings": check_settings, "setting changes": _check_changes}

@@ -13,11 +13,11 @@ from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.states import StreamVersion
 
 if TYPE_CHECKING:
-    from pyesdb.deciders.snapshots import Keeping, Shapes
+    from pyesdb.deciders.snapshots import Shapes, SnapshotCodec
 
 S = TypeVar("S")
 _KEEPINGS = 16
-"""The maximum number of `Keeping` objects that a decider caches, one per set of event types."""
+"""The maximum number of snapshot codecs that a decider caches, one per set of event types."""
 
 
 class Decider(Generic[S]):
@@ -37,7 +37,7 @@ class Decider(Generic[S]):
     initial: Callable[[], S]
     evolve: Callable[[S, Any], S]
     version: int | None
-    _keepings: "dict[Shapes | None, Keeping[S]]"
+    _keepings: "dict[Shapes | None, SnapshotCodec[S]]"
 
     def __init__(
         self,
@@ -72,17 +72,17 @@ def _is_deferred(function: Any) -> bool:
     return any(check(candidate) for check in checks for candidate in (function, call))
 
 
-def keeping_of(decider: Decider[S], types: "Shapes | None") -> "Keeping[S]":
-    """Return the `Keeping` that stores the decider's states as snapshots, for these event types.
+def keeping_of(decider: Decider[S], types: "Shapes | None") -> "SnapshotCodec[S]":
+    """Return the codec that stores the decider's states as snapshots, for these event types.
 
     Raises RequestError if the states cannot be stored.
     """
     keepings = decider._keepings  # pyright: ignore[reportPrivateUsage]
     keeping = keepings.get(types)
     if keeping is None:
-        from pyesdb.deciders.snapshots import Keeping
+        from pyesdb.deciders.snapshots import SnapshotCodec
 
-        keeping = Keeping(decider.initial, decider.evolve, decider.version, types)
+        keeping = SnapshotCodec(decider.initial, decider.evolve, decider.version, types)
         if len(keepings) >= _KEEPINGS:  # the program creates new types for every call
             keepings.clear()
         keepings[types] = keeping

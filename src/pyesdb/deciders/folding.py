@@ -4,11 +4,11 @@ import logging
 from typing import Generic, TypeVar
 
 from pyesdb.deciders.decider import Decider
-from pyesdb.deciders.snapshots import Keeping
+from pyesdb.deciders.snapshots import SnapshotCodec
 from pyesdb.model.errors import (
     RequestError,
 )
-from pyesdb.model.events import RecordedEvent, seen
+from pyesdb.model.events import RecordedEvent, body_or_event
 from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamVersion
 
@@ -19,7 +19,7 @@ logger = logging.getLogger("pyesdb")
 class Fold(Generic[S]):
     """A state, and the events folded into it."""
 
-    def __init__(self, decider: Decider[S], keeping: Keeping[S] | None) -> None:
+    def __init__(self, decider: Decider[S], keeping: SnapshotCodec[S] | None) -> None:
         self._decider = decider
         self._keeping = keeping
         self.state = decider.initial()
@@ -29,7 +29,7 @@ class Fold(Generic[S]):
         """The source of that snapshot."""
         self.types: set[str] | None = set()
         """The types of all folded events, or None if the snapshot does not record them."""
-        self.fresh = 0
+        self.stored_count = 0
         """How many of the events this call has stored."""
         self._count = self._position = 0
         """For a selector: the number of loaded events, and the position of the last one."""
@@ -55,7 +55,7 @@ class Fold(Generic[S]):
         self.types = set(types) if isinstance(types, list) else None  # pyright: ignore[reportUnknownArgumentType]
         return True
 
-    def instead(self, snapshots: list[Snapshot], first: int) -> str | None:
+    def find_substitute(self, snapshots: list[Snapshot], first: int) -> str | None:
         """Return the source of a substitute snapshot, for a stream that starts at version `first`.
 
         The stream has no snapshot under the decider's own source. The substitute must cover the
@@ -95,11 +95,11 @@ class Fold(Generic[S]):
         """Fold another event."""
         if self.types is not None:
             self.types.add(event.type)
-        self.state = self._decider.evolve(self.state, seen(event))
+        self.state = self._decider.evolve(self.state, body_or_event(event))
 
     def add_selected(self, event: RecordedEvent) -> None:
         """Fold the next event of a selector. Its state has no snapshots, so it needs no `types`."""
-        self.state = self._decider.evolve(self.state, seen(event))
+        self.state = self._decider.evolve(self.state, body_or_event(event))
         self._count += 1
         self._position = event.position
 
@@ -122,7 +122,7 @@ class Fold(Generic[S]):
         if not self._has_gap:
             self.add(event)
 
-    def torn(self, at: StreamVersion) -> bool:
+    def has_gap(self, at: StreamVersion) -> bool:
         """Return True if a scavenge removed events of the stream during the load."""
         return self._has_gap or (self._next is not None and self._next - 1 != at)
 
@@ -134,4 +134,4 @@ class Fold(Generic[S]):
     def add_stored(self, event: RecordedEvent) -> None:
         """Fold an event that this call has stored."""
         self.add(event)
-        self.fresh += 1
+        self.stored_count += 1

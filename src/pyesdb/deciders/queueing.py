@@ -9,10 +9,10 @@ from collections.abc import Callable, Hashable
 from contextvars import ContextVar
 from typing import Any
 
-_last: dict[Hashable, "Ticket"] = {}
+_tails: dict[Hashable, "Ticket"] = {}
 """The last ticket of each queue. A target without conflicts has no queue."""
-os.register_at_fork(after_in_child=_last.clear)
-_joined: ContextVar["Ticket | None"] = ContextVar("joined", default=None)
+os.register_at_fork(after_in_child=_tails.clear)
+_current_ticket: ContextVar["Ticket | None"] = ContextVar("joined", default=None)
 """The last ticket with which this thread or task has joined a queue."""
 
 
@@ -31,25 +31,25 @@ class Ticket:
         A call from the `decide` of a queued call joins no queue, or it could wait for its caller.
         Returns the event that the preceding call sets when it leaves, or None.
         """
-        previous = _last.get(self._key) if _last else None
+        previous = _tails.get(self._key) if _tails else None
         if self._left_event is not None or not (previous or conflicted):
             return None
-        if (outer := _joined.get()) and not outer._left_event.is_set():
+        if (outer := _current_ticket.get()) and not outer._left_event.is_set():
             return None
-        _joined.set(self)
+        _current_ticket.set(self)
         self._left_event, self._number = self._new_event(), previous._number + 1 if previous else 0
-        _last[self._key] = self
+        _tails[self._key] = self
         return previous._left_event if previous else None
 
     @property
     def followers(self) -> int:
         """How many calls have joined after this one."""
-        last = _last.get(self._key) if self._left_event is not None else None
+        last = _tails.get(self._key) if self._left_event is not None else None
         return max(0, last._number - self._number) if last else 0
 
     def leave(self) -> None:
         """Let the next call proceed. Calling it again has no effect."""
         if self._left_event is not None:
-            if _last.get(self._key) is self:
-                _last.pop(self._key, None)
+            if _tails.get(self._key) is self:
+                _tails.pop(self._key, None)
             self._left_event.set()

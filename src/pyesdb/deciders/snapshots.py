@@ -1,4 +1,4 @@
-"""`Keeping`: converts a decider's states to snapshots and back.
+"""`SnapshotCodec`: converts a decider's states to snapshots and back.
 
 Invariants: a snapshot is used only if the same decider would compute the same state today, with its
 current `evolve`, initial state and event types. A state that changes when it is read back is not
@@ -32,14 +32,14 @@ class Shapes(Protocol):
         ...
 
 
-class Kept(msgspec.Struct):
+class SnapshotData(msgspec.Struct):
     """The data of a decider's snapshot: the kind of state, and the state."""
 
     kind: str
     state: msgspec.Raw
 
 
-class Keeping(Generic[S]):
+class SnapshotCodec(Generic[S]):
     """Stores states of a decider. Raises RequestError if the initial state cannot be stored."""
 
     def __init__(
@@ -134,7 +134,7 @@ class Keeping(Generic[S]):
 
     def _decode_state(self, data: bytes) -> S:
         try:
-            envelope = msgspec.json.decode(data, type=Kept)
+            envelope = msgspec.json.decode(data, type=SnapshotData)
             return encoding.decode_as(
                 bytes(envelope.state), self._kinds[envelope.kind], "the state"
             )

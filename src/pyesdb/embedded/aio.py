@@ -38,9 +38,9 @@ class PooledRead:
         self._read = read
 
     @property
-    def over(self) -> bool:
+    def is_done(self) -> bool:
         """Whether there are no more pages."""
-        return self._read.over
+        return self._read.is_done
 
     @property
     def version(self) -> StreamVersion:
@@ -56,9 +56,9 @@ class PooledRead:
         """Determine where the read ends, and return the first page."""
         return self._store.in_pool(self._read.begin)
 
-    def piece(self) -> Awaitable[list[RecordedEvent]]:
+    def next_piece(self) -> Awaitable[list[RecordedEvent]]:
         """The next page, which may be empty."""
-        return self._store.in_pool(self._read.piece)
+        return self._store.in_pool(self._read.next_piece)
 
 
 class AsyncEmbeddedStore:
@@ -75,7 +75,7 @@ class AsyncEmbeddedStore:
         self.token = store.token
         self.post = store.post
         self.blocked_by = store.blocked_by
-        self.is_away = store.is_away
+        self.is_unreachable = store.is_unreachable
 
     @property
     def ended(self) -> PyesdbError | None:
@@ -99,7 +99,7 @@ class AsyncEmbeddedStore:
     def submit(self, command: Command, timeout_s: float | None = None) -> Awaitable[Outcome]:
         """Store a command; returns its outcome, or raises its refusal."""
         loop = self._database.loop.check()
-        self.node.writable()
+        self.node.check_writable()
         limit = self.runtime.config.timeout if timeout_s is None else timeout_s
         if command.__class__ is AppendEvents or not isinstance(command, FREEING):
             return self.runtime.submit_async(command, limit, loop)
@@ -112,7 +112,7 @@ class AsyncEmbeddedStore:
             outcome = await self.runtime.submit_async(command, limit, loop)
         except DiskFull:
             return await self.in_pool(lambda: self._store.submit(command, limit))
-        self._store.submitted(command)
+        self._store.on_submitted(command)
         return outcome
 
     def ask(self, query: Query[T], timeout_s: float | None = None) -> Awaitable[T]:

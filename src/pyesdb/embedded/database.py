@@ -9,7 +9,7 @@ from pyesdb.config.validation import validate
 from pyesdb.embedded.handlers import HANDLERS, refuse_without_cluster
 from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.embedded.target import Opened, default_store, open_target
-from pyesdb.engine.node.figures import Figures
+from pyesdb.engine.node.figures import StoreSampler
 from pyesdb.engine.node.lifecycle.handlers import RequestContext
 from pyesdb.engine.node.lifecycle.listing import Visible, everything
 from pyesdb.engine.node.node import Node
@@ -63,7 +63,7 @@ class EmbeddedDatabase:
         self.default = default
         self.identity = opened.node.database
         self.stores_changed = opened.node.watch.changed
-        self.samples = Figures()
+        self.samples = StoreSampler()
         self.handlers = {handler.kind: handler for handler in (*HANDLERS, *self.samples.handlers())}
 
     def __str__(self) -> str:
@@ -83,7 +83,7 @@ class EmbeddedDatabase:
 
     def check_writable(self) -> None:
         """Raise AccessDenied if it was opened read-only."""
-        self._shared.writable()
+        self._shared.check_writable()
 
     def start(self) -> None:
         """Create the default store, which exists from the first start on."""
@@ -112,7 +112,7 @@ class EmbeddedDatabase:
         if handler is None:
             refuse_without_cluster()
         if request.CHANGES:
-            context.node.writable()
+            context.node.check_writable()
         request = validate(request)
         skips_barrier = handler.skips_barrier and handler.skips_barrier(context, request)
         if request.needs_newest_catalog() and not skips_barrier:
@@ -134,11 +134,15 @@ class EmbeddedDatabase:
         """See `api.backend.WatchedDatabase`."""
         node = self.node
         if (runtime := node.running(store_id)) is not None:
-            node.opened.close(runtime)
+            node.open_stores.close(runtime)
 
     def close(self) -> None:
         """Release the node; its last handle closes it. May be called again."""
-        if self._node is not None and self._node.ended is None and self._node.led_here():
+        if (
+            self._node is not None
+            and self._node.ended is None
+            and self._node.leads_on_this_thread()
+        ):
             raise RequestError(
                 "close() was called inside a commit of this thread (in a signal handler?): "
                 "set a flag there, and close afterwards"

@@ -85,17 +85,17 @@ class EmbeddedStore:
         node = self.node
         detect_fork()  # first: a thread of the parent may have held a lock that the call needs
         if node.ended is not None or node.read_only:
-            node.writable()
+            node.check_writable()
         limit = self.runtime.config.timeout if timeout_s is None else timeout_s
         if command.__class__ is AppendEvents or not isinstance(command, full_disk.FREEING):
             return self.runtime.submit(command, limit)
         with full_disk.using_reserve(self.node.layout):
             action = partial(self.runtime.submit, command, limit)
             outcome = full_disk.retry_with_room(self.node, self.runtime, action)
-        self.submitted(command)
+        self.on_submitted(command)
         return outcome
 
-    def submitted(self, command: Command) -> None:
+    def on_submitted(self, command: Command) -> None:
         """Called after a command that may give a stream a max_age."""
         if isinstance(command, SetStreamMetadata):
             self.runtime.has_max_age = True
@@ -108,7 +108,7 @@ class EmbeddedStore:
         """The other process that holds the store's lock file, as text; "" if there is none."""
         return self.runtime.queue.lock_holder()
 
-    def is_away(self, error: BaseException) -> bool:
+    def is_unreachable(self, error: BaseException) -> bool:
         """Always False, because a local directory is never unreachable."""
         return False
 
@@ -125,13 +125,16 @@ class EmbeddedStore:
         return cast(T, result)
 
     def sql(
-        self, query: Sql, timeout_s: float | None, going: Callable[[], None] = lambda: None
+        self,
+        query: Sql,
+        timeout_s: float | None,
+        check_cancelled: Callable[[], None] = lambda: None,
     ) -> SqlResult:
         """Run a user's statement. `going` is called regularly, and may raise an error to end it."""
         from pyesdb.engine.store.reading.sql import run_sql  # imports `subprocess`
 
         limit = self.timeout_s if timeout_s is None else timeout_s
-        return run_sql(self.runtime, query, limit, going)
+        return run_sql(self.runtime, query, limit, check_cancelled)
 
     def catch_up(self, timeout_s: float) -> None:
         """Wait until reads see everything that was committed before this call."""
@@ -147,13 +150,13 @@ class EmbeddedStore:
         self,
         job: Job[T],
         on_progress: "OnProgress | None",
-        going: Callable[[], None] = lambda: None,
+        check_cancelled: Callable[[], None] = lambda: None,
     ) -> T:
         """Run a long job. `going` is called between steps, and may raise an error to cancel it."""
         typed_job = cast(Verify | Scavenge, job)
         if isinstance(typed_job, Scavenge):
-            return cast(T, self._scavenge(typed_job, on_progress, going))
-        return cast(T, self._verify(on_progress, going))
+            return cast(T, self._scavenge(typed_job, on_progress, check_cancelled))
+        return cast(T, self._verify(on_progress, check_cancelled))
 
     def _scavenge(
         self, job: Scavenge, on_progress: "OnProgress | None", check_cancelled: Callable[[], None]
@@ -189,5 +192,5 @@ class EmbeddedStore:
         if result.ok:
             runtime.clear_failure()
         elif self.node.replication is not None:
-            runtime.give_up_copy(result.problems[0].what)
+            runtime.mark_replica_damaged(result.problems[0].what)
         return result

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pyesdb.config.keys import KeySource
-from pyesdb.config.load import Config, Loaded, load
+from pyesdb.config.load import Config, LoadedConfig, load
 from pyesdb.config.mistyped_addresses import check_not_an_address
-from pyesdb.config.settings import BY_NAME, CLUSTER_SINCE, checked
+from pyesdb.config.settings import BY_NAME, CLUSTER_SINCE, check_settings
 from pyesdb.engine.node import file_systems
 from pyesdb.engine.node.directory import is_database
 from pyesdb.engine.node.lifecycle.settings import check_cluster_setting
@@ -19,7 +19,7 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.registry import open_memory, open_node
 from pyesdb.engine.node.replication import Replication
 from pyesdb.engine.node.upkeep.budget import STORES_MAX, default_memory
-from pyesdb.model.access import masked
+from pyesdb.model.access import mask_secrets
 from pyesdb.model.checks import check_bool
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import InvalidTarget, NoTarget, RequestError
@@ -40,7 +40,7 @@ def parse(target: str | PathLike[str] | None) -> str:
     if isinstance(target, PathLike):
         target = os.fspath(target)
     if not isinstance(target, str) or not target or "\0" in target:  # pyright: ignore[reportUnnecessaryIsInstance]
-        shown = f"{masked(repr(target)):.80}"
+        shown = f"{mask_secrets(repr(target)):.80}"
         raise InvalidTarget(f'a target is a directory or ":memory:", not {shown}')
     check_not_an_address(target)
     return target
@@ -109,9 +109,9 @@ def open_target(
         )
     # The limit applies to the whole node, so the last open wins.
     if "max_open_stores" in loaded.given:
-        node.opened.budget.stores = loaded.process("max_open_stores") or STORES_MAX
+        node.open_stores.budget.stores = loaded.process("max_open_stores") or STORES_MAX
     if "memory_budget_bytes" in loaded.given:
-        node.opened.budget.memory = loaded.process("memory_budget_bytes") or default_memory()
+        node.open_stores.budget.memory = loaded.process("memory_budget_bytes") or default_memory()
     if node.periods is not None:
         node.periods.awake_max = loaded.process("max_awake_stores")
         if "raft_group" in loaded.given:
@@ -171,13 +171,13 @@ def _refuse_variable(target: str) -> None:
         )
 
 
-def _any_file_system(loaded: Loaded) -> bool:
+def _any_file_system(loaded: LoadedConfig) -> bool:
     return loaded.process("file_system") == "any"
 
 
 def _arguments(durability: object, timeout: object) -> dict[str, Any]:
     """Return the arguments of `open` that differ from their defaults, as settings."""
-    settings = checked({"durability": durability, "timeout": timeout})
+    settings = check_settings({"durability": durability, "timeout": timeout})
     return {name: value for name, value in settings.items() if value != BY_NAME[name].default}
 
 

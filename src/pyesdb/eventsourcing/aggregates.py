@@ -7,13 +7,13 @@ from uuid import UUID
 from eventsourcing.persistence import AggregateRecorder, StoredEvent
 
 from pyesdb.eventsourcing.base import PyesdbRecorder
-from pyesdb.eventsourcing.errors import translated
+from pyesdb.eventsourcing.errors import translate_errors
 
 
 class PyesdbAggregateRecorder(PyesdbRecorder, AggregateRecorder):
     """Records events of aggregates. The id of an aggregate is the name of its stream."""
 
-    @translated
+    @translate_errors
     def insert_events(
         self, stored_events: Sequence[StoredEvent], **kwargs: Any
     ) -> Sequence[int] | None:
@@ -25,7 +25,7 @@ class PyesdbAggregateRecorder(PyesdbRecorder, AggregateRecorder):
         self.streams.insert(stored_events, kwargs.get("tracking"))
         return None
 
-    @translated
+    @translate_errors
     def select_events(
         self,
         originator_id: UUID | str,

@@ -12,7 +12,7 @@ from eventsourcing.persistence import (
 
 from pyesdb import RecordedEvent, Selector, select
 from pyesdb.eventsourcing.aggregates import PyesdbAggregateRecorder
-from pyesdb.eventsourcing.errors import translated
+from pyesdb.eventsourcing.errors import translate_errors
 
 
 def _topic_selector(topics: Sequence[str]) -> Selector | None:
@@ -22,12 +22,12 @@ def _topic_selector(topics: Sequence[str]) -> Selector | None:
 class PyesdbApplicationRecorder(PyesdbAggregateRecorder, ApplicationRecorder):
     """Records events of aggregates. Their notification ids are the positions of the store."""
 
-    @translated
+    @translate_errors
     def insert_events(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> Sequence[int]:
         """Like an aggregate recorder, but returns the notification ids, in the given order."""
         return self.streams.insert(stored_events, kwargs.get("tracking"))
 
-    @translated
+    @translate_errors
     def select_notifications(
         self,
         start: int | None,
@@ -47,13 +47,13 @@ class PyesdbApplicationRecorder(PyesdbAggregateRecorder, ApplicationRecorder):
         )
         return [self.streams.notification(event) for event in events]
 
-    @translated
+    @translate_errors
     def max_notification_id(self) -> int | None:
         """Return the last position, or None if there is no event."""
         last = self.store.read_all(backwards=True, limit=1).first()
         return None if last is None else last.position
 
-    @translated
+    @translate_errors
     def subscribe(self, gt: int | None = None, topics: Sequence[str] = ()) -> "PyesdbSubscription":
         """Subscribe to the stored and the new notifications after `gt`."""
         return PyesdbSubscription(self, gt, topics)
@@ -83,7 +83,7 @@ class PyesdbSubscription(Subscription[PyesdbApplicationRecorder]):
         self._stopped = True
         self._follower.stop()
 
-    @translated
+    @translate_errors
     def __next__(self) -> Notification:
         """Wait for the next notification. Raises InterfaceError if the store is closed.
 

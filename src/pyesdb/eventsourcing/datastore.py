@@ -12,7 +12,7 @@ from typing import Any
 from eventsourcing.persistence import ProgrammingError
 
 import pyesdb
-from pyesdb.eventsourcing.errors import translated
+from pyesdb.eventsourcing.errors import translate_errors
 from pyesdb.eventsourcing.streams import OriginatorIdType, Streams
 
 MAIN = ("events", "snapshots")
@@ -46,7 +46,7 @@ class PyesdbDatastore:
     So the datastore also closes when it is garbage collected, or when the interpreter exits.
     """
 
-    @translated
+    @translate_errors
     def __init__(
         self,
         target: str | PathLike[str] | None = None,
@@ -73,7 +73,7 @@ class PyesdbDatastore:
     def __repr__(self) -> str:
         return f"<PyesdbDatastore {self.store.id!r} in {self.database!r}>"
 
-    @translated
+    @translate_errors
     def streams(self, purpose: str = "events") -> Streams:
         """Return the streams for a purpose. A purpose outside `MAIN` has a separate store."""
         if purpose in MAIN:

@@ -15,7 +15,7 @@ from eventsourcing.persistence import ProgrammingError
 
 from pyesdb import AppendCondition, NewEvent, Query, QueryItem, RecordedEvent, Selector
 from pyesdb.eventsourcing.base import PyesdbRecorder
-from pyesdb.eventsourcing.errors import translated
+from pyesdb.eventsourcing.errors import translate_errors
 from pyesdb.eventsourcing.streams import content_type
 
 
@@ -25,7 +25,7 @@ def selector(query: DCBQuery | None) -> Selector:
     return Query(QueryItem(types=item.types, tags=item.tags) for item in items)
 
 
-def sequenced(event: RecordedEvent) -> DCBSequencedEvent:
+def to_sequenced_event(event: RecordedEvent) -> DCBSequencedEvent:
     """Convert a recorded event into a DCBSequencedEvent."""
     return DCBSequencedEvent(
         DCBEvent(type=event.type, data=event.data, tags=list(event.tags)), event.position
@@ -44,15 +44,15 @@ class PyesdbDCBReadResponse(DCBReadResponse):
         """The position for `after` of a condition. With a limit, the last event's position."""
         return self._head
 
-    @translated
+    @translate_errors
     def __next__(self) -> DCBSequencedEvent:
-        return sequenced(next(self._events))
+        return to_sequenced_event(next(self._events))
 
 
 class PyesdbDCBRecorder(PyesdbRecorder, DCBRecorder):
     """Records events with tags."""
 
-    @translated
+    @translate_errors
     def read(
         self,
         query: DCBQuery | None = None,
@@ -67,7 +67,7 @@ class PyesdbDCBRecorder(PyesdbRecorder, DCBRecorder):
         page = events.to_list()
         return PyesdbDCBReadResponse(iter(page), page[-1].position if page else None)
 
-    @translated
+    @translate_errors
     def append(
         self, events: Sequence[DCBEvent], condition: DCBAppendCondition | None = None
     ) -> int:
@@ -89,7 +89,7 @@ class PyesdbDCBRecorder(PyesdbRecorder, DCBRecorder):
         )
         return result.position or 0
 
-    @translated
+    @translate_errors
     def subscribe(
         self, query: DCBQuery | None = None, *, after: int | None = None
     ) -> "PyesdbDCBSubscription":
@@ -114,7 +114,7 @@ class PyesdbDCBSubscription(DCBSubscription[PyesdbDCBRecorder]):
         super().stop()
         self._follower.stop()
 
-    @translated
+    @translate_errors
     def __next__(self) -> DCBSequencedEvent:
         """Wait for the next event. Raises InterfaceError if the store is closed."""
-        return sequenced(next(self._follower))
+        return to_sequenced_event(next(self._follower))

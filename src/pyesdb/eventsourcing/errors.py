@@ -42,13 +42,13 @@ TABLE: tuple[
 or failed."""
 
 
-def of(error: pyesdb.PyesdbError) -> persistence.PersistenceError:
+def to_library_error(error: pyesdb.PyesdbError) -> persistence.PersistenceError:
     """Return the library's error for an error of pyesdb."""
     kind = next(kind for kinds, kind in TABLE if isinstance(error, kinds))
     return kind(str(error))
 
 
-def translated(function: Callable[P, R]) -> Callable[P, R]:
+def translate_errors(function: Callable[P, R]) -> Callable[P, R]:
     """Decorate a function so that it raises the library's errors."""
 
     @wraps(function)
@@ -56,6 +56,6 @@ def translated(function: Callable[P, R]) -> Callable[P, R]:
         try:
             return function(*args, **kwargs)
         except pyesdb.PyesdbError as error:
-            raise of(error) from error
+            raise to_library_error(error) from error
 
     return call

@@ -19,7 +19,7 @@ from eventsourcing.persistence import (
 from pyesdb import Snapshot, SnapshotNotFound
 from pyesdb.eventsourcing.base import PyesdbRecorder
 from pyesdb.eventsourcing.datastore import PyesdbDatastore
-from pyesdb.eventsourcing.errors import translated
+from pyesdb.eventsourcing.errors import translate_errors
 from pyesdb.eventsourcing.streams import FIRST, VERSION
 
 SOURCE = "eventsourcing"
@@ -34,7 +34,7 @@ class PyesdbSnapshotRecorder(PyesdbRecorder, AggregateRecorder):
     def __init__(self, datastore: PyesdbDatastore, purpose: str = "snapshots") -> None:
         super().__init__(datastore, purpose)
 
-    @translated
+    @translate_errors
     def insert_events(
         self, stored_events: Sequence[StoredEvent], **kwargs: Any
     ) -> Sequence[int] | None:
@@ -83,7 +83,7 @@ class PyesdbSnapshotRecorder(PyesdbRecorder, AggregateRecorder):
             {TOPIC: snapshot.topic, VERSION: snapshot.originator_version},
         )
 
-    @translated
+    @translate_errors
     def select_events(
         self,
         originator_id: UUID | str,

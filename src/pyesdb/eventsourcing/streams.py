@@ -54,7 +54,7 @@ def originator_version(event: RecordedEvent) -> int:
     return version if type(version) is int else event.version + FIRST
 
 
-def tracked(tracking: Tracking | None) -> tuple[str, int] | None:
+def to_tracking(tracking: Tracking | None) -> tuple[str, int] | None:
     """Convert a tracking record for `append`."""
     if tracking is None:
         return None
@@ -103,7 +103,7 @@ class Streams:
         """
         if not stored_events:
             if tracking is not None:
-                self.store.append(None, [], tracking=tracked(tracking))
+                self.store.append(None, [], tracking=to_tracking(tracking))
             return []
         parts = self._group_by_stream(stored_events)
         expected = {
@@ -147,7 +147,7 @@ class Streams:
         expected: dict[str, ExpectedVersion],
         tracking: Tracking | None,
     ) -> list[int]:
-        source = tracked(tracking)
+        source = to_tracking(tracking)
         if len(parts) == 1:
             ((stream, _),) = parts.items()
             events = [new_event(event) for event in stored_events]

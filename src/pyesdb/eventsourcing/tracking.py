@@ -11,8 +11,8 @@ from eventsourcing.persistence import ProcessRecorder, Tracking, TrackingRecorde
 from pyesdb import AppendResult, NewEvent
 from pyesdb.eventsourcing.applications import PyesdbApplicationRecorder
 from pyesdb.eventsourcing.base import PyesdbRecorder
-from pyesdb.eventsourcing.errors import translated
-from pyesdb.eventsourcing.streams import tracked
+from pyesdb.eventsourcing.errors import translate_errors
+from pyesdb.eventsourcing.streams import to_tracking
 
 
 class PyesdbTrackingRecorder(PyesdbRecorder, TrackingRecorder):
@@ -21,7 +21,7 @@ class PyesdbTrackingRecorder(PyesdbRecorder, TrackingRecorder):
     A view that keeps its state in the store writes it with `record`, and reads it from `store`.
     """
 
-    @translated
+    @translate_errors
     def record(
         self, stream: str, events: NewEvent | Iterable[NewEvent], tracking: Tracking
     ) -> AppendResult:
@@ -30,14 +30,14 @@ class PyesdbTrackingRecorder(PyesdbRecorder, TrackingRecorder):
         Raises IntegrityError, and stores nothing, if this notification was processed already.
         Do not use it in an application's store: the event would be a notification of no aggregate.
         """
-        return self.store.append(stream, events, tracking=tracked(tracking))
+        return self.store.append(stream, events, tracking=to_tracking(tracking))
 
-    @translated
+    @translate_errors
     def insert_tracking(self, tracking: Tracking) -> None:
         """Record a position. Raises IntegrityError if it is not above the recorded one."""
-        self.store.append(None, [], tracking=tracked(tracking))
+        self.store.append(None, [], tracking=to_tracking(tracking))
 
-    @translated
+    @translate_errors
     def max_tracking_id(self, application_name: str) -> int | None:
         """Return the recorded position of an application, or None."""
         return self.store.tracked(application_name)

@@ -73,7 +73,7 @@ def has_token(text: str) -> bool:
     return _TOKEN.search(text) is not None
 
 
-def masked(text: str) -> str:
+def mask_secrets(text: str) -> str:
     """Mask the tokens in a text, and the secrets in its addresses."""
     return _TOKEN.sub("***", _IN_ADDRESS.sub(r"\1***@", text))
 

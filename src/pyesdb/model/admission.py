@@ -14,7 +14,7 @@ from pyesdb.model import commands as c
 from pyesdb.model import limits
 from pyesdb.model.encoding import check_content_type, decode_json
 from pyesdb.model.errors import AccessDenied, InvalidConfig, InvalidEvent, RequestError
-from pyesdb.model.events import NEAR, Record, record_bytes
+from pyesdb.model.events import LARGE_BYTES, Record, record_bytes
 from pyesdb.model.names import (
     EVENTS,
     check_label,
@@ -97,7 +97,7 @@ def _check_common_fields(command: c.Command) -> None:
     if len(command.id) != 16:
         raise RequestError("the id of a command must have 16 bytes")
     _check_int(command.expires, "expires")
-    if command.digest != c.digest_again(command):
+    if command.digest != c.recompute_digest(command):
         raise RequestError("the digest of the command does not match its content")
     if isinstance(command, c.AppendEvents):
         return  # its parts were checked before, and computing the digest checked its size
@@ -196,7 +196,7 @@ def _check_events(events: list[Record]) -> None:
             _check_json_object(metadata, "metadata")
         if tags and check_tags(tags) != tags:
             raise InvalidEvent("each tag of an event must be given once")
-        if len(data) + len(metadata) > NEAR and record_bytes(event) > limits.EVENT_BYTES_MAX:
+        if len(data) + len(metadata) > LARGE_BYTES and record_bytes(event) > limits.EVENT_BYTES_MAX:
             raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, record_bytes(event))
 
 

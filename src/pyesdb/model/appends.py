@@ -10,7 +10,7 @@ from pyesdb.model.errors import (
     LimitExceeded,
     RequestError,
 )
-from pyesdb.model.event_classes import kind_of, listed
+from pyesdb.model.event_classes import kind_of, to_event_list
 from pyesdb.model.events import NewEvent, new_events
 from pyesdb.model.names import EVENTS, check_target
 from pyesdb.model.states import ExpectedVersion, StreamState
@@ -50,7 +50,7 @@ class Append:
         expected: ExpectedVersion = StreamState.ANY,
         first_version: int | None = None,
     ) -> None:
-        self.events = [events] if isinstance(events, NewEvent) else list(listed(events))
+        self.events = [events] if isinstance(events, NewEvent) else list(to_event_list(events))
         self.first_version = first_version
         if first_version is not None:
             if stream is None or not self.events or expected is not StreamState.ANY:
@@ -101,16 +101,18 @@ def part_of(stream: object, events: object, expected: object) -> c.StreamAppend:
     name, code = target_of(stream, expected)
     records = new_events(events)
     if len(records) > limits.APPEND_EVENTS_MAX:
-        raise over(
+        raise limit_error(
             "events in one append", "max_append_events", limits.APPEND_EVENTS_MAX, len(records)
         )
     part = c.stream_append(name, code, records)
     if part.size > limits.APPEND_BYTES_MAX:
-        raise over("bytes in one append", "max_append_bytes", limits.APPEND_BYTES_MAX, part.size)
+        raise limit_error(
+            "bytes in one append", "max_append_bytes", limits.APPEND_BYTES_MAX, part.size
+        )
     return part
 
 
-def over(what: str, setting: str, limit: int, value: int) -> LimitExceeded:
+def limit_error(what: str, setting: str, limit: int, value: int) -> LimitExceeded:
     """The error of a call that is too large."""
     return LimitExceeded(
         f"{what}: {value:,} is more than {setting} = {limit:,}; split "

@@ -24,7 +24,7 @@ from pyesdb.model import encoding
 from pyesdb.model.error_text import named
 from pyesdb.model.errors import InvalidEvent
 
-KEPT = "cloudevent"
+METADATA_KEY = "cloudevent"
 _TAGS = "pyesdbtags"
 _METADATA = "pyesdbmetadata"
 _MAPPED_ATTRIBUTES = frozenset(
@@ -66,9 +66,9 @@ def parse(source: Mapping[str, Any] | bytes) -> dict[str, Any]:
             extra["datacontenttype"] = None
         if form != _default_form(data, content_type):
             extra["data"] = form
-        if KEPT in metadata:
-            extra[_METADATA] = metadata[KEPT]
-        metadata[KEPT] = extra
+        if METADATA_KEY in metadata:
+            extra[_METADATA] = metadata[METADATA_KEY]
+        metadata[METADATA_KEY] = extra
     return {
         "type": event["type"],
         "data": data,
@@ -105,7 +105,11 @@ def render(
         event |= {"id": str(id), "source": f"pyesdb:{source}", "subject": stream}
         moment = time or created
     else:
-        event |= extra if exact else encoding.decode_json(encoding.encode(extra, KEPT), KEPT)
+        event |= (
+            extra
+            if exact
+            else encoding.decode_json(encoding.encode(extra, METADATA_KEY), METADATA_KEY)
+        )
         moment = time
     if moment is not None:
         event.setdefault("time", _format_time(moment))
@@ -150,7 +154,7 @@ def _pop_attributes(metadata: dict[str, Any], id_: UUID) -> dict[str, Any] | Non
 
     Metadata of that name may also be the user's own; then its id does not match this event.
     """
-    value: Any = metadata.get(KEPT)
+    value: Any = metadata.get(METADATA_KEY)
     if not isinstance(value, dict):
         return None
     extra = dict(cast("dict[str, Any]", value))
@@ -159,9 +163,9 @@ def _pop_attributes(metadata: dict[str, Any], id_: UUID) -> dict[str, Any] | Non
         return None
     if id_ != (_parse_uuid(name) or _derive_id(source, name)):
         return None
-    del metadata[KEPT]
+    del metadata[METADATA_KEY]
     if _METADATA in extra:
-        metadata[KEPT] = extra.pop(_METADATA)
+        metadata[METADATA_KEY] = extra.pop(_METADATA)
     return extra
 
 

@@ -2,7 +2,7 @@
 
 A command has an `id` (16 bytes, created once by the caller, the same in every retry), a `digest`
 (16 bytes over its content, without id and expiry) and `expires` (microseconds of log time).
-Commands that the catalog requires (`required`) are identical on every node.
+Commands that the catalog requires (`catalog_command`) are identical on every node.
 
 A field that a later release adds has the default UNSET, which is not encoded. A command without it
 keeps its digest, and an older release refuses a command with it (`needs_version_3`, and `_4`).
@@ -526,7 +526,7 @@ def with_digest(kind: type[Any], id: bytes, *args: Any, **fields: Any) -> Any:  
     return msgspec.structs.replace(command, id=id, digest=digest)
 
 
-def digest_again(command: Command) -> bytes:
+def recompute_digest(command: Command) -> bytes:
     """The digest of a command, computed from its content."""
     if isinstance(command, AppendEvents):
         content = command.appends, command.condition, command.tracking
@@ -534,7 +534,7 @@ def digest_again(command: Command) -> bytes:
     return digest_of(msgspec.structs.replace(command, id=b"", digest=b"", expires=0))
 
 
-def required(
+def catalog_command(
     kind: type[Any], store: tuple[object, object], position: int, *args: Any, **fields: Any
 ) -> Any:
     """A command that the catalog requires. It never expires, and is equal on every node.
@@ -604,7 +604,7 @@ def _claim_weight(command: Claim | Settle) -> tuple[int, int]:
     return rows, 300 + 10 * rows + sum(30 + 4 * len(nack.reason) for nack in command.nacks)
 
 
-def stamped(commands: list[Command], time: int) -> list[Command]:
+def set_expiry(commands: list[Command], time: int) -> list[Command]:
     """Set each command's expiry to 120 s of log time after `time`. Copied commands keep theirs."""
     expires = time + limits.EXPIRES_US
     for command in commands:

@@ -17,7 +17,7 @@ from pyesdb.model.error_text import A_STR, advice
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.json_keys import check_keys
 from pyesdb.model.json_text import explain_malformed
-from pyesdb.model.pydantic_models import dumped, is_model, reader
+from pyesdb.model.pydantic_models import dump, is_model, reader
 from pyesdb.model.refusals import over_limit
 
 JSON = "application/json"
@@ -29,7 +29,7 @@ def _encode_hook(value: Any) -> Any:
     if isinstance(value, msgspec.Raw):  # only reached by the check of numbers
         return _decoder.decode(value)
     if is_model(value.__class__):
-        return dumped(value)
+        return dump(value)
     if isinstance(value, Mapping):
         items: Mapping[Any, Any] = value  # pyright: ignore[reportUnknownVariableType]
         return dict(items)
@@ -85,7 +85,7 @@ def encode(value: Any, what: str) -> bytes:
             _check_numbers(msgspec.to_builtins(value, enc_hook=_encode_hook))
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
         raise InvalidEvent(f"{what} cannot be encoded: {error}") from error
-    if (reason := not_json(encoded)) is not None:  # msgspec copies a Raw without checking it
+    if (reason := json_problem(encoded)) is not None:  # msgspec copies a Raw without checking it
         raise InvalidEvent(f"{what} is not JSON ({reason}): check the msgspec.Raw in it")
     return encoded
 
@@ -128,7 +128,7 @@ def _has_masked_secret(data: object, encoded: bytes) -> bool:
 _skip = msgspec.json.Decoder(msgspec.Raw).decode
 
 
-def not_json(data: bytes) -> str | None:
+def json_problem(data: bytes) -> str | None:
     """The reason why bytes are not JSON (RFC 8259); None if they are."""
     try:
         _skip(data.decode())
@@ -139,7 +139,7 @@ def not_json(data: bytes) -> str | None:
 
 def _check_json(data: bytes, content_type: str, what: str) -> None:
     """Refuse invalid JSON, because one such event breaks queries over the JSON of all events."""
-    why = not_json(data)
+    why = json_problem(data)
     if why is not None:
         raise InvalidEvent(
             f"{what} is declared as {content_type} but is not JSON ({why}): {data[:40]!r}; correct "
@@ -220,7 +220,7 @@ def decode_exactly(data: bytes, what: str) -> Any:
         raise InvalidEvent(f"{what} is not JSON: {error}" + _SEE_BYTES) from error
 
 
-def unless_equal(data: bytes, decoded: Any) -> bytes:
+def original_if_lossy(data: bytes, decoded: Any) -> bytes:
     """JSON text if its decoded value would be encoded differently (1.10 as 1.1), else b""."""
     return b"" if not data or _encoder.encode(decoded) == data else data
 

@@ -39,7 +39,7 @@ def name_of(cls: type) -> str:
     return f"{cls.__module__}.{cls.__qualname__}"
 
 
-def listed(events: object) -> list[Any]:
+def to_event_list(events: object) -> list[Any]:
     """The events of one call as a list: one object, or an iterable of them. Raises InvalidEvent.
 
     Members are not checked. A pydantic model is iterable but counts as one event.
@@ -60,10 +60,10 @@ def listed(events: object) -> list[Any]:
 
 
 def listed_or_one(answer: object, *one: type) -> list[Any]:
-    """Like `listed`, but None is no event, and an instance of a class in `one` is one event."""
+    """Like `to_event_list`, but None is no event; an instance of a class in `one` is one event."""
     if answer is None:
         return []
-    return [answer] if isinstance(answer, one) else list(listed(answer))
+    return [answer] if isinstance(answer, one) else list(to_event_list(answer))
 
 
 def not_an_event(value: object) -> InvalidEvent:

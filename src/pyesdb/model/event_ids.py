@@ -32,7 +32,9 @@ def _after_fork() -> None:
 os.register_at_fork(after_in_child=_after_fork)
 
 
-def take(events: list[Any], records: list[Record], place: Place, *, same: bool) -> list[Record]:
+def assign_ids(
+    events: list[Any], records: list[Record], place: Place, *, same: bool
+) -> list[Record]:
     """The records of an append, each with the id of its event in this append.
 
     `records` and `events` are parallel lists; an event that occurs twice has one id. `place` must
@@ -90,7 +92,7 @@ def _next_id(event: NewEvent, place: Place, *, same: bool) -> bytes | None:
     return failed_ids.pop(0) if failed_ids else uuid7_bytes()
 
 
-def used(event: NewEvent, place: Place) -> bool:
+def is_id_used(event: NewEvent, place: Place) -> bool:
     """Whether an earlier append to this stream used the event's own id."""
     reuse = event._reuse
     if reuse is None or isinstance(reuse, UUID):
@@ -103,7 +105,7 @@ def used(event: NewEvent, place: Place) -> bool:
         return event._record[1] not in failed_ids
 
 
-def give_back(events: list[Any], records: list[Record], place: Place) -> None:
+def record_failure(events: list[Any], records: list[Record], place: Place) -> None:
     """Record a failed or uncertain append. A repetition then uses the same ids."""
     with _lock:
         attempts = {

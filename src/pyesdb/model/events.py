@@ -13,7 +13,7 @@ from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.encoding import JSON
 from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import InvalidEvent, LimitExceeded, RequestError
-from pyesdb.model.event_classes import listed, not_an_event
+from pyesdb.model.event_classes import not_an_event, to_event_list
 from pyesdb.model.ids import derived_uuid, uuid7_bytes
 from pyesdb.model.names import check_label, check_tags, check_type
 from pyesdb.model.versions import Cursor
@@ -27,7 +27,7 @@ data, metadata (JSON or b""), tags."""
 
 
 _NO_OBJECTS = frozenset({type(None), dict, list, str, bytes, bytearray, memoryview})
-NEAR = limits.EVENT_BYTES_MAX - 100_000
+LARGE_BYTES = limits.EVENT_BYTES_MAX - 100_000
 """Below this size, no type, id and tags can make the event too large."""
 
 
@@ -105,7 +105,7 @@ class NewEvent:
             meta,
             check_tags(tags) if tags != () else (),
         )
-        if len(encoded) + len(meta) > NEAR and record_bytes(record) > limits.EVENT_BYTES_MAX:
+        if len(encoded) + len(meta) > LARGE_BYTES and record_bytes(record) > limits.EVENT_BYTES_MAX:
             raise LimitExceeded(
                 f"the event {type!r} has {record_bytes(record):,} bytes, more than "
                 f"max_event_bytes = {limits.EVENT_BYTES_MAX:,}: store large content elsewhere and "
@@ -126,7 +126,7 @@ class NewEvent:
         """
         if content_type is not None:
             encoding.check_content_type(content_type)
-        if not (content_type and encoding.is_json(content_type) and encoding.not_json(data)):
+        if not (content_type and encoding.is_json(content_type) and encoding.json_problem(data)):
             return cls(kind, data, content_type=content_type, **more)
         event = cls(kind, data, **more)
         declared = None if content_type == JSON else content_type
@@ -199,7 +199,7 @@ class NewEvent:
     def from_cloudevent(cls, source: Mapping[str, Any] | bytes) -> "NewEvent":
         """The event of a CloudEvent 1.0 (a mapping, or its JSON); raises InvalidEvent."""
         arguments = cloudevents.parse(source)
-        if cloudevents.KEPT not in arguments["metadata"]:  # exported by this package
+        if cloudevents.METADATA_KEY not in arguments["metadata"]:  # exported by this package
             return cls._as_stored(arguments.pop("type"), **arguments)
         return cls(**arguments)
 
@@ -398,7 +398,7 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
         )
 
 
-def seen(event: RecordedEvent) -> Any:
+def body_or_event(event: RecordedEvent) -> Any:
     """The argument of a fold: the body of an event of a registered type, else the event itself."""
     types = event._origin.types  # pyright: ignore[reportPrivateUsage]
     return event if types is None else types.view(event)
@@ -410,7 +410,7 @@ _NAMES_BYTES = 256
 """The approximate size of an event's other fields."""
 
 
-def fitting(events: Sequence[RecordedEvent]) -> int:
+def count_fitting(events: Sequence[RecordedEvent]) -> int:
     """How many of these events fit into an answer; at least one."""
     size = sum([len(e.data) + len(e._metadata) + len(e._tags) for e in events])  # pyright: ignore[reportPrivateUsage]
     if size + len(events) * _NAMES_BYTES <= ANSWER_BYTES:  # the usual case
@@ -441,7 +441,7 @@ def exact_cloudevent(event: RecordedEvent) -> dict[str, Any]:
     return event._cloudevent(exact=True)  # pyright: ignore[reportPrivateUsage]
 
 
-def made_of(event: NewEvent) -> Any:
+def source_object(event: NewEvent) -> Any:
     """The object given as the data of a new event; None for a dict, bytes or no data."""
     return getattr(event, "_made_of", None)
 
@@ -457,7 +457,7 @@ def with_id(event: NewEvent, id_: bytes) -> NewEvent:
     return event._with_record((record[0], id_, *record[2:]))  # pyright: ignore[reportPrivateUsage]
 
 
-def recorded(
+def to_recorded(
     event: NewEvent, origin: Origin, stream: str, version: int, position: int, created: int
 ) -> RecordedEvent:
     """Convert a new event into a recorded one, for tests without a store."""
@@ -471,7 +471,7 @@ def new_events(events: object) -> list[Record]:
     """The records of one NewEvent or an iterable of them. Raises InvalidEvent."""
     if isinstance(events, NewEvent):
         return [events._record]  # pyright: ignore[reportPrivateUsage]
-    items = listed(events)
+    items = to_event_list(events)
     if items and set(map(type, items)) != {NewEvent}:
         for event in items:
             if not isinstance(event, NewEvent):

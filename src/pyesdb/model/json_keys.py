@@ -11,7 +11,7 @@ from typing import Any, cast
 
 import msgspec
 
-from pyesdb.model.pydantic_models import dumped_json, field_values, is_model
+from pyesdb.model.pydantic_models import dump_json, field_values, is_model
 
 
 def check_keys(value: Any) -> None:
@@ -40,7 +40,7 @@ def _members(value: object) -> object:
 
 
 def _unmerged_hook(value: object) -> object:
-    return msgspec.Raw(dumped_json(value)) if is_model(value.__class__) else _members(value)
+    return msgspec.Raw(dump_json(value)) if is_model(value.__class__) else _members(value)
 
 
 _encode_with_string_keys = msgspec.msgpack.Encoder(enc_hook=_members, order="deterministic").encode

@@ -38,7 +38,7 @@ def new_event(
     """Convert an event of KurrentDB. Raises InvalidEvent or LimitExceeded."""
     if (size := len(data) + len(metadata)) > limits.EVENT_BYTES_MAX:
         raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, size)
-    content_type = OCTETS if not is_json else DECLARED_JSON if encoding.not_json(data) else JSON
+    content_type = OCTETS if not is_json else DECLARED_JSON if encoding.json_problem(data) else JSON
     event = NewEvent(type_, data, id=id_, tags=tags, time=time, content_type=content_type)
     if not metadata:
         return event
@@ -51,7 +51,7 @@ def _is_json_object(metadata: bytes) -> bool:
     brackets = metadata.count(b"{") + metadata.count(b"[")
     if brackets > _NESTED_MAX and encoding.deeper_than(metadata, _NESTED_MAX):
         return False
-    try:  # `not_json` would accept {"a": 1e999}, which readers cannot decode
+    try:  # `json_problem` would accept {"a": 1e999}, which readers cannot decode
         return isinstance(encoding.decode_json(metadata, "metadata"), dict)
     except InvalidEvent:
         return False

@@ -17,7 +17,7 @@ def is_model(cls: Any) -> bool:
     return hasattr(cls, "model_validate_json") and hasattr(cls, "model_dump")
 
 
-def dumped(model: Any) -> Any:
+def dump(model: Any) -> Any:
     """Encode a model in pydantic's own JSON forms, which it can validate (bytes are text there).
 
     If a field contains an object of a subclass, only the fields of the annotated class are stored.
@@ -26,8 +26,8 @@ def dumped(model: Any) -> Any:
     return model.model_dump(**_dump_options(model.__class__))
 
 
-def dumped_json(model: Any) -> str:
-    """The JSON text of a model. Unlike `dumped`, it has both of two keys with the same text."""
+def dump_json(model: Any) -> str:
+    """The JSON text of a model. Unlike `dump`, it has both of two keys with the same text."""
     return model.model_dump_json() if hasattr(model, "model_dump_json") else "null"
 
 
@@ -36,8 +36,8 @@ def field_values(model: Any) -> list[Any]:
     return [*getattr(model, "__dict__", {}).values(), getattr(model, "model_extra", None)]
 
 
-def dumped_whole(model: Any) -> Any:
-    """Like `dumped`, but nested objects include the fields of their subclasses."""
+def dump_with_subclasses(model: Any) -> Any:
+    """Like `dump`, but nested objects include the fields of their subclasses."""
     cls = model.__class__
     return model.model_dump(**_dump_options(cls), **_subclass_options(cls))
 

@@ -27,11 +27,11 @@ from pyesdb.model.subscriptions import Kept, ParkedEvent, SubscriptionInfo
 T = TypeVar("T")
 
 accepts_lag = ContextVar("accepts_lag", default=False)
-"""Whether this thread or task is inside `from_any_copy`."""
+"""Whether this thread or task is inside `from_any_replica`."""
 
 
 @contextmanager
-def from_any_copy() -> Generator[None]:
+def from_any_replica() -> Generator[None]:
     """Let a lagging node answer the block's queries, despite `consistency=linearizable`."""
     token = accepts_lag.set(True)
     try:

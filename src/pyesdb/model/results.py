@@ -90,15 +90,15 @@ def snapshot_of(
 ) -> Snapshot:
     """Create a snapshot from its stored fields."""
     decoded: dict[str, Any] = encoding.decode_json(metadata, "metadata") if metadata else {}
-    stored = encoding.unless_equal(metadata, decoded)
+    stored = encoding.original_if_lossy(metadata, decoded)
     return Snapshot(source, stream, version, data, decoded, created, stored)
 
 
-def stored_metadata(found: Snapshot | StreamInfo) -> bytes:
+def stored_metadata(owner: Snapshot | StreamInfo) -> bytes:
     """The JSON of a snapshot's metadata or a stream's custom metadata, with all digits."""
-    if isinstance(found, Snapshot):
-        return found._metadata or encoding.encode(found.metadata, "metadata")  # pyright: ignore[reportPrivateUsage]
-    return found._custom or encoding.encode(found.custom, "custom")  # pyright: ignore[reportPrivateUsage]
+    if isinstance(owner, Snapshot):
+        return owner._metadata or encoding.encode(owner.metadata, "metadata")  # pyright: ignore[reportPrivateUsage]
+    return owner._custom or encoding.encode(owner.custom, "custom")  # pyright: ignore[reportPrivateUsage]
 
 
 class ScavengeResult(msgspec.Struct, frozen=True):

@@ -134,7 +134,7 @@ class DeliveredEvent(RecordedEvent, frozen=True, gc=False, eq=False):
 _make: Any = DeliveredEvent
 
 
-def delivered(event: RecordedEvent, attempt: int, reason: str, lease: Lease) -> DeliveredEvent:
+def to_delivered(event: RecordedEvent, attempt: int, reason: str, lease: Lease) -> DeliveredEvent:
     """Convert an event into a delivered one."""
     return _make(*astuple(event), attempt, reason, lease)
 
@@ -190,7 +190,7 @@ _CHECKS = {
 }
 
 
-def checked_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
+def check_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Check settings and convert them to the machine's units (us). Raises InvalidConfig."""
     values: dict[str, Any] = {}
     for name, value in settings.items():

@@ -8,11 +8,11 @@ _HARMFUL = re.compile(
 """Control characters, line ends, surrogates, and characters that change the text direction."""
 
 
-def visible(words: str) -> str:
+def printable(words: str) -> str:
     """Escape every character that could control a terminal or reorder the text around it."""
     return _HARMFUL.sub(lambda match: f"\\u{ord(match[0]):04x}", words)
 
 
-def counted(number: int, thing: str) -> str:
+def plural(number: int, thing: str) -> str:
     """Format a number of things: "1 event", "2,000 events"."""
     return f"{number:,} {thing}{'' if number == 1 else 's'}"

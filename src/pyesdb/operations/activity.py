@@ -21,24 +21,24 @@ class Sample:
     time: datetime = field(default_factory=lambda: to_datetime(now_us()))
     clock: float = field(default_factory=monotonic)
 
-    def rates(self, former: "Sample | None") -> dict[str, float]:
+    def rates(self, previous: "Sample | None") -> dict[str, float]:
         """Events per second that each store has stored since an earlier sample."""
-        if former is None:
+        if previous is None:
             return {}
-        seconds = self.clock - former.clock
-        before = {store.store_id: store.position for store in former.stores}
+        seconds = self.clock - previous.clock
+        before = {store.store_id: store.position for store in previous.stores}
         return {
             store.store_id: max(0, store.position - before[store.store_id]) / seconds
             for store in self.stores
             if store.store_id in before
         }
 
-    def calls(self, former: "Sample | None") -> dict[tuple[str, datetime], float]:
+    def calls(self, previous: "Sample | None") -> dict[tuple[str, datetime], float]:
         """Calls per second of each client, by its address and the time of its connection."""
-        if former is None:
+        if previous is None:
             return {}
-        seconds = self.clock - former.clock
-        before = {(client.address, client.connected): client.calls for client in former.clients}
+        seconds = self.clock - previous.clock
+        before = {(client.address, client.connected): client.calls for client in previous.clients}
         return {
             key: (client.calls - before[key]) / seconds
             for client in self.clients

@@ -66,7 +66,7 @@ class BackupSchedule:
         for store_id, info in stores.items():
             if self._stop.is_set() or self._due[info.incarnation] > now_us() / 1e6:
                 continue
-            with node_of(self._db).opened.visit(store_id, keep_if_used=False):
+            with node_of(self._db).open_stores.visit(store_id, keep_if_used=False):
                 row, _ = back_up_one(
                     self._db, self._directory, store_id, self._keep, self._check_running
                 )

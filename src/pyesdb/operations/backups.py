@@ -33,7 +33,7 @@ from pyesdb.operations.backup_files import backups_in, ids_in, manifest_of, new_
 from pyesdb.operations.cluster import catch_up_catalog, is_cluster, is_stopped_node
 from pyesdb.runtime.telemetry.log import logger
 
-PATIENCE_S = 15.0
+RETRY_BUSY_S = 15.0
 _CATCH_UP_S = 10.0
 _STALE = "The node cannot confirm that it has the store's last events."
 _CHECK = "Check `pyesdb cluster status`."
@@ -189,7 +189,7 @@ def _back_up_stores(
         rows = {id_: row for id_, row in rows.items() if row.info or id_ in existing_ids}
         ids = [id_ for id_ in existing_ids if id_ not in rows or id_ in retry_ids]
         if retry_ids.issuperset(ids):  # no new stores: wait a little for busy ones
-            deadline = min(deadline, time.monotonic() + PATIENCE_S)
+            deadline = min(deadline, time.monotonic() + RETRY_BUSY_S)
             if time.monotonic() > deadline:
                 break
             time.sleep(0.05 if ids else 0)
@@ -281,10 +281,10 @@ def _write(
     try:
         info = db.backup_store(store_id, staged, on_progress=on_progress)
         if is_stopped:  # the operator has chosen this replica, and no barrier can ever confirm it
-            if stale_backups.lead_of(staged) < 0:
+            if stale_backups.compare_with_newest(staged) < 0:
                 return None
         elif info.stale:
-            if stale_backups.lead_of(staged) <= 0:
+            if stale_backups.compare_with_newest(staged) <= 0:
                 return None
             stale_backups.mark(target)
         new_file.put(staged, target)

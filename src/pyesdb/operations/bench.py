@@ -22,7 +22,7 @@ import msgspec
 
 import pyesdb
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.operations.environment import Others, cores, cpu, kind_of_file_system, system
+from pyesdb.operations.environment import ForeignCpuUsage, cores, cpu, kind_of_file_system, system
 
 ROUNDS = 5
 SECONDS_MOST = 600
@@ -99,7 +99,7 @@ def measure(
         raise pyesdb.InvalidTarget(
             f"{os.fspath(directory)} is not a directory: specify a directory on the disk to measure"
         )
-    others = Others()
+    others = ForeignCpuUsage()
     with scratch(base) as folder, ExitStack() as stack:
         _check_space(base, SPACE_PER_S * seconds)
         cases = _take_turns(_steps(stack, folder), base, seconds, on_progress)

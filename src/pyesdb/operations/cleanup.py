@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from typing import Literal
 
 import pyesdb
-from pyesdb.engine.node.catalog.actor import because
+from pyesdb.engine.node.catalog.actor import with_reason
 from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.queries import LastChange
 from pyesdb.runtime.telemetry.clock import now_us
@@ -143,7 +143,7 @@ def _examine(
 def _act(db: pyesdb.Database, policy: CleanUp, info: pyesdb.StoreInfo, written: datetime) -> bool:
     """Freeze, check again, then remove. No other writer can append after the second check."""
     store_id = info.store_id
-    with because(str(policy)):
+    with with_reason(str(policy)):
         db.freeze_store(store_id)  # also if it is frozen: it may have been thawed meanwhile
         try:
             if policy.idle_for is not None and written_at(db, info) != written:

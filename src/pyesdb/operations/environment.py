@@ -238,7 +238,7 @@ def system() -> str:
     return f"{platform.system()} {platform.release()}"
 
 
-class Others:
+class ForeignCpuUsage:
     """How many cores other programs used: all busy time minus our own (Linux)."""
 
     def __init__(self) -> None:

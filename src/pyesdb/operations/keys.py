@@ -18,7 +18,7 @@ def check_keys(db: pyesdb.Database, store_ids: Iterable[str]) -> Iterator[Findin
     plain: list[str] = []
     for store_id in store_ids:
         try:
-            if node.keys.misses(store_id, node.layout.file(store_id)):
+            if node.keys.may_be_plain_by_mistake(store_id, node.layout.file(store_id)):
                 plain.append(store_id)
         except pyesdb.PyesdbError as error:
             yield Finding("settings", "problem", str(error), "correct the key")

@@ -17,7 +17,7 @@ from pyesdb.runtime.telemetry.log import logger
 
 CHECK_S = 10.0
 """How often to check whether a round is due."""
-AGAIN_S = 60.0
+RETRY_S = 60.0
 """The pause before failed scavenges are repeated. It doubles each time, until the next round."""
 
 
@@ -36,7 +36,7 @@ class ScavengeSchedule:
         self._round = self._current_round()
         self._failed: set[int] = set()
         """The incarnations whose last scavenge did not finish."""
-        self._retry_s, self._retry_at = AGAIN_S, 0.0
+        self._retry_s, self._retry_at = RETRY_S, 0.0
         self._stop = threading.Event()
 
     def running(self) -> AbstractContextManager[None]:
@@ -51,7 +51,7 @@ class ScavengeSchedule:
         if not is_round and not (self._failed and now_us() / 1e6 >= self._retry_at):
             return []
         stores = self._db.list_stores().values()
-        self._round, self._retry_s = current, AGAIN_S if is_round else 2 * self._retry_s
+        self._round, self._retry_s = current, RETRY_S if is_round else 2 * self._retry_s
         failed, self._failed = self._failed, set()
         scavenged_ids: list[str] = []
         for info in stores:
@@ -60,7 +60,7 @@ class ScavengeSchedule:
             if info.status == pyesdb.StoreStatus.FROZEN or not is_due:
                 continue
             try:
-                with node_of(self._db).opened.visit(info.store_id, keep_if_used=False):
+                with node_of(self._db).open_stores.visit(info.store_id, keep_if_used=False):
                     if self._scavenge(info.store_id, has_failed=has_failed):
                         scavenged_ids.append(info.store_id)
             except pyesdb.DatabaseClosed:

@@ -14,7 +14,7 @@ from pyesdb.operations.backup_files import SUFFIX, backups_in, files_of, manifes
 MARK = ".stale"
 
 
-def lead_of(staged: Path) -> int:
+def compare_with_newest(staged: Path) -> int:
     """Compare a new file in a store's folder with the newest backup from the same database.
 
     The result is positive if the file is ahead, 0 if both have the same state, and otherwise

@@ -66,7 +66,9 @@ def parse_secrets(text: str, origin: str) -> list[bytes]:
     return keys
 
 
-def signed(keys: Sequence[bytes], message_id: str, now_s: int, body: bytes) -> dict[str, str]:
+def signature_headers(
+    keys: Sequence[bytes], message_id: str, now_s: int, body: bytes
+) -> dict[str, str]:
     """Return the headers that sign a body, with one signature for each key."""
     content = f"{message_id}.{now_s}.".encode() + body
     signatures = (b64encode(hmac.digest(key, content, "sha256")).decode() for key in keys)
@@ -122,7 +124,7 @@ class Endpoint:
     def _post(self, event: RecordedEvent, message_id: str) -> None:
         body = msgspec.json.encode(exact_cloudevent(event))
         deadline = time.monotonic() + self._timeout_s
-        headers = signed(self._keys, message_id, now_us() // 1_000_000, body)
+        headers = signature_headers(self._keys, message_id, now_us() // 1_000_000, body)
         headers |= {"content-type": "application/cloudevents+json", "user-agent": "pyesdb"}
         headers |= {"host": self._host, "accept-encoding": "identity"}
         backoff_s = self._backoff_s  # so that simultaneous requests double it only once

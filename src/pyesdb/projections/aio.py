@@ -12,12 +12,12 @@ from typing import Any, TypeVar
 
 import pyesdb
 from pyesdb.projections.checkpoint import History
-from pyesdb.projections.declared import Declared
+from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.projector import Feed, OnProgress, Work
 from pyesdb.projections.readmodel import SQLITE
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.projections.target import Target, read_model
-from pyesdb.runtime.concurrency.blocking import at_once, finish
+from pyesdb.runtime.concurrency.blocking import finish, run_inline
 
 T = TypeVar("T")
 SERVER_S = 10.0
@@ -57,13 +57,13 @@ class _Uninterrupted:
         self.work: Work | None = None
         self._longest_s = longest_s
 
-    def begun(self, step: Coroutine[Any, Any, T]) -> "asyncio.Future[T]":
+    def start(self, step: Coroutine[Any, Any, T]) -> "asyncio.Future[T]":
         """Start a step."""
         return asyncio.ensure_future(step)
 
     async def __call__(self, step: Coroutine[Any, Any, T]) -> T:
         """Run a step to its end."""
-        future = self.begun(step)
+        future = self.start(step)
         try:
             return await asyncio.shield(future)
         except asyncio.CancelledError:
@@ -95,8 +95,8 @@ class _Thread(_Uninterrupted):
         super().__init__()
         self._pool = ThreadPoolExecutor(1, thread_name_prefix="pyesdb-projection")
 
-    def begun(self, step: Coroutine[Any, Any, T]) -> "asyncio.Future[T]":
-        """See `_Uninterrupted.begun`."""
+    def start(self, step: Coroutine[Any, Any, T]) -> "asyncio.Future[T]":
+        """See `_Uninterrupted.start`."""
         return asyncio.get_running_loop().run_in_executor(self._pool, finish, step)
 
     def close(self) -> None:
@@ -157,7 +157,7 @@ class AsyncProjector:
         if not model.blocking:
             shield = _Uninterrupted(SERVER_S)
             # a connection cancelled in a statement locks SQLite until it is garbage-collected
-            run_step = shield if model.dialect is SQLITE else at_once
+            run_step = shield if model.dialect is SQLITE else run_inline
             shield.work = Work(self._projection, origin, model, run_step, shield)
             yield shield.work
             return
@@ -177,7 +177,7 @@ class AsyncProjector:
             yield work
 
 
-class AsyncProjection(Declared):
+class AsyncProjection(BaseProjection):
     """Like `Projection`, but for an AsyncStore. Its calls are awaited, except `stop`.
 
     Handlers and hooks are `async def` for psycopg's AsyncConnection and AsyncConnectionPool, for a

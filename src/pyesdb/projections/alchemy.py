@@ -15,7 +15,7 @@ import pyesdb
 from pyesdb.projections import locks, postgres, sqlite
 from pyesdb.projections.readmodel import IN_USE, POSTGRES, SQLITE, Dialect, chain
 from pyesdb.projections.store_files import refuse_store_file
-from pyesdb.runtime.concurrency.blocking import settled
+from pyesdb.runtime.concurrency.blocking import resolve
 
 _TRANSACTION_ID = "SELECT txid_current()"
 _BEGIN, _COMMIT, _ROLLBACK = "BEGIN IMMEDIATE", "COMMIT", "ROLLBACK"
@@ -39,8 +39,8 @@ class AlchemyModel:
         self._guarding = False
         self._engine_begins = False
         """Whether the engine begins SQLite's transactions itself, as SQLAlchemy recommends."""
-        self._readers = sqlite.Readers()
-        self._place = sqlite.Place()
+        self._readers = sqlite.ReaderWarning()
+        self._place = sqlite.FileIdentity()
         self._interrupted = False
         """Whether a step was interrupted, so that the state of the connection is unknown."""
         name = target.dialect.name
@@ -58,7 +58,7 @@ class AlchemyModel:
     async def open(self, *, reading: bool) -> None:
         """See `ReadModel.open`."""
         if hasattr(self._target, "connect"):
-            self._connection = await settled(self._target.connect())
+            self._connection = await resolve(self._target.connect())
         elif self._target.in_transaction():
             raise pyesdb.RequestError(IN_USE)
         else:
@@ -103,15 +103,15 @@ class AlchemyModel:
             usable = not (self._interrupted or connection.invalidated or connection.closed)
             if self._key is not None and usable:
                 in_callers_transaction = connection.in_transaction()
-                await settled(connection.execute(_text(postgres.UNLOCK), {"key": self._key}))
+                await resolve(connection.execute(_text(postgres.UNLOCK), {"key": self._key}))
                 if not in_callers_transaction:
-                    await settled(connection.commit())
+                    await resolve(connection.commit())
         except SQLAlchemyError:  # a lost connection has no lock any more
             self._interrupted = True
         if self._interrupted and not connection.closed:
-            await settled(connection.invalidate())
+            await resolve(connection.invalidate())
         if connection is not self._target:
-            await settled(connection.close())
+            await resolve(connection.close())
         self._connection = self._key = None
         self._interrupted = False
 
@@ -137,8 +137,8 @@ class AlchemyModel:
             if not file:  # in memory
                 return True
             refuse_store_file(file)
-            self._place = sqlite.Place(file)
-            self._file = locks.FileLock(file, locks.number(name, store))
+            self._place = sqlite.FileIdentity(file)
+            self._file = locks.FileLock(file, locks.lock_key(name, store))
             if self._file.take():
                 return True
             self._file = None
@@ -148,7 +148,7 @@ class AlchemyModel:
 
     async def _lock_session(self, name: str, store: str) -> bool:
         if await self.fetch(_TRANSACTION_ID) != await self.fetch(_TRANSACTION_ID):
-            await settled(self._connection.rollback())
+            await resolve(self._connection.rollback())
             raise pyesdb.RequestError(
                 "with isolation_level='AUTOCOMMIT' every statement is a transaction of its own: "
                 "pass an engine without this setting"
@@ -156,7 +156,7 @@ class AlchemyModel:
         schema = await self.fetch(postgres.SCHEMA)
         key = postgres.lock_key(schema[0], name, store)
         row = await self.fetch(postgres.TRY_LOCK, key=key)
-        await settled(self._connection.commit())
+        await resolve(self._connection.commit())
         self._key = key if row[0] else None
         return bool(row[0])
 
@@ -167,7 +167,7 @@ class AlchemyModel:
         self._place.check()
         with self._step():
             if self.dialect is not SQLITE or reading:
-                self._transaction = await settled(self._connection.begin())
+                self._transaction = await resolve(self._connection.begin())
                 begun = True
             else:
                 begun = await self._repeat_while_busy(self._begin_sqlite, stopped)
@@ -184,7 +184,7 @@ class AlchemyModel:
         from sqlalchemy.exc import OperationalError
 
         if self._transaction is None:
-            self._transaction = await settled(self._connection.begin())
+            self._transaction = await resolve(self._connection.begin())
         try:
             await self._run_statement(_BEGIN)
         except OperationalError as error:
@@ -215,7 +215,7 @@ class AlchemyModel:
                 return True
 
     async def _run_statement(self, statement: str) -> None:
-        await settled(self._connection.exec_driver_sql(statement))
+        await resolve(self._connection.exec_driver_sql(statement))
 
     async def commit(self, stopped: Callable[[], bool]) -> bool:
         """See `ReadModel.commit`."""
@@ -224,7 +224,7 @@ class AlchemyModel:
             if self.dialect is not SQLITE or await self._repeat_while_busy(
                 self._commit_sqlite, stopped
             ):
-                await settled(self._transaction.commit())
+                await resolve(self._transaction.commit())
                 self._transaction = None
                 return True
         await self.rollback()
@@ -260,30 +260,30 @@ class AlchemyModel:
                 with suppress(SQLAlchemyError):  # SQLite may have rolled back by itself
                     await self._run_statement(_ROLLBACK)
                     await self._begin_for_engine()
-            await settled(transaction.rollback())
+            await resolve(transaction.rollback())
             if not was_active:  # a handler tried to end it: only SQLAlchemy considers it ended
                 await self._run_statement(_ROLLBACK)
-                await settled(self._connection.rollback())
+                await resolve(self._connection.rollback())
         except SQLAlchemyError:  # the connection is lost, and the transaction with it
-            await settled(self._connection.invalidate())
+            await resolve(self._connection.invalidate())
 
     async def execute(self, statement: str, **values: Any) -> int:
         """See `ReadModel.execute`."""
-        return int((await settled(self._connection.execute(_text(statement), values))).rowcount)
+        return int((await resolve(self._connection.execute(_text(statement), values))).rowcount)
 
     async def fetch(self, statement: str, **values: Any) -> Any:
         """See `ReadModel.fetch`."""
-        return (await settled(self._connection.execute(_text(statement), values))).fetchone()
+        return (await resolve(self._connection.execute(_text(statement), values))).fetchone()
 
-    async def rest(self, *, idle: bool) -> None:
-        """See `ReadModel.rest`. The connection is kept, because it holds the lock."""
+    async def release_connection(self, *, idle: bool) -> None:
+        """See `ReadModel.release_connection`. The connection is kept, because it holds the lock."""
 
-    def check_place(self) -> None:
-        """See `ReadModel.check_place`."""
+    def check_file(self) -> None:
+        """See `ReadModel.check_file`."""
         self._place.check()
 
-    def lost(self, error: BaseException | None) -> BaseException | None:
-        """See `ReadModel.lost`."""
+    def connection_error(self, error: BaseException | None) -> BaseException | None:
+        """See `ReadModel.connection_error`."""
         if not self._connection.invalidated:
             return None
         from sqlalchemy.exc import DBAPIError, PendingRollbackError
@@ -303,8 +303,8 @@ class AlchemyModel:
         status = getattr(getattr(raw, "info", None), "transaction_status", postgres.IN_TRANSACTION)
         return "" if status == postgres.IN_TRANSACTION else postgres.HINT
 
-    def refused(self) -> str:
-        """See `ReadModel.refused`."""
+    def refusal_hint(self) -> str:
+        """See `ReadModel.refusal_hint`."""
         return ""
 
 

@@ -52,7 +52,7 @@ class History:
 
 
 @dataclass(frozen=True)
-class Mark:
+class CheckpointRow:
     """The contents of the row."""
 
     history: History
@@ -68,12 +68,12 @@ class Checkpoint:
         self._key = {"name": name, "store": store}
         self.owner = owner
 
-    async def read(self) -> Mark | None:
+    async def read(self) -> CheckpointRow | None:
         """The row, or None."""
         if await self._model.fetch(self._model.dialect.has_table) is None:
             return None
         row = await self._model.fetch(_READ, **self._key)
-        return None if row is None else Mark(History(row[0], row[1]), row[2], row[3])
+        return None if row is None else CheckpointRow(History(row[0], row[1]), row[2], row[3])
 
     async def make_table(self) -> None:
         """Create the table if it is missing.
@@ -87,9 +87,9 @@ class Checkpoint:
         if await model.fetch(model.dialect.has_table) is None:
             await model.execute(_CREATE)
 
-    async def take(self, history: History, found: Mark | None) -> None:
+    async def take(self, history: History, row: CheckpointRow | None) -> None:
         """Become the owner of the row. A new row starts at position 0."""
-        if found is None:
+        if row is None:
             await self._model.execute(
                 _INSERT,
                 **self._key,

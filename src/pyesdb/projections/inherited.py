@@ -4,7 +4,7 @@ SQLite has one table of its file locks per process. A fork copies the table, but
 child that opened the same file would write as if it held them, so this is refused. Inherited
 connections are never closed, because that would end a transaction that the parent continues.
 
-A server written in C (uWSGI) forks without calling Python's hooks; `notice` detects that.
+A server written in C (uWSGI) forks without calling Python's hooks; `detect_fork` detects that.
 """
 
 import atexit
@@ -17,8 +17,8 @@ from weakref import WeakSet
 
 import pyesdb
 
-_opened: WeakSet["OwnConnection"] = WeakSet()
-_lost: set[tuple[int, int]] = set()
+_connections: WeakSet["OwnConnection"] = WeakSet()
+_parent_files: set[tuple[int, int]] = set()
 """The device and inode of each file that the parent had open."""
 _hooks: list[Callable[[], None]] = []
 _process = os.getpid()
@@ -32,20 +32,20 @@ class OwnConnection(sqlite3.Connection):
     def close(self) -> None:
         """See sqlite3."""
         super().close()
-        _opened.discard(self)
+        _connections.discard(self)
 
 
 def connect(path: str, **named: Any) -> OwnConnection:
     """`sqlite3.connect`. Raises Forked if the parent had the file open."""
-    notice()
-    if _file_id(path) in _lost:
+    detect_fork()
+    if _file_id(path) in _parent_files:
         raise pyesdb.Forked(
             f"the read model {path!r} was open in the parent when this process was forked: fork "
             "before you project into it, or use multiprocessing with 'spawn'"
         )
     connection = sqlite3.connect(path, factory=OwnConnection, **named)
     connection.file = _file_id(path)
-    _opened.add(connection)
+    _connections.add(connection)
     return connection
 
 
@@ -62,7 +62,7 @@ def in_child(function: Callable[[], None]) -> None:
     _hooks.append(function)
 
 
-def notice() -> None:
+def detect_fork() -> None:
     """Run the hooks if this process was forked and they have not run yet."""
     if os.getpid() != _process:
         _run_hooks()
@@ -75,20 +75,20 @@ def _run_hooks() -> None:
         function()
 
 
-def keep(inherited: object) -> None:
+def leak(inherited: object) -> None:
     """Leak an object, because freeing it would end the parent's connection or transaction."""
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
 
 
 def _forget() -> None:
-    for connection in list(_opened):
+    for connection in list(_connections):
         if connection.file != (0, 0):
-            _lost.add(connection.file)
-        keep(connection)
-    _opened.clear()
+            _parent_files.add(connection.file)
+        leak(connection)
+    _connections.clear()
 
 
 in_child(_forget)
 os.register_at_fork(after_in_child=_run_hooks)
 # otherwise a child that projects nothing would close its parent's connections at exit
-atexit.register(notice)
+atexit.register(detect_fork)

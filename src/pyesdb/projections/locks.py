@@ -32,7 +32,7 @@ class _Held:
 _open: dict[str, _Held] = {}
 
 
-def number(*words: str) -> int:
+def lock_key(*words: str) -> int:
     """Hash the words to a number below 2**62 that is the same in every process."""
     text = "\0".join(words).encode()
     return int.from_bytes(hashlib.blake2b(text, digest_size=8).digest(), "big") % _OFFSETS
@@ -48,7 +48,7 @@ class FileLock:
 
     def take(self) -> bool:
         """Try to take the lock. After an interrupt, call `free`: the lock may have been taken."""
-        inherited.notice()
+        inherited.detect_fork()
         with _mutex:
             file = _open.get(self._path)
             if file is None:
@@ -56,7 +56,7 @@ class FileLock:
             if self._key in file.owners:
                 return False
             file.owners[self._key] = self  # before locking, so that `free` always finds it
-            if _locked(file.descriptor, self._key):
+            if _try_lock(file.descriptor, self._key):
                 return True
             self._release(file)
             return False
@@ -83,7 +83,7 @@ class FileLock:
             os.close(file.descriptor)
 
 
-def _locked(descriptor: int, key: int) -> bool:
+def _try_lock(descriptor: int, key: int) -> bool:
     try:
         fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, key)
     except BlockingIOError:

@@ -16,7 +16,7 @@ import pyesdb
 from pyesdb.projections import locks
 from pyesdb.projections.readmodel import IN_USE, POSTGRES, chain
 from pyesdb.projections.sessions import LockSession, check, session_for
-from pyesdb.runtime.concurrency.blocking import entered, left, settled
+from pyesdb.runtime.concurrency.blocking import enter_context, exit_context, resolve
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +42,7 @@ def driver() -> ModuleType:
 
 def lock_key(schema: object, name: str, store: str) -> int:
     """Return the key of the advisory lock. Each schema of a database is a separate read model."""
-    return locks.number(str(schema), name, store)
+    return locks.lock_key(str(schema), name, store)
 
 
 def _to_psycopg(statement: str) -> str:
@@ -94,12 +94,12 @@ class PostgresModel:
         kind = psycopg.Connection if self.blocking else psycopg.AsyncConnection
         if self._is_pool:
             target, options = self._target.conninfo, dict(self._target.kwargs or {})
-        return await settled(kind.connect(target, **{**options, "autocommit": True}))
+        return await resolve(kind.connect(target, **{**options, "autocommit": True}))
 
     async def _from_pool(self) -> None:
         """Get a working connection. After a server restart, a pool may hold dead connections."""
         for retries_left in reversed(range(getattr(self._target, "max_size", None) or 1)):
-            self._connection = await settled(self._target.getconn())
+            self._connection = await resolve(self._target.getconn())
             try:
                 await self._run_standalone("SELECT 1")
             except driver().OperationalError:
@@ -118,8 +118,8 @@ class PostgresModel:
                 await self._session.free(self._key, self)
             self._session = self._lock_connection = self._key = None
 
-    async def rest(self, *, idle: bool) -> None:
-        """See `ReadModel.rest`. Connecting is slow, so without a pool, disconnect only if idle."""
+    async def release_connection(self, *, idle: bool) -> None:
+        """See `ReadModel`. Connecting is slow, so without a pool, disconnect only if idle."""
         if self._lock_connection is not None and (idle or self._is_pool):
             await self._release_connection()
 
@@ -133,11 +133,11 @@ class PostgresModel:
                 log.warning(
                     "a connection was closed, because a projection was interrupted while using it"
                 )
-            await settled(connection.close())
+            await resolve(connection.close())
         if self._is_pool:
-            await settled(self._target.putconn(connection))
+            await resolve(self._target.putconn(connection))
         elif ours:
-            await settled(connection.close())
+            await resolve(connection.close())
         self._connection = self._transaction = None
         self._interrupted = False
 
@@ -160,7 +160,7 @@ class PostgresModel:
         self._interrupted = True
         row = await self.fetch(statement, **values)
         if idle and not self._connection.autocommit:
-            await settled(self._connection.commit())
+            await resolve(self._connection.commit())
         self._interrupted = False
         return row
 
@@ -209,7 +209,7 @@ class PostgresModel:
             await check(self._lock_connection)
         self._interrupted = True
         transaction = self._connection.transaction()
-        entry = await entered(transaction)
+        entry = await enter_context(transaction)
         self._transaction = transaction
         self._interrupted = False
         if entry.savepoint_name:  # psycopg has made a savepoint in the caller's transaction
@@ -233,7 +233,7 @@ class PostgresModel:
         transaction, self._transaction = self._transaction, None
         self._interrupted = True
         try:
-            await left(transaction, error)
+            await exit_context(transaction, error)
         except driver().Error:
             self._interrupted = False  # the transaction has ended, or the connection has
             raise
@@ -242,20 +242,20 @@ class PostgresModel:
     async def execute(self, statement: str, **values: Any) -> int:
         """See `ReadModel.execute`."""
         cursor = self._connection.cursor()
-        await settled(cursor.execute(_to_psycopg(statement), values))
+        await resolve(cursor.execute(_to_psycopg(statement), values))
         return int(cursor.rowcount)
 
     async def fetch(self, statement: str, **values: Any) -> Any:
         """See `ReadModel.fetch`."""
         cursor = self._connection.cursor(row_factory=driver().rows.tuple_row)
-        await settled(cursor.execute(_to_psycopg(statement), values))
-        return await settled(cursor.fetchone())
+        await resolve(cursor.execute(_to_psycopg(statement), values))
+        return await resolve(cursor.fetchone())
 
-    def check_place(self) -> None:
-        """See `ReadModel.check_place`: a connection to a server always leads to its database."""
+    def check_file(self) -> None:
+        """See `ReadModel.check_file`: a connection to a server always leads to its database."""
 
-    def lost(self, error: BaseException | None) -> BaseException | None:
-        """See `ReadModel.lost`."""
+    def connection_error(self, error: BaseException | None) -> BaseException | None:
+        """See `ReadModel.connection_error`."""
         if not self._connection.closed:
             return None
         driver_errors = (
@@ -268,6 +268,6 @@ class PostgresModel:
         status = driver().pq.TransactionStatus
         return "" if self._connection.info.transaction_status == status.INTRANS else HINT
 
-    def refused(self) -> str:
-        """See `ReadModel.refused`."""
+    def refusal_hint(self) -> str:
+        """See `ReadModel.refusal_hint`."""
         return ""

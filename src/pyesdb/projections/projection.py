@@ -7,11 +7,11 @@ from typing import Any, TypeVar
 
 import pyesdb
 from pyesdb.projections.checkpoint import History
-from pyesdb.projections.declared import Declared
+from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.projector import Feed, OnProgress, Work
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.projections.target import Target, read_model
-from pyesdb.runtime.concurrency.blocking import at_once, finish
+from pyesdb.runtime.concurrency.blocking import finish, run_inline
 
 T = TypeVar("T")
 
@@ -121,7 +121,7 @@ class Projector:
 
     def _new_work(self) -> Work:
         model = read_model(self._target, is_async=False)
-        return Work(self._projection, _Origin(self._store), model, at_once)
+        return Work(self._projection, _Origin(self._store), model, run_inline)
 
     def _start(self) -> Work:
         self._work = work = self._new_work()
@@ -130,7 +130,7 @@ class Projector:
         return work
 
 
-class Projection(Declared):
+class Projection(BaseProjection):
     """A read model that follows a store. Each event takes effect exactly once.
 
     `name`: the name under which the read model records its position in each store. `select`: the

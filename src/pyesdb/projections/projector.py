@@ -19,12 +19,12 @@ from typing import Any, Protocol, TypeVar
 
 import pyesdb
 from pyesdb.projections import inherited
-from pyesdb.projections.checkpoint import Checkpoint, History, Mark
-from pyesdb.projections.declared import GENERATOR, Declared, Hook
+from pyesdb.projections.checkpoint import Checkpoint, CheckpointRow, History
+from pyesdb.projections.declaration import GENERATOR, BaseProjection, Hook
 from pyesdb.projections.errors import handler_failed
-from pyesdb.projections.readmodel import POSTGRES, ReadModel, undone_for_others
+from pyesdb.projections.readmodel import POSTGRES, ReadModel, is_retryable_conflict
 from pyesdb.projections.status import ProjectionStatus
-from pyesdb.runtime.concurrency.blocking import at_once
+from pyesdb.runtime.concurrency.blocking import run_inline
 
 log = logging.getLogger(__name__)
 
@@ -69,7 +69,7 @@ class Origin(Protocol):
     ) -> AbstractAsyncContextManager[Feed]: ...
 
 
-class Doer(Protocol):
+class StepRunner(Protocol):
     """Runs steps in the read model: directly, or on their own thread."""
 
     async def __call__(self, step: Coroutine[Any, Any, T]) -> T: ...  # noqa: D102
@@ -95,7 +95,12 @@ class Work:
     """
 
     def __init__(
-        self, declared: Declared, origin: Origin, model: ReadModel, do: Doer, whole: Doer = at_once
+        self,
+        declared: BaseProjection,
+        origin: Origin,
+        model: ReadModel,
+        do: StepRunner,
+        whole: StepRunner = run_inline,
     ) -> None:
         self._declared = declared
         self._origin = origin
@@ -125,7 +130,7 @@ class Work:
         """
         if os.getpid() != self._process:
             step.close()
-            inherited.keep(self._model)
+            inherited.leak(self._model)
             return None
         return await self._run_shielded(step)
 
@@ -151,7 +156,7 @@ class Work:
             try:
                 return await step()
             except pyesdb.PyesdbError as error:
-                if not _is_away(error):
+                if not _is_unreachable(error):
                     raise
             if self.stopped:
                 raise _StoppedError
@@ -165,10 +170,10 @@ class Work:
             )
             while not self.stopped:
                 if self._model.dialect is POSTGRES and feed.caught_up:
-                    await self._shield(self._model.rest(idle=wait > MARK_S))
+                    await self._shield(self._model.release_connection(idle=wait > MARK_S))
                 batch = await self._next_batch(feed, wait, waits=True)
                 wait = MARK_S if batch.upto > self._position else min(wait * 2, MARK_MAX_S)
-                self._model.check_place()
+                self._model.check_file()
                 await self._store_batch(batch)
 
     async def catch_up(self, on_progress: OnProgress | None) -> ProjectionStatus:
@@ -351,14 +356,14 @@ class Work:
         self._position = 0 if mark is None else mark.position
         return True
 
-    async def _read_mark(self) -> Mark | None:
+    async def _read_mark(self) -> CheckpointRow | None:
         try:
             await self._model.open(reading=True)
             return await self._select_mark()
         finally:
             await self._shield(self._model.close())
 
-    async def _select_mark(self) -> Mark | None:
+    async def _select_mark(self) -> CheckpointRow | None:
         """Read the row in our own transaction; drivers would leave one open for the caller."""
         await self._shield(self._model.begin(lambda: False, reading=True))
         try:
@@ -377,7 +382,7 @@ class Work:
     def _label(self) -> str:
         return f"the checkpoint of projection {self._name!r} of store {self._origin.id!r}"
 
-    def _check_history(self, mark: Mark, history: History) -> None:
+    def _check_history(self, mark: CheckpointRow, history: History) -> None:
         if mark.history != history:
             raise pyesdb.HistoryChanged(
                 f"{self._label} belongs to another history of the store (it was restored, copied "
@@ -430,7 +435,7 @@ class Work:
                 full = len(events) >= self._declared.batch or size >= BATCH_BYTES
                 event = None if full or feed.caught_up else await feed.get(0)
         except pyesdb.PyesdbError as error:
-            if not (waits and _is_away(error)):
+            if not (waits and _is_unreachable(error)):
                 raise
         return ProjectionBatch(events, feed.position)
 
@@ -483,7 +488,7 @@ class Work:
             try:
                 await self._try_batch(batch)
             except Exception as error:
-                if not retries_left or self.stopped or not undone_for_others(error):
+                if not retries_left or self.stopped or not is_retryable_conflict(error):
                     raise
                 log.info("projection %r of %r tries again: %s", self._name, self._origin.id, error)
             else:
@@ -534,12 +539,13 @@ class Work:
                     await self._await_result(result, "handler")
             except Exception as error:
                 self._check_process()
-                if connection_error := model.lost(error):  # this is not the handler's fault
+                # this is not the handler's fault
+                if connection_error := model.connection_error(error):
                     raise connection_error from (None if connection_error is error else error)
-                raise handler_failed(self._name, event, error, model.refused()) from error
+                raise handler_failed(self._name, event, error, model.refusal_hint()) from error
             self._check_process()
             if problem := model.check():
-                if connection_error := model.lost(None):
+                if connection_error := model.connection_error(None):
                     raise connection_error
                 error = pyesdb.RequestError(problem)
                 raise handler_failed(self._name, event, error, "") from error
@@ -555,7 +561,7 @@ class Work:
         try:
             await self._await_result(hook(self._model.tx, *args), what)
         except Exception as error:
-            if hint := self._model.refused():
+            if hint := self._model.refusal_hint():
                 text = f"{what} of projection {self._name!r}: {error}: {hint}"
                 raise pyesdb.RequestError(text) from error
             raise
@@ -593,7 +599,7 @@ def _wait_limit(position: object, timeout: object) -> float:
     return min(limit, 1e9)
 
 
-def _is_away(error: pyesdb.PyesdbError) -> bool:
+def _is_unreachable(error: pyesdb.PyesdbError) -> bool:
     """Whether the store's server did not answer, as opposed to answering with this error."""
     return isinstance(error, pyesdb.ConnectionLost) or getattr(error, "unanswered", False)
 

@@ -56,11 +56,11 @@ class ReadModel(Protocol):
         """Try to become the only projector of this name and store, until `close` or exit."""
         ...
 
-    async def rest(self, *, idle: bool) -> None:
+    async def release_connection(self, *, idle: bool) -> None:
         """Release the connection until there is work. `idle`: no events have come for a while."""
         ...
 
-    def check_place(self) -> None:
+    def check_file(self) -> None:
         """Raise Ended if the open file is no longer the read model, because it was replaced."""
         ...
 
@@ -88,7 +88,7 @@ class ReadModel(Protocol):
         """The first row of a statement with :names, or None."""
         ...
 
-    def lost(self, error: BaseException | None) -> BaseException | None:
+    def connection_error(self, error: BaseException | None) -> BaseException | None:
         """Return the driver's error if the connection was lost. `error` is the handler's error."""
         ...
 
@@ -100,7 +100,7 @@ class ReadModel(Protocol):
         """
         ...
 
-    def refused(self) -> str:
+    def refusal_hint(self) -> str:
         """Why the read model refused a statement of a handler, if its driver does not say so."""
         ...
 
@@ -115,7 +115,7 @@ def chain(error: BaseException | None) -> Iterator[BaseException]:
 _RETRYABLE_STATES = {"40001", "40P01"}
 
 
-def undone_for_others(error: BaseException | None) -> bool:
+def is_retryable_conflict(error: BaseException | None) -> bool:
     """Whether PostgreSQL rolled a transaction back only because of concurrent ones.
 
     After a deadlock or a serialization failure nothing is committed, and the transaction can be

@@ -11,7 +11,7 @@ from typing import Any
 
 from pyesdb.model.mutexes import new_lock
 from pyesdb.projections import inherited
-from pyesdb.runtime.concurrency.blocking import settled
+from pyesdb.runtime.concurrency.blocking import resolve
 
 _TRY_LOCK, _UNLOCK = "SELECT pg_try_advisory_lock(%s)", "SELECT pg_advisory_unlock(%s)"
 
@@ -22,7 +22,7 @@ _sessions: dict[object, "LockSession"] = {}
 
 def session_for(place: object, connect: Callable[[], Awaitable[Any]]) -> "LockSession":
     """The session for one database, identified by `place`."""
-    inherited.notice()
+    inherited.detect_fork()
     with _mutex:
         return _sessions.setdefault(place, LockSession(place, connect))
 
@@ -62,7 +62,7 @@ class LockSession:
                 self._connection = new_connection
             connection = self._connection
         if connection is not new_connection:
-            await settled(new_connection.close())
+            await resolve(new_connection.close())
         return connection
 
     async def free(self, key: int, owner: object) -> None:
@@ -74,7 +74,7 @@ class LockSession:
             try:
                 await _fetch_value(connection, _UNLOCK, key)
             except Exception:  # noqa: BLE001  (closing the connection releases the lock, too)
-                await settled(connection.close())
+                await resolve(connection.close())
         with _mutex:
             self._owners.pop(key, None)
             if self._owners:
@@ -83,13 +83,13 @@ class LockSession:
             _sessions.pop(self._place, None)
         if connection is not None:
             with suppress(Exception):
-                await settled(connection.close())
+                await resolve(connection.close())
 
 
 async def _fetch_value(connection: Any, statement: str, *values: object) -> Any:
     cursor = connection.cursor()
-    await settled(cursor.execute(statement, values))
-    return (await settled(cursor.fetchone()))[0]
+    await resolve(cursor.execute(statement, values))
+    return (await resolve(cursor.fetchone()))[0]
 
 
 async def check(connection: Any) -> None:

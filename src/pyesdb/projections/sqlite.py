@@ -57,7 +57,7 @@ def is_busy(error: object) -> bool:
     return busy and "statements in progress" not in str(error)
 
 
-class Readers:
+class ReaderWarning:
     """Warns once that readers block a commit. Otherwise the projection would just seem to hang."""
 
     def __init__(self) -> None:
@@ -73,7 +73,7 @@ class Readers:
             )
 
 
-class Place:
+class FileIdentity:
     """The open file of a connection. Detects that its name now belongs to another file.
 
     If the file was replaced or removed, later writes would go to a file that no reader sees.
@@ -124,8 +124,8 @@ class SqliteModel:
         self._written: set[str] = set()
         """Attached databases that statements of handlers write to."""
         self._is_set_up = isinstance(target, sqlite3.Connection)
-        self._readers = Readers()
-        self._place = Place()
+        self._readers = ReaderWarning()
+        self._place = FileIdentity()
 
     @property
     def tx(self) -> sqlite3.Connection:
@@ -177,8 +177,8 @@ class SqliteModel:
         if not file:
             return True
         refuse_store_file(file)
-        self._place = Place(file)
-        self._lock = locks.FileLock(file, locks.number(name, store))
+        self._place = FileIdentity(file)
+        self._lock = locks.FileLock(file, locks.lock_key(name, store))
         if self._lock.take():
             return True
         self._lock = None
@@ -258,15 +258,15 @@ class SqliteModel:
         cursor.row_factory = None  # the caller's connection may have one
         return cursor.execute(statement, values).fetchone()
 
-    async def rest(self, *, idle: bool) -> None:
-        """See `ReadModel.rest`: this model keeps its connection."""
+    async def release_connection(self, *, idle: bool) -> None:
+        """See `ReadModel.release_connection`: this model keeps its connection."""
 
-    def check_place(self) -> None:
-        """See `ReadModel.check_place`."""
+    def check_file(self) -> None:
+        """See `ReadModel.check_file`."""
         self._place.check()
 
-    def lost(self, error: BaseException | None) -> BaseException | None:
-        """See `ReadModel.lost`: a file has no connection to lose."""
+    def connection_error(self, error: BaseException | None) -> BaseException | None:
+        """See `ReadModel.connection_error`: a file has no connection to lose."""
         del error
         return None
 
@@ -289,8 +289,8 @@ class SqliteModel:
         self._written.clear()
         return ""
 
-    def refused(self) -> str:
-        """See `ReadModel.refused`."""
+    def refusal_hint(self) -> str:
+        """See `ReadModel.refusal_hint`."""
         return HINT if self._refused else ""
 
 

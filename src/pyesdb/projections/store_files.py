@@ -14,7 +14,7 @@ import pyesdb
 
 _STORE_DIRECTORIES = ("stores", "trash", "drafts", "swap")
 _TABLES = ("meta", "state", "mark", "stream", "event", "command")
-_kept: dict[tuple[int, int], sqlite3.Connection] = {}
+_store_connections: dict[tuple[int, int], sqlite3.Connection] = {}
 """Connections to files of stores, by inode. They stay open, because this process may have the store
 open under another name of the same file."""
 
@@ -52,7 +52,7 @@ def _has_tables_of_a_store(path: str) -> bool:
     except (OSError, ValueError):  # missing, or not a path: reported when it is opened
         return False
     inode = stat.st_dev, stat.st_ino
-    if inode in _kept:
+    if inode in _store_connections:
         return True
     # SQLite names the WAL after the file. For a hard link it would create a second WAL, and share
     # that WAL's index with this process's later connections to the store's own path.
@@ -67,7 +67,7 @@ def _has_tables_of_a_store(path: str) -> bool:
     except sqlite3.Error:  # in use, or not a database: reported when it is opened
         rows = []
     if {name for (name,) in rows}.issuperset(_TABLES):
-        _kept[inode] = connection
+        _store_connections[inode] = connection
         return True
     connection.close()
     return False

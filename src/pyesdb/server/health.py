@@ -132,14 +132,14 @@ class Health:
 
         def work() -> None:
             try:
-                check.set_result(self._examine())
+                check.set_result(self._check_storage())
             except BaseException as error:  # noqa: BLE001  (raised by `problem`)
                 check.set_exception(error)
 
         self._submit(work)
         return check
 
-    def _examine(self) -> str:
+    def _check_storage(self) -> str:
         """Check the directory and the catalog.
 
         This runs on the query pool, so that it sees the same delays as a query.

@@ -17,10 +17,10 @@ from pyesdb.engine.node.upkeep.resources import raise_descriptor_limit
 from pyesdb.model.errors import RequestError
 from pyesdb.model.limits import CONNECTIONS_MAX
 
-STRANGERS_MAX = 1000
+UNAUTHENTICATED_MAX = 1000
 AT_ONCE = 4
 """How many connections are accepted in one turn of the event loop."""
-STRANGER_S = 30.0
+UNAUTHENTICATED_S = 30.0
 """How long a connection may stay unauthenticated while new ones arrive."""
 
 
@@ -32,7 +32,7 @@ class Listener(socket.socket):
         super().__init__(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         self._unauthenticated: dict[int, tuple[socket.socket, float]] = {}
         """The unauthenticated connections by descriptor, the oldest first."""
-        self.strangers_max = STRANGERS_MAX
+        self.unauthenticated_max = UNAUTHENTICATED_MAX
         self._accepted = 0
 
     def accept(self) -> tuple[socket.socket, Any]:
@@ -47,7 +47,10 @@ class Listener(socket.socket):
         while self._unauthenticated:
             descriptor, (oldest, since) = next(iter(self._unauthenticated.items()))
             if oldest.fileno() == descriptor:
-                if len(self._unauthenticated) <= self.strangers_max and now < since + STRANGER_S:
+                if (
+                    len(self._unauthenticated) <= self.unauthenticated_max
+                    and now < since + UNAUTHENTICATED_S
+                ):
                     break
                 with contextlib.suppress(OSError):  # the connection has just closed
                     oldest.shutdown(socket.SHUT_RDWR)

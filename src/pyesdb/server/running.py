@@ -64,7 +64,9 @@ class Server:
         )
         self._application = App(database, options)
         self._listener, self._certificate = listener, certificate
-        listener.strangers_max = max(1, min(listener.strangers_max, options.connections_max // 4))
+        listener.unauthenticated_max = max(
+            1, min(listener.unauthenticated_max, options.connections_max // 4)
+        )
         self._kurrent: KurrentService | None = None
         if kurrent:
             from pyesdb.server.kurrent import service
@@ -78,7 +80,7 @@ class Server:
 
     def run(self, on_ready: Callable[[], None]) -> None:
         """Serve until SIGTERM or SIGINT, then finish the calls in flight."""
-        config = configured(self._application, self._listener)
+        config = uvicorn_config(self._application, self._listener)
         sys.setswitchinterval(SWITCH_S)
         _receive_on_the_heap()
         gc.freeze()  # else each full collection stops all clients while it examines the modules
@@ -175,7 +177,7 @@ class _Uvicorn(uvicorn.Server):
             self._certificate.reload()
 
 
-def configured(application: App, listener: Listener) -> uvicorn.Config:
+def uvicorn_config(application: App, listener: Listener) -> uvicorn.Config:
     """Return the uvicorn configuration for the application."""
     return uvicorn.Config(
         application,

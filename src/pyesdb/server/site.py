@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pyesdb.server.console.app import Console
-from pyesdb.server.gateway.cors import allowing
+from pyesdb.server.gateway.cors import with_cors
 from pyesdb.server.http.application import Api
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ class Site:
 
     def __init__(self, handles: Handles, origins: frozenset[str]) -> None:
         self.handles = handles
-        self._api = allowing(origins, Api(self.handles))
+        self._api = with_cors(origins, Api(self.handles))
         self._console = Console(self.handles)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:

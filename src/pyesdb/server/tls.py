@@ -7,10 +7,10 @@ from typing import Any
 from pyesdb.model.errors import RequestError
 from pyesdb.model.results import CertificateState
 from pyesdb.runtime.telemetry.log import logger
-from pyesdb.wire.certificates import Checked, expiry_warning
+from pyesdb.wire.certificates import ValidCertificate, expiry_warning
 
 
-class _Switch(ssl.SSLContext):
+class _SwitchingContext(ssl.SSLContext):
     """A TLS context that delegates each new connection to the most recently loaded context.
 
     A listening socket cannot change its context, and a context keeps one certificate per key type.
@@ -33,11 +33,11 @@ class Certificate:
     `load` reads and checks the files, at startup and at each reload. It raises RequestError.
     """
 
-    def __init__(self, load: Callable[[], Checked]) -> None:
+    def __init__(self, load: Callable[[], ValidCertificate]) -> None:
         self._load = load
         self._checked = load()
         self._reload_error = ""
-        self.context = _Switch(ssl.PROTOCOL_TLS_SERVER)
+        self.context = _SwitchingContext(ssl.PROTOCOL_TLS_SERVER)
         self.context.current = self._checked.context
 
     def offer(self, protocols: Sequence[str]) -> None:

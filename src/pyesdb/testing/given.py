@@ -17,7 +17,7 @@ from pyesdb import Append, Decider, EventTypes, NewEvent, RecordedEvent, StreamS
 from pyesdb.model.durations import to_us
 from pyesdb.model.encoding import is_json
 from pyesdb.model.event_classes import listed_or_one
-from pyesdb.model.events import Origin, recorded, seen, with_types
+from pyesdb.model.events import Origin, body_or_event, to_recorded, with_types
 from pyesdb.testing.clock import START
 from pyesdb.types.registry import resolve
 
@@ -39,10 +39,12 @@ def given(decider: Decider[S], *events: Any, types: EventTypes | None = None) ->
         if resolved is not None and not isinstance(event, RecordedEvent):
             event = resolved.new_events([event], "test", None)[0]
         if isinstance(event, NewEvent):
-            event = recorded(event, origin, "test", number, number + 1, to_us(START))
+            event = to_recorded(event, origin, "test", number, number + 1, to_us(START))
         elif isinstance(event, RecordedEvent) and resolved is not None:
             event = with_types(event, resolved)
-        state = decider.evolve(state, seen(event) if isinstance(event, RecordedEvent) else event)
+        state = decider.evolve(
+            state, body_or_event(event) if isinstance(event, RecordedEvent) else event
+        )
     return Given(state)
 
 
@@ -135,7 +137,7 @@ async def _await_decision(answer: Any) -> Any:
 def _to_comparable(event: Any) -> Any:
     """Return the values by which an event is compared."""
     if isinstance(event, NewEvent):
-        data = recorded(event, Origin("test", 1), "test", 0, 1, 0)
+        data = to_recorded(event, Origin("test", 1), "test", 0, 1, 0)
         content = data.json() if is_json(event.content_type) else event.data
         return NewEvent, event.type, content, event.metadata, event.tags, event.content_type
     if isinstance(event, Append):

@@ -16,7 +16,7 @@ import msgspec
 
 import pyesdb
 from pyesdb.transfer.export_format import JSON, decode_metadata, is_json_text
-from pyesdb.transfer.times import moment
+from pyesdb.transfer.times import parse_time
 
 _decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _decode_value = msgspec.json.Decoder().decode
@@ -33,17 +33,17 @@ NewId = Callable[[], UUID]
 class Row(NamedTuple):
     """An event of a file.
 
-    `place` is its position in the old store: the field's name, its value, and the stream if the
-    value counts only within that stream. The events must be sorted by it.
+    `old_position` is its position in the old store: the field's name, its value, and the stream if
+    the value counts only within that stream. The events must be sorted by it.
     """
 
     stream: str | None
     event: pyesdb.NewEvent
     own_id: bool
-    place: tuple[str, int, str | None] | None = None
+    old_position: tuple[str, int, str | None] | None = None
 
 
-def lowered(name: str) -> str:
+def column_key(name: str) -> str:
     """The key of a column in the JSON of a row.
 
     Imported files are recognised by a digest of that JSON, so this must never change.
@@ -52,9 +52,9 @@ def lowered(name: str) -> str:
 
 
 @lru_cache(maxsize=1024)
-def plain(name: str) -> str:
+def normalise(name: str) -> str:
     """Normalise the name of a field: eventId, Event Id, event-id and event_id are the same."""
-    return _BETWEEN_WORDS.sub("_", lowered(name))
+    return _BETWEEN_WORDS.sub("_", column_key(name))
 
 
 class Cells:
@@ -62,7 +62,7 @@ class Cells:
 
     def __init__(self, raw: bytes, new_id: NewId) -> None:
         self.new_id = new_id
-        fields = {plain(name): value for name, value in _decode_fields(raw).items()}
+        fields = {normalise(name): value for name, value in _decode_fields(raw).items()}
         self.names = set(fields)
         """The names of all fields, including those that are null."""
         self._fields = {name: value for name, value in fields.items() if bytes(value) != b"null"}
@@ -81,7 +81,7 @@ class Cells:
             return value
         raise pyesdb.InvalidEvent(f"{names[0]} must be text, not {value!r:.60}")
 
-    def needed(self, *names: str) -> str:
+    def required_text(self, *names: str) -> str:
         """Return a required, non-empty text field. An integer is converted to text."""
         value = self.value(*names)
         if type(value) is int:
@@ -112,7 +112,7 @@ class Cells:
     def moment(self, *names: str, utc: bool = False) -> datetime | None:
         """A field that is a time. Without a zone it is an error unless `utc` is set."""
         value = self.value(*names)
-        return None if value is None else moment(value, names[0], utc=utc)
+        return None if value is None else parse_time(value, names[0], utc=utc)
 
     def raw(self, name: str) -> bytes:
         """The JSON of a field, unchanged; b"" if it is missing."""
@@ -149,7 +149,7 @@ class Cells:
         if value.startswith("\\x"):
             data = _decode_hex(value, names[0])
         elif not is_json_text(data) and not value.lstrip().startswith("<"):
-            data = unpacked(value, names[0])
+            data = decode_base64(value, names[0])
         if is_json_text(data):
             return data, JSON
         return data, "application/xml" if data.lstrip().startswith(b"<") else None
@@ -173,7 +173,7 @@ def _decode_hex(value: str, name: str) -> bytes:
         raise pyesdb.InvalidEvent(f"{name} is not hexadecimal: {value!r:.60}") from None
 
 
-def unpacked(value: str, name: str) -> bytes:
+def decode_base64(value: str, name: str) -> bytes:
     """The bytes of a base64 text."""
     try:
         return b64decode(value, validate=True)

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pyesdb
 from pyesdb.transfer import engine
 from pyesdb.transfer.results import ImportResult
-from pyesdb.transfer.supply import StoreSupply
+from pyesdb.transfer.supply import StoreEvents
 
 
 def copy_events(
@@ -37,7 +37,7 @@ def copy_events(
     source_info, target_info = source.info(), target.info()
     if _identity(source_info) == _identity(target_info):
         raise pyesdb.RequestError(f"store {source_info.store_id!r} cannot be copied into itself")
-    supply = StoreSupply(source, select, after, before)
+    supply = StoreEvents(source, select, after, before)
     return engine.run(target, supply, source_id, batch, on_progress, keep_versions=keep_versions)
 
 

@@ -20,26 +20,26 @@ from pyesdb.transfer.cells import (
     Cells,
     NewId,
     Row,
+    column_key,
+    decode_base64,
     json_text,
-    lowered,
-    plain,
+    normalise,
     tags,
-    unpacked,
 )
 from pyesdb.transfer.errors import InvalidExport
 from pyesdb.transfer.export_format import is_json_text
-from pyesdb.transfer.other_stores import OTHERS, other
-from pyesdb.transfer.reading import COPIED, Lines
-from pyesdb.transfer.repeats import Item, content_of, id_of, name_of, spellings
+from pyesdb.transfer.other_stores import FOREIGN_FORMATS, find_format
+from pyesdb.transfer.reading import PG_COPY_HINT, Lines
+from pyesdb.transfer.repeats import Item, chain_digest, id_of, name_of, whitespace_variants
 
 Read = Callable[[bytes, NewId], Row]
 """Reads the event of an object. An event without an id gets a new one."""
 
 _DELIMITERS = ",;\t|"
-_HEADER_WITHIN = 20
+_HEADER_SEARCH_LINES = 20
 """How many lines are searched for the header, because some tables have a title above it."""
-_OWN = {"stream", "type"}
-_SPLIT = {"columns", "index", "data"}
+_REQUIRED_FIELDS = {"stream", "type"}
+_PANDAS_SPLIT_FIELDS = {"columns", "index", "data"}
 """The fields that pandas writes with orient='split'."""
 
 
@@ -61,7 +61,7 @@ class Records:
         self.lines = lines
         self.names = ("lines:empty", "lines:empty")
         self._objects: Iterator[tuple[int, bytes]] = iter(())
-        self._read: Read = own
+        self._read: Read = read_native_json
         self._last_positions: dict[str | None, int] = {}
         if documents is None:
             return
@@ -69,20 +69,23 @@ class Records:
         first = next(documents.objects, None)
         if first is not None:
             self._objects = chain([first], documents.objects)
-            digest = content_of(first[1], b"")
-            self.names = (f"lines:{digest[:12].hex()}", *map(name_of, spellings(first[1])))
+            digest = chain_digest(first[1], b"")
+            self.names = (
+                f"lines:{digest[:12].hex()}",
+                *map(name_of, whitespace_variants(first[1])),
+            )
             self.row(Item(*first, digest), "")  # nothing is stored if it is not an event
             self._last_positions.clear()
 
     def progress(self) -> tuple[int, int]:
         """Bytes read, and the total."""
-        return self.lines.done(), self.lines.size
+        return self.lines.bytes_read(), self.lines.size
 
     def items(self) -> Iterator[Item]:
         """All events, not decoded."""
         content = b""
         for position, raw in self._objects:
-            content = content_of(raw, content)
+            content = chain_digest(raw, content)
             yield Item(position, raw, content)
 
     def row(self, item: Item, source: str) -> Row:
@@ -96,8 +99,8 @@ class Records:
             raise self.lines.not_utf8(error) from None
         except (pyesdb.RequestError, msgspec.MsgspecError, RecursionError) as error:
             raise self._to_file_error(error, item.raw) from error
-        if row.place is not None:
-            self._check_order(*row.place)
+        if row.old_position is not None:
+            self._check_order(*row.old_position)
         return row if stream == row.stream else row._replace(stream=stream)
 
     def _new_id(self) -> UUID:
@@ -105,12 +108,12 @@ class Records:
         return id_of(name, self._item.position, self._item.raw)
 
     def _to_file_error(self, error: Exception, raw: bytes) -> InvalidExport:
-        if not raw.endswith(b"\n") and not self.lines.ended and "truncated" in str(error):
+        if not raw.endswith(b"\n") and not self.lines.has_line_end and "truncated" in str(error):
             return self.lines.truncated("its last line is incomplete")
         _decode_utf8(self.lines, raw)  # a wrong encoding is the more useful error
         is_pg_copy = b'\\\\"' in raw or b"\\\\\\\\x" in raw
         return self.lines.invalid(
-            f"{error}{COPIED}" if is_pg_copy else explain_malformed(raw, error)
+            f"{error}{PG_COPY_HINT}" if is_pg_copy else explain_malformed(raw, error)
         )
 
     def _check_order(self, name: str, number: int, stream: str | None) -> None:
@@ -129,7 +132,7 @@ class Records:
 # -- recognising the format
 
 
-def recognised(lines: Lines, first: bytes) -> Documents | None:
+def detect_format(lines: Lines, first: bytes) -> Documents | None:
     """The objects of a file and their reader; `first` is its first line, b"" for an array."""
     if not first:
         return _json_documents(lines, enumerate(lines.objects(), 1))
@@ -167,24 +170,24 @@ def _choose_reader(lines: Lines, raw: bytes) -> Read:
     fields = _fields(lines, raw)
     if "specversion" in fields:
         return cloudevent
-    if fields.keys() == _SPLIT or bytes(fields.get("stream", b"")).startswith(b"{"):
+    if fields.keys() == _PANDAS_SPLIT_FIELDS or bytes(fields.get("stream", b"")).startswith(b"{"):
         raise lines.invalid(
             "the file has columns, but events must be rows: in pandas, use "
             "to_json(orient='records', lines=True)"
         )
-    if fields.keys() >= _OWN:
-        return own
+    if fields.keys() >= _REQUIRED_FIELDS:
+        return read_native_json
     if "event" in fields and bytes(fields["event"])[:1] == b"{":
         read_inner = _choose_reader(lines, bytes(fields["event"]))
         return lambda raw, new_id: read_inner(
-            bytes(msgspec.json.decode(raw, type=_Resolved).event), new_id
+            bytes(msgspec.json.decode(raw, type=_ResolvedEvent).event), new_id
         )
-    if (store := other(fields)) is not None:
+    if (store := find_format(fields)) is not None:
         return store.row
     raise lines.invalid(_explain_unknown_format(fields))
 
 
-class _Resolved(msgspec.Struct):
+class _ResolvedEvent(msgspec.Struct):
     """The form in which clients of KurrentDB return an event, maybe with a link to it."""
 
     event: msgspec.Raw
@@ -192,7 +195,7 @@ class _Resolved(msgspec.Struct):
 
 def _explain_unknown_format(fields: Any) -> str:
     names = ", ".join(map(repr, sorted(fields)[:12]))
-    stores = ", ".join(sorted({store.name for store in OTHERS}))
+    stores = ", ".join(sorted({store.name for store in FOREIGN_FORMATS}))
     list_field = next((name for name, value in fields.items() if bytes(value)[:2] == b"[{"), None)
     if list_field is not None:
         return (
@@ -208,14 +211,14 @@ def _explain_unknown_format(fields: Any) -> str:
 # -- reading its objects
 
 
-def own(raw: bytes, new: NewId) -> Row:
+def read_native_json(raw: bytes, new: NewId) -> Row:
     """An event in our own format, as `pyesdb read --json` prints it."""
     raw.decode()  # the decoder does not check the encoding of data
     try:
         line = export_format.decode_line(raw)
     except msgspec.ValidationError as error:
         cells = Cells(raw, new)
-        if cells.names - _FIELDS or not cells.names >= _OWN:
+        if cells.names - _FIELDS or not cells.names >= _REQUIRED_FIELDS:
             raise pyesdb.InvalidEvent(str(error)) from None
         return _own_row(_from_database(cells, _json_columns(cells)), new)
     _warn_of_text(line)
@@ -236,7 +239,7 @@ def _warn_of_text(line: export_format.Line) -> None:
         )
 
 
-def own_texts(raw: bytes, new: NewId) -> Row:
+def read_native_csv(raw: bytes, new: NewId) -> Row:
     """Read an event in our own format from a CSV row, in which all fields are text."""
     cells = Cells(raw, new)
     if unknown := cells.names - _FIELDS:
@@ -248,7 +251,7 @@ def own_texts(raw: bytes, new: NewId) -> Row:
         raise pyesdb.InvalidEvent(
             "data is a Python bytes literal (b'...'): decode the column first"
         )
-    cells.needed("stream")
+    cells.required_text("stream")
     return _own_row(_from_database(cells, "text"), new)
 
 
@@ -288,14 +291,14 @@ def _from_database(cells: Cells, columns: Literal["json", "text"] | None) -> exp
     data_base64 = cells.text("data_base64")
     return export_format.Line(
         cells.text("stream"),
-        cells.needed("type"),
+        cells.required_text("type"),
         id=cells.uuid("id"),
         time=cells.moment("time"),
         content_type=content_type,
         tags=tags(cells.value("tags") or []),
         metadata=cells.mapping("metadata"),
         data=msgspec.Raw(data),
-        data_base64=None if data_base64 is None else unpacked(data_base64, "data_base64"),
+        data_base64=None if data_base64 is None else decode_base64(data_base64, "data_base64"),
     )
 
 
@@ -313,7 +316,7 @@ def _unwrap_eventsourcingdb(lines: Lines, objects: Iterator[tuple[int, bytes]]) 
     """The CloudEvents in the output of EventSourcingDB, without the heartbeats between them."""
     for _, raw in objects:
         try:
-            line = msgspec.json.decode(_decode_utf8(lines, raw), type=_Sourced)
+            line = msgspec.json.decode(_decode_utf8(lines, raw), type=_EventSourcingDBLine)
         except msgspec.MsgspecError as error:
             raise lines.invalid(str(error)) from None
         if line.type == "event":
@@ -322,7 +325,7 @@ def _unwrap_eventsourcingdb(lines: Lines, objects: Iterator[tuple[int, bytes]]) 
             raise lines.invalid(f"a line of type {line.type!r:.60} is not an event")
 
 
-class _Sourced(msgspec.Struct):
+class _EventSourcingDBLine(msgspec.Struct):
     type: str
     payload: msgspec.Raw
 
@@ -345,10 +348,10 @@ def _parse_header(text: str) -> _Header | None:
             rows = list(csv.reader([text], delimiter=delimiter, skipinitialspace=True))
         except csv.Error:
             return None
-        names = [lowered(name) for row in rows for name in row]
-        store = other(names)
-        if store is not None or set(names) >= _OWN:
-            read = own_texts if store is None else store.row
+        names = [column_key(name) for row in rows for name in row]
+        store = find_format(names)
+        if store is not None or set(names) >= _REQUIRED_FIELDS:
+            read = read_native_csv if store is None else store.row
             return _Header(names, read, delimiter, f"{delimiter} " in text)
     return None
 
@@ -357,12 +360,12 @@ def _csv_documents(lines: Lines, first: bytes) -> Documents:
     """Rows of CSV. Lines above the header are skipped: a title, or metadata of Excel."""
     for line in chain([first], lines):
         if (header := _parse_header(_decode_utf8(lines, line))) is not None:
-            names = [plain(name) for name in header.names]
+            names = [normalise(name) for name in header.names]
             duplicates = [name for name in names if name and names.count(name) > 1]
             if duplicates:
                 raise lines.invalid(f"two columns are called {duplicates[0]!r}")
             return Documents(_read_csv_rows(lines, header), header.read)
-        if lines.number == _HEADER_WITHIN:
+        if lines.number == _HEADER_SEARCH_LINES:
             break
     raise lines.invalid(
         f"not a file of events: it begins with {first[:40].decode(errors='replace')!r}; expected "
@@ -396,7 +399,7 @@ def _read_csv_rows(lines: Lines, header: _Header) -> Iterator[tuple[int, bytes]]
             raise lines.invalid(f"the row has {len(fields)} fields, but the header has {count}")
         if not row:
             continue
-        if len(fields) < count and not lines.ended:
+        if len(fields) < count and not lines.has_line_end:
             raise lines.truncated("its last row is incomplete")
         number += 1
         yield number, msgspec.json.encode(row)

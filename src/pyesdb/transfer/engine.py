@@ -11,7 +11,7 @@ import pyesdb
 from pyesdb.transfer import export_format
 from pyesdb.transfer.errors import InvalidExport, SourceConflict
 from pyesdb.transfer.results import ImportResult
-from pyesdb.transfer.supply import Arrival, Known, Supply
+from pyesdb.transfer.supply import EventSource, SkippedEvent, SourceEvent
 
 BATCH = 2_000
 """Maximum events per append. It takes tens of milliseconds, so other writers do not wait long."""
@@ -38,7 +38,7 @@ class ImportBatch:
         self.count = 0
         self.position = 0
 
-    def fits(self, arrival: Arrival) -> bool:
+    def fits(self, arrival: SourceEvent) -> bool:
         """Whether an event can be added without breaking the order or a limit."""
         if not self.count:
             return True
@@ -53,7 +53,7 @@ class ImportBatch:
             and self._bytes + arrival.size <= self._bytes_max
         )
 
-    def add(self, arrival: Arrival) -> None:
+    def add(self, arrival: SourceEvent) -> None:
         """Add an event."""
         version = arrival.version if self._keep_versions and arrival.stream else None
         if not self._parts or self._parts[-1][0] != arrival.stream:
@@ -130,7 +130,7 @@ class Writer:
 
 def run(
     store: pyesdb.Store,
-    supply: Supply,
+    supply: EventSource,
     source: str | None,
     batch_events: int,
     on_progress: Callable[[int, int], None] | None,
@@ -155,12 +155,12 @@ def run(
     except InvalidExport as error:
         if batch.count:
             writer.store(batch)
-        supply.stored(writer.recorded)
+        supply.on_stored(writer.recorded)
         error.after_storing(writer.events, writer.source)
         raise
     if batch.count:
         writer.store(batch)
-    supply.stored(writer.recorded)
+    supply.on_stored(writer.recorded)
     if on_progress is not None:
         on_progress(*supply.progress())
     return ImportResult(
@@ -169,18 +169,18 @@ def run(
 
 
 def _check_and_yield(
-    store: pyesdb.Store, source: str, supply: Supply, arrivals: Iterator[Arrival]
-) -> Iterator[Arrival]:
+    store: pyesdb.Store, source: str, supply: EventSource, arrivals: Iterator[SourceEvent]
+) -> Iterator[SourceEvent]:
     """Yield the arrivals, after checking that the store has the last skipped event."""
     first = next(arrivals, None)
-    if supply.known is not None:
-        _check_last_skipped(store, source, supply.known)
+    if supply.last_skipped is not None:
+        _check_last_skipped(store, source, supply.last_skipped)
     if first is not None:
         yield first
         yield from arrivals
 
 
-def _check_last_skipped(store: pyesdb.Store, source: str, skipped: Known) -> None:
+def _check_last_skipped(store: pyesdb.Store, source: str, skipped: SkippedEvent) -> None:
     """Check that the store has the last skipped event, unless its stream has lost events."""
     try:
         info = store.stream_info(skipped.stream)

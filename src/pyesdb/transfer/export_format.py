@@ -113,7 +113,7 @@ def line_of(event: pyesdb.RecordedEvent) -> Line:
         list(event.tags),
         _metadata_of(event),
     )
-    if not stands_as_json(event.data, event.content_type):
+    if not can_embed_as_json(event.data, event.content_type):
         line.data_base64 = event.data
         return line
     line.data = msgspec.Raw(event.data)
@@ -127,7 +127,7 @@ def _metadata_of(event: pyesdb.RecordedEvent) -> dict[str, Any]:
     return decode_metadata(stored) if stored else {}
 
 
-def stands_as_json(data: bytes, content_type: str) -> bool:
+def can_embed_as_json(data: bytes, content_type: str) -> bool:
     """Whether data can be written into a line unchanged: JSON, no line break, no outer blanks."""
     if not content_type.startswith(JSON) or b"\n" in data or b"\r" in data:
         return False
@@ -175,7 +175,7 @@ def event_of(line: Line, id_: UUID, *, recorded: bool = False) -> pyesdb.NewEven
 def is_json(content_type: str) -> bool:
     """Whether data of this type is written as JSON, not as text.
 
-    Exports also write types such as application/json-seq that way; see `stands_as_json`.
+    Exports also write types such as application/json-seq that way; see `can_embed_as_json`.
     """
     media_type = content_type.partition(";")[0].strip().lower()
     return (

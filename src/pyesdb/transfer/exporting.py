@@ -9,12 +9,12 @@ import msgspec
 import pyesdb
 from pyesdb.model.json_text import escape_separators
 from pyesdb.transfer import export_format
-from pyesdb.transfer.files import Place, writing
+from pyesdb.transfer.files import PathOrFile, open_for_writing
 from pyesdb.transfer.results import ExportResult
 from pyesdb.transfer.visible import visible
 
 FORMATS = ("jsonl", "cloudevents")
-_EVERY = 1_000
+_PROGRESS_EVENTS = 1_000
 """Events between two calls of `on_progress`."""
 
 Progress = Callable[[int, int], None]
@@ -22,7 +22,7 @@ Progress = Callable[[int, int], None]
 
 def export_events(
     store: pyesdb.Store,
-    target: Place,
+    target: PathOrFile,
     *,
     format: Literal["jsonl", "cloudevents"] = "jsonl",  # noqa: A002  (the word users look for)
     select: pyesdb.Selector | None = None,
@@ -50,12 +50,12 @@ def export_events(
     lines = _jsonl(header, visible_events) if format == "jsonl" else _cloudevents(visible_events)
     digest = blake2b(digest_size=32)
     events = size = 0
-    with writing(target, overwrite=overwrite) as file:
+    with open_for_writing(target, overwrite=overwrite) as file:
         for position, line in lines:
             digest.update(line)
             size += file.write(line)
             events += position > 0
-            if on_progress is not None and position and events % _EVERY == 0:
+            if on_progress is not None and position and events % _PROGRESS_EVENTS == 0:
                 on_progress(position, head)
         if format == "jsonl":
             trailer = export_format.Trailer(events, digest.hexdigest())
@@ -85,7 +85,7 @@ def _cloudevents(events: Iterable[pyesdb.RecordedEvent]) -> Iterator[tuple[int, 
         except pyesdb.InvalidEvent as error:
             raise pyesdb.InvalidEvent(f"{event!r} cannot be a CloudEvent: {error}") from error
         if isinstance(document.get("data"), msgspec.Raw):
-            is_verbatim = export_format.stands_as_json(event.data, export_format.JSON)
+            is_verbatim = export_format.can_embed_as_json(event.data, export_format.JSON)
             data = event.data if is_verbatim else msgspec.json.format(event.data, indent=-1)
             document["data"] = msgspec.Raw(data)
         yield event.position, _encode_line(document)

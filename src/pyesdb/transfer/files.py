@@ -19,12 +19,12 @@ import pyesdb
 from pyesdb.config.mistyped_addresses import check_local_file
 from pyesdb.engine.sqlite.flushing import flush
 
-Place = str | PathLike[str] | BinaryIO
-_OWN = ("pyesdb.json", "stores", "trash", "locks", "drafts", "swap")
+PathOrFile = str | PathLike[str] | BinaryIO
+_DATABASE_ENTRIES = ("pyesdb.json", "stores", "trash", "locks", "drafts", "swap")
 
 
 @contextmanager
-def writing(target: Place, *, overwrite: bool) -> Generator[BinaryIO]:
+def open_for_writing(target: PathOrFile, *, overwrite: bool) -> Generator[BinaryIO]:
     """Open a binary file for writing. A path appears when the whole file is durable, or not at all.
 
     A name that ends in .gz or .zst is compressed. A file object is written directly and left open.
@@ -44,7 +44,7 @@ def writing(target: Place, *, overwrite: bool) -> Generator[BinaryIO]:
     if not overwrite and os.path.lexists(path):
         raise pyesdb.RequestError(f"{path} exists: choose another name, or pass overwrite=True")
     path = os.path.realpath(path)
-    refuse_own(path)
+    refuse_database_file(path)
     folder, name = os.path.split(path)
     fd, temporary_path = tempfile.mkstemp(prefix=f"{name}.", suffix=".part", dir=folder)
     writer_pid = os.getpid()
@@ -91,7 +91,7 @@ def _is_special(path: str) -> bool:
     return os.path.exists(path) and not os.path.isfile(path) and not os.path.isdir(path)
 
 
-def refuse_own(path: str) -> None:
+def refuse_database_file(path: str) -> None:
     """Raise RequestError for a file that belongs to any database.
 
     Reading one is as harmful as writing it: closing any descriptor of a store's file drops the
@@ -99,7 +99,10 @@ def refuse_own(path: str) -> None:
     """
     file = Path(path)
     for base in file.parents:
-        if file.relative_to(base).parts[0] in _OWN and (base / "pyesdb.json").is_file():
+        if (
+            file.relative_to(base).parts[0] in _DATABASE_ENTRIES
+            and (base / "pyesdb.json").is_file()
+        ):
             raise pyesdb.RequestError(
                 f"{path} is one of a database's own files: choose another name"
             )

@@ -6,17 +6,17 @@ from os import PathLike
 
 import pyesdb
 from pyesdb.transfer import engine, export_format
-from pyesdb.transfer.csv_and_json import Records, recognised
-from pyesdb.transfer.files import Place
+from pyesdb.transfer.csv_and_json import Records, detect_format
+from pyesdb.transfer.files import PathOrFile
 from pyesdb.transfer.reading import Lines
-from pyesdb.transfer.repeats import Repeats, Unproven, conflict, refuse_changed_start
+from pyesdb.transfer.repeats import DeduplicatedFile, SealMismatch, conflict, refuse_changed_start
 from pyesdb.transfer.results import ImportResult
-from pyesdb.transfer.supply import ExportFile, Supply
+from pyesdb.transfer.supply import EventSource, ExportFile
 
 
 def import_events(
     store: pyesdb.Store,
-    source: Place,
+    source: PathOrFile,
     *,
     source_id: str | None = None,
     allow_partial: bool = False,
@@ -59,18 +59,18 @@ def import_events(
                 return engine.run(
                     store, supply, source_id, batch, on_progress, keep_versions=keep_versions
                 )
-            except Unproven:
+            except SealMismatch:
                 if rewind is None:
                     name = source_id or supply.names[0]
                     raise conflict(name, store.tracked(name) or 0, _CHANGED) from None
         rewind()
-    raise AssertionError("unreachable: an import with thorough=True cannot raise Unproven")
+    raise AssertionError("unreachable: an import with thorough=True cannot raise SealMismatch")
 
 
 _CHANGED = "its first events are different now, or there are fewer"
 
 
-def _rewind_function(source: Place) -> Callable[[], object] | None:
+def _rewind_function(source: PathOrFile) -> Callable[[], object] | None:
     """Return a function that rewinds the source, or None if it can be read only once."""
     if isinstance(source, (str, PathLike)):
         return (lambda: None) if os.path.isfile(source) else None
@@ -105,17 +105,17 @@ def _check_file(
 def _detect_format(lines: Lines, *, allow_partial: bool) -> ExportFile | Records:
     """Recognise the format of a file by its beginning."""
     if lines.begins_with(b"["):
-        return Records(lines, recognised(lines, b""))
+        return Records(lines, detect_format(lines, b""))
     first = next((line for line in lines if not line.isspace()), b"")
     if first.startswith(export_format.HEADER_KEY):
         return ExportFile(lines, first, allow_partial=allow_partial)
-    return Records(lines, recognised(lines, first) if first else None)
+    return Records(lines, detect_format(lines, first) if first else None)
 
 
 def _open_supply(
     lines: Lines, store: pyesdb.Store, *, allow_partial: bool, thorough: bool
-) -> Supply:
+) -> EventSource:
     file = _detect_format(lines, allow_partial=allow_partial)
     if isinstance(file, ExportFile):
         return file
-    return Repeats(store, file, thorough=thorough)
+    return DeduplicatedFile(store, file, thorough=thorough)

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 import pyesdb
-from pyesdb.transfer.cells import Cells, NewId, Row, plain
+from pyesdb.transfer.cells import Cells, NewId, Row, normalise
 from pyesdb.transfer.export_format import decode_metadata
 
 
@@ -21,7 +21,7 @@ def _row(
     content: tuple[bytes, str | None],
     metadata: dict[str, Any],
     place: tuple[str, int | None, str | None],
-    given: UUID | None = None,
+    event_id: UUID | None = None,
     time: datetime | None = None,
 ) -> Row:
     data, content_type = content
@@ -30,12 +30,12 @@ def _row(
         data,
         content_type=content_type,
         metadata=metadata or None,
-        id=given or cells.new_id(),
+        id=event_id or cells.new_id(),
         time=time,
     )
     name, number, scope = place
     old_position = None if number is None else (name, number, scope)
-    return Row(stream, event, given is not None, old_position)
+    return Row(stream, event, event_id is not None, old_position)
 
 
 def _old_position(cells: Cells, position_field: str, version_field: str, stream: str) -> Any:
@@ -47,21 +47,21 @@ def _old_position(cells: Cells, position_field: str, version_field: str, stream:
 
 
 def _message_db(cells: Cells) -> Row:
-    stream = cells.needed("stream_name")
+    stream = cells.required_text("stream_name")
     return _row(
         cells,
         stream,
-        cells.needed("type"),
+        cells.required_text("type"),
         (cells.json("data") or b"{}", "application/json"),
         cells.mapping("metadata"),
         _old_position(cells, "global_position", "position", stream),
-        given=cells.uuid("id"),
+        event_id=cells.uuid("id"),
         time=cells.moment("time", utc=True),  # its column has no zone, and is UTC by definition
     )
 
 
 def _marten(cells: Cells) -> Row:
-    stream = cells.needed("stream_id")
+    stream = cells.required_text("stream_id")
     metadata = cells.mapping("headers")
     for name in ("correlation_id", "causation_id", "user_name", "tenant_id"):
         value = cells.text(name)
@@ -70,17 +70,17 @@ def _marten(cells: Cells) -> Row:
     return _row(
         cells,
         stream,
-        cells.needed("type"),
+        cells.required_text("type"),
         (cells.json("data") or b"{}", "application/json"),
         metadata,
         _old_position(cells, "seq_id", "version", stream),
-        given=cells.uuid("id"),
+        event_id=cells.uuid("id"),
         time=cells.moment("timestamp"),
     )
 
 
 def _axon(cells: Cells) -> Row:
-    stream = cells.needed("aggregate_identifier")
+    stream = cells.required_text("aggregate_identifier")
     payload = cells.value("payload")
     if isinstance(payload, int) or (isinstance(payload, str) and payload.isdecimal()):
         raise pyesdb.InvalidEvent(
@@ -99,18 +99,18 @@ def _axon(cells: Cells) -> Row:
     return _row(
         cells,
         stream,
-        cells.needed("payload_type"),
+        cells.required_text("payload_type"),
         cells.content("payload"),
         metadata,
         _old_position(cells, "global_index", "sequence_number", stream),
-        given=cells.uuid("event_identifier"),
+        event_id=cells.uuid("event_identifier"),
         time=cells.moment("time_stamp"),
     )
 
 
 def _eventsourcing(cells: Cells) -> Row:
     """Convert a row to the format of `pyesdb.eventsourcing`, so its application can continue."""
-    stream = cells.needed("originator_id")
+    stream = cells.required_text("originator_id")
     try:
         stream = str(UUID(stream))  # its SQLite module writes them without hyphens
     except ValueError:
@@ -121,7 +121,7 @@ def _eventsourcing(cells: Cells) -> Row:
     return _row(
         cells,
         stream,
-        cells.needed("topic"),
+        cells.required_text("topic"),
         cells.content("state"),
         {"originator_version": version},
         _old_position(cells, "notification_id", "originator_version", stream),
@@ -129,8 +129,8 @@ def _eventsourcing(cells: Cells) -> Row:
 
 
 def _kurrent(cells: Cells) -> Row:
-    stream = cells.needed("stream_id", "event_stream_id", "stream_name")
-    type_ = cells.needed("event_type", "type")
+    stream = cells.required_text("stream_id", "event_stream_id", "stream_name")
+    type_ = cells.required_text("event_type", "type")
     if stream.startswith("$") or type_.startswith("$"):
         raise pyesdb.InvalidEvent(
             f"{type_!r} of {stream!r} is a system event of KurrentDB: omit the events whose stream "
@@ -160,12 +160,12 @@ def _kurrent(cells: Cells) -> Row:
         (data, data_type),
         decode_metadata(metadata or b"{}"),
         place,
-        given=cells.uuid("event_id", "id"),
+        event_id=cells.uuid("event_id", "id"),
         time=cells.moment("created", "recorded_at", "updated", "timestamp"),
     )
 
 
-class Other(NamedTuple):
+class ForeignFormat(NamedTuple):
     """Another event store: the field names by which its events are recognised, and their reader."""
 
     name: str
@@ -177,11 +177,11 @@ class Other(NamedTuple):
         return self.read(Cells(raw, new))
 
 
-def _other(name: str, fields: str, read: Callable[[Cells], Row]) -> Other:
-    return Other(name, frozenset(fields.split()), read)
+def _other(name: str, fields: str, read: Callable[[Cells], Row]) -> ForeignFormat:
+    return ForeignFormat(name, frozenset(fields.split()), read)
 
 
-OTHERS = (
+FOREIGN_FORMATS = (
     _other("eventsourcing", "originator_id originator_version topic state", _eventsourcing),
     _other("Axon", "aggregate_identifier sequence_number payload_type payload", _axon),
     _other("Marten", "seq_id stream_id type data", _marten),
@@ -194,7 +194,7 @@ OTHERS = (
 )
 
 
-def other(names: Iterable[str]) -> Other | None:
+def find_format(names: Iterable[str]) -> ForeignFormat | None:
     """The event store whose events have fields of these names."""
-    fields = set(map(plain, names))
-    return next((other for other in OTHERS if other.fields <= fields), None)
+    fields = set(map(normalise, names))
+    return next((other for other in FOREIGN_FORMATS if other.fields <= fields), None)

@@ -19,16 +19,16 @@ import pyesdb
 from pyesdb.config.mistyped_addresses import check_local_file
 from pyesdb.transfer.errors import InvalidExport, TruncatedExport
 from pyesdb.transfer.export_format import LINE_BYTES_MAX
-from pyesdb.transfer.files import Place, refuse_own, zstd_module
+from pyesdb.transfer.files import PathOrFile, refuse_database_file, zstd_module
 
 T = TypeVar("T")
 _BLOCK = 1 << 16
-_SIGNATURE = 16
+_SIGNATURE_BYTES = 16
 """Number of leading bytes that suffice to identify the kind of a file."""
 _ZSTD_WINDOW_LOG = 27
 """128 MiB, as in the program zstd. Larger windows need an option there, too."""
 
-_BINARY: dict[bytes, str] = {
+_UNSUPPORTED_FORMATS: dict[bytes, str] = {
     b"PK\x03\x04": "a ZIP archive or an Excel workbook: unzip it, or save the sheet as CSV UTF-8",
     b"PAR1": "a Parquet file: convert it, with DuckDB for example: "
     "COPY (FROM 'events.parquet') TO 'events.jsonl'",
@@ -48,7 +48,7 @@ _BINARY: dict[bytes, str] = {
 }
 """The first bytes of other kinds of files, and how to convert them."""
 
-_MARKS = (
+_BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32-le"),
     (codecs.BOM_UTF32_BE, "utf-32-be"),
@@ -58,13 +58,13 @@ _MARKS = (
 
 
 _SPACE = re.compile(r"[ \t\r\n]*")
-COPIED = (
+PG_COPY_HINT = (
     "; its backslashes are doubled, as by PostgreSQL's COPY in text format: write it WITH (FORMAT "
     "csv, HEADER), or with psql -At"
 )
 """Added to the message if doubled backslashes make JSON invalid. They cannot be detected if it is
 still valid."""
-_TOKEN = 12
+_TOKEN_LENGTH_MAX = 12
 """The longest JSON keyword or escape sequence. An error this near the end may be truncation."""
 
 
@@ -82,7 +82,7 @@ class _Blocks(io.RawIOBase):
         self._source: Callable[[int], bytes] = getattr(source, "read1", source.read)
         self._ended = False
         self._rest = b""
-        while len(self._rest) < _SIGNATURE and (block := self._read(_BLOCK)):
+        while len(self._rest) < _SIGNATURE_BYTES and (block := self._read(_BLOCK)):
             self._rest += block  # a pipe may return only a few bytes at first
 
     def _read(self, size: int) -> bytes:
@@ -106,7 +106,7 @@ def _buffered(source: Any) -> io.BufferedReader:
     return io.BufferedReader(_Blocks(source), _BLOCK)
 
 
-class _Recoded:
+class _Utf8Transcoder:
     """The text of a file, converted to UTF-8."""
 
     def __init__(self, source: io.BufferedReader, encoding: str) -> None:
@@ -120,7 +120,7 @@ class _Recoded:
         return self._decoder.decode(b"", final=True).encode()
 
 
-class _OldMac:
+class _CarriageReturnConverter:
     """Converts line ends that are a single carriage return. Excel still writes them."""
 
     def __init__(self, source: io.BufferedReader) -> None:
@@ -137,14 +137,14 @@ class Lines(Iterator[bytes]):
     it closes a path, but not a file object.
     """
 
-    def __init__(self, source: Place, encoding: str | None = None) -> None:
+    def __init__(self, source: PathOrFile, encoding: str | None = None) -> None:
         self.number = 0
-        self.ended = False
+        self.has_line_end = False
         """Whether the last line had a line end. A truncated file usually has none."""
         if isinstance(source, (str, PathLike)):
             self.name = os.fspath(source)
             check_local_file(str(self.name))
-            refuse_own(os.path.realpath(self.name))
+            refuse_database_file(os.path.realpath(self.name))
             self._raw = cast("BinaryIO", open(self.name, "rb"))  # noqa: SIM115  (see __exit__)
             self._owns_file = True
         else:
@@ -159,7 +159,7 @@ class Lines(Iterator[bytes]):
             self._file = self._convert_errors(lambda: self._as_utf8(encoding))
             start = self._convert_errors(self._peek)
             if b"\r" in start[:-1] and b"\n" not in start:
-                self._file = _buffered(_OldMac(self._file))
+                self._file = _buffered(_CarriageReturnConverter(self._file))
         except BaseException:
             self.__exit__()
             raise
@@ -169,7 +169,7 @@ class Lines(Iterator[bytes]):
             self._file = _buffered(gzip.GzipFile(fileobj=self._file))
         elif self._peek().startswith(b"\x28\xb5\x2f\xfd"):
             self._file = _buffered(self._zstd())
-        for magic, description in _BINARY.items():
+        for magic, description in _UNSUPPORTED_FORMATS.items():
             if self._peek().startswith(magic):
                 raise self.invalid(f"not a file of events but {description}", 1)
 
@@ -186,10 +186,12 @@ class Lines(Iterator[bytes]):
 
     def _as_utf8(self, encoding: str | None) -> io.BufferedReader:
         start = self._peek()
-        for mark, name in _MARKS:
+        for mark, name in _BYTE_ORDER_MARKS:
             if start.startswith(mark):
                 self._file.read(len(mark))
-                return self._file if name == "utf-8" else _buffered(_Recoded(self._file, name))
+                return (
+                    self._file if name == "utf-8" else _buffered(_Utf8Transcoder(self._file, name))
+                )
         if encoding is None:  # JSON and CSV begin with ASCII characters
             zeros = bytes(byte == 0 for byte in start[:2])
             encoding = {b"\1\0": "utf-16-be", b"\0\1": "utf-16-le"}.get(zeros, "utf-8")
@@ -201,7 +203,7 @@ class Lines(Iterator[bytes]):
             ) from None
         if codecs.lookup(encoding).name == "utf-8":
             return self._file
-        return _buffered(_Recoded(self._file, encoding))
+        return _buffered(_Utf8Transcoder(self._file, encoding))
 
     def _peek(self) -> bytes:
         return self._file.peek()
@@ -216,7 +218,7 @@ class Lines(Iterator[bytes]):
         except UnicodeDecodeError as error:
             raise self.invalid(f"this is not text in {error.encoding} ({error.reason})") from None
 
-    def done(self) -> int:
+    def bytes_read(self) -> int:
         """Bytes read so far, of `size`; 0 if unknown."""
         return self._raw.tell() if self.size else 0
 
@@ -225,7 +227,7 @@ class Lines(Iterator[bytes]):
         line = self._convert_errors(lambda: self._file.readline(LINE_BYTES_MAX + 1))
         if not line:
             raise StopIteration
-        self.ended = line.endswith(b"\n")
+        self.has_line_end = line.endswith(b"\n")
         if len(line) > LINE_BYTES_MAX:
             raise self.invalid(f"the line is longer than {LINE_BYTES_MAX:,} bytes")
         return line
@@ -239,7 +241,7 @@ class Lines(Iterator[bytes]):
 
         `first`: a line of it that was read already.
         """
-        text = _Text(self, first)
+        text = _JsonScanner(self, first)
         in_array = needs_comma = False
         while True:
             match text.next():
@@ -262,7 +264,7 @@ class Lines(Iterator[bytes]):
                 case other:
                     raise self.invalid(f"expected an event, a JSON object, and found {other!r}")
 
-    def more(self, size: int) -> bytes:
+    def read_block(self, size: int) -> bytes:
         """A block of at least `size` bytes, if the file has them."""
         return self._convert_errors(lambda: self._file.read(max(_BLOCK, size)))
 
@@ -292,7 +294,7 @@ class Lines(Iterator[bytes]):
             self._raw.close()
 
 
-class _Text:
+class _JsonScanner:
     """A part of the text of a file, from which JSON objects are taken one after the other."""
 
     def __init__(self, lines: Lines, first: bytes) -> None:
@@ -324,7 +326,7 @@ class _Text:
             self._offset = end
             if end < len(self._text) or self._ended:
                 return self._text[end : end + 1]
-            self._add(self._lines.more(0))
+            self._add(self._lines.read_block(0))
 
     def skip(self) -> None:
         """Skip one character."""
@@ -339,7 +341,7 @@ class _Text:
                 self._uncounted_lines = text.count("\n")
                 self._offset = end
                 return text.encode()
-            self._add(self._lines.more(len(self._text) - self._offset))
+            self._add(self._lines.read_block(len(self._text) - self._offset))
 
     def _end(self) -> int:
         """The end of the object; 0 if more text is needed."""
@@ -352,7 +354,7 @@ class _Text:
                 number = self._lines.number + self._text.count("\n", self._offset, error.pos)
                 is_pg_copy = '\\\\"' in self._text[self._offset : error.pos + 1]
                 raise self._lines.invalid(
-                    f"this is not JSON: {error.msg}{COPIED if is_pg_copy else ''}", number
+                    f"this is not JSON: {error.msg}{PG_COPY_HINT if is_pg_copy else ''}", number
                 ) from None
         if self._ended:
             raise self._lines.truncated("its last event is incomplete")
@@ -367,4 +369,4 @@ class _Text:
         rest = self._text[error.pos :]
         if self._ended:
             return any(word.startswith(rest.strip()) for word in ("true", "false", "null"))
-        return len(rest) < _TOKEN
+        return len(rest) < _TOKEN_LENGTH_MAX

@@ -21,7 +21,7 @@ import pyesdb
 from pyesdb.transfer import export_format
 from pyesdb.transfer.cells import Row
 from pyesdb.transfer.errors import SourceConflict
-from pyesdb.transfer.supply import Arrival, Known
+from pyesdb.transfer.supply import SkippedEvent, SourceEvent
 
 _DIGEST_BITS = 31
 _SEALED_MAX = 1 << 31
@@ -57,11 +57,11 @@ class Records(Protocol):
         ...
 
 
-class Unproven(Exception):
+class SealMismatch(Exception):
     """The seal does not match the file: read it again and look up every event."""
 
 
-def content_of(raw: bytes, before: bytes) -> bytes:
+def chain_digest(raw: bytes, before: bytes) -> bytes:
     """Digest the value of a JSON object, ignoring its formatting, chained to `before`."""
     return blake2b(before + _normalise(raw), digest_size=16).digest()
 
@@ -92,7 +92,7 @@ def _normalise(data: bytes) -> bytes:
         return data  # declared as JSON but invalid, or nested too deeply: unchanged
 
 
-def spellings(raw: bytes) -> list[bytes]:
+def whitespace_variants(raw: bytes) -> list[bytes]:
     """Return a line, and the variants of its white space that an earlier file may have had.
 
     Files are tracked by the bytes of their first line, and an event without an id gets one derived
@@ -116,7 +116,7 @@ def id_of(name: str, position: int, raw: bytes) -> UUID:
     return UUID(bytes=sha1(text, usedforsecurity=False).digest()[:16], version=5)  # as uuid5 does
 
 
-class _Rest:
+class _TailDigest:
     """A digest of the events after the first one, at a few lengths.
 
     A file is identified by its first event. If that one is corrected, these digests show that the
@@ -134,7 +134,7 @@ class _Rest:
         if self._length == max(self.LENGTHS):
             return None
         self._length += 1
-        self._content = content_of(raw, self._content)
+        self._content = chain_digest(raw, self._content)
         if self._length not in self.LENGTHS:
             return None
         if self._length == 1 and b'"id"' not in raw and b'"time"' not in raw:
@@ -150,10 +150,10 @@ def refuse_changed_start(store: pyesdb.Store, records: Records) -> None:
     """
     if any(store.tracked(name) for name in records.names):
         return
-    digests: list[_Rest] = []
-    for item in islice(records.items(), max(_Rest.LENGTHS) + 2):
+    digests: list[_TailDigest] = []
+    for item in islice(records.items(), max(_TailDigest.LENGTHS) + 2):
         if len(digests) < 3:
-            digests.append(_Rest())
+            digests.append(_TailDigest())
         for digest in digests:
             name = digest.add(item.raw)
             if name is not None and store.tracked(name):
@@ -167,14 +167,14 @@ def refuse_changed_start(store: pyesdb.Store, records: Records) -> None:
                 )
 
 
-class Repeats:
+class DeduplicatedFile:
     """The events of a file without a header that its earlier imports have not stored.
 
     `thorough`: look up every skipped event, whatever the seal proves.
     """
 
     after: int = 0
-    known: Known | None = None
+    last_skipped: SkippedEvent | None = None
 
     def __init__(self, store: pyesdb.Store, records: Records, *, thorough: bool) -> None:
         self._store = store
@@ -183,19 +183,19 @@ class Repeats:
         self.names = records.names
         self.progress = records.progress
         self.skipped = 0
-        self._tail = _Rest()
+        self._tail = _TailDigest()
         self._tail_name: str | None = None
         self._last: Item | None = None
         """The last event that was skipped or returned."""
 
-    def events(self, past: int, source: str) -> Iterator[Arrival]:
+    def events(self, past: int, source: str) -> Iterator[SourceEvent]:
         """The events after a position, once all earlier ones are proven to be stored.
 
         Raises SourceConflict, Unproven.
         """
         self._seal_name = f"import-seal:{blake2b(source.encode(), digest_size=16).hexdigest()}"
         self._seal = self._store.tracked(self._seal_name) or 0
-        names = self.names[1:] if source in self.names else [source] * len(spellings(b""))
+        names = self.names[1:] if source in self.names else [source] * len(whitespace_variants(b""))
         look_up = _LookUp(self._store, source, names, strict=self._thorough)
         self._legacy_names = names[:1] if source in self.names else []
         sealed = 0 if self._thorough else min(self._seal >> _DIGEST_BITS, past)
@@ -208,13 +208,13 @@ class Repeats:
                     past = 0
                 row = self._records.row(item, source)
                 self._last = item
-                yield Arrival(item.position, row.stream, row.event, 2 * len(item.raw))
+                yield SourceEvent(item.position, row.stream, row.event, 2 * len(item.raw))
                 continue
             if item.position > sealed:
                 self._prove(sealed)
                 look_up.add(item, self._records.row(item, source))
             elif item.position == sealed and _seal(item) != self._seal:
-                raise Unproven
+                raise SealMismatch
             self._last = item
             self.skipped += 1
         if past:
@@ -223,11 +223,11 @@ class Repeats:
     def _prove(self, sealed: int, look_up: "_LookUp | None" = None) -> None:
         """Check that the file had the sealed event, and that the store has all later ones."""
         if sealed and (self._last is None or self._last.position < sealed):
-            raise Unproven  # the file has fewer events than were stored
+            raise SealMismatch  # the file has fewer events than were stored
         if look_up is not None:
             look_up.finish()
 
-    def stored(self, position: int) -> None:
+    def on_stored(self, position: int) -> None:
         """Record the proof that everything up to here is in the store.
 
         Version 0.1.0 finds it under its own name for the file. If the store accepts nothing now (it
@@ -254,7 +254,7 @@ def _seal(item: Item) -> int:
     return item.position << _DIGEST_BITS | digest
 
 
-class _Sought(NamedTuple):
+class _FileEvent(NamedTuple):
     position: int
     raw: bytes
     row: Row
@@ -275,17 +275,17 @@ class _LookUp:
         self._names = names
         """The names of the file, one for each variant of its lines."""
         self._strict = strict
-        self._pending: dict[str, list[_Sought]] = {}
+        self._pending: dict[str, list[_FileEvent]] = {}
         self._events = self._bytes = 0
         self._last = 0
         self._versions: dict[str, int] = {}
         """The version at which the search in a stream continues."""
         self._has_match = False
-        self._first_lost: _Sought | None = None
+        self._first_lost: _FileEvent | None = None
 
     def add(self, item: Item, row: Row) -> None:
         """Look up this event, now or together with later ones."""
-        sought = _Sought(item.position, item.raw, row)
+        sought = _FileEvent(item.position, item.raw, row)
         self._pending.setdefault(row.stream or export_format.EVENTS, []).append(sought)
         self._events += 1
         self._bytes += len(item.raw)
@@ -311,8 +311,8 @@ class _LookUp:
         if len(self._versions) > _CURSORS_MAX:
             self._versions.clear()
 
-    def _first_missing(self, name: str, records: list[_Sought]) -> _Sought | None:
-        missing: dict[UUID, list[_Sought]] = {}
+    def _first_missing(self, name: str, records: list[_FileEvent]) -> _FileEvent | None:
+        missing: dict[UUID, list[_FileEvent]] = {}
         for record in records:
             missing.setdefault(record.row.event.id, []).append(record)
         aliases = {} if all(record.row.own_id for record in records) else self._other_ids(records)
@@ -343,13 +343,13 @@ class _LookUp:
         self._first_lost = self._first_lost or first
         return None
 
-    def _other_ids(self, records: list[_Sought]) -> dict[UUID, UUID]:
+    def _other_ids(self, records: list[_FileEvent]) -> dict[UUID, UUID]:
         """Map the ids that events would have with other white space to their current ids."""
         return {
             id_of(name, record.position, raw): record.row.event.id
             for record in records
             if not record.row.own_id
-            for name, raw in zip(self._names, spellings(record.raw), strict=True)
+            for name, raw in zip(self._names, whitespace_variants(record.raw), strict=True)
         }
 
     def _may_have_lost_events(self, name: str) -> bool:
@@ -360,7 +360,7 @@ class _LookUp:
             return False
         return info.state != "active" or info.first_version > 0
 
-    def _conflict(self, sought: _Sought, problem: str) -> SourceConflict:
+    def _conflict(self, sought: _FileEvent, problem: str) -> SourceConflict:
         return conflict(
             self._source,
             self._last,
@@ -369,7 +369,7 @@ class _LookUp:
         )
 
 
-def _is_same(sought: _Sought, event: pyesdb.RecordedEvent) -> bool:
+def _is_same(sought: _FileEvent, event: pyesdb.RecordedEvent) -> bool:
     """True if the stored event equals the event in the file."""
     expected = sought.row.event
     return (

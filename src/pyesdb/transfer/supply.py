@@ -19,7 +19,7 @@ from pyesdb.transfer.visible import visible
 _TOO_OLD = "it was written by a newer version of pyesdb: upgrade pyesdb"
 
 
-class Arrival(NamedTuple):
+class SourceEvent(NamedTuple):
     """An event with its stream, its position in the supply, and its minimum size in bytes."""
 
     position: int
@@ -30,7 +30,7 @@ class Arrival(NamedTuple):
     """Its version in the store that it comes from."""
 
 
-class Known(NamedTuple):
+class SkippedEvent(NamedTuple):
     """An event that an earlier run has stored."""
 
     position: int
@@ -38,20 +38,20 @@ class Known(NamedTuple):
     id: UUID
 
 
-class Supply(Protocol):
+class EventSource(Protocol):
     """The interface of a source of events for the engine.
 
     `names`: the name to track by default, and others that may have been used. `after`: events up to
     this position are left out on purpose. `skipped`: how many events were skipped because they are
-    stored; `known`: the last of them, if it must still be compared with the target.
+    stored; `last_skipped`: the last of them, if it must still be compared with the target.
     """
 
     names: tuple[str, ...]
     after: int
-    known: Known | None
+    last_skipped: SkippedEvent | None
     skipped: int
 
-    def events(self, past: int, source: str) -> Iterator[Arrival]:
+    def events(self, past: int, source: str) -> Iterator[SourceEvent]:
         """The events after a position."""
         ...
 
@@ -59,7 +59,7 @@ class Supply(Protocol):
         """Return the work done so far and the total. The total is 0 if it is unknown."""
         ...
 
-    def stored(self, position: int) -> None:
+    def on_stored(self, position: int) -> None:
         """Called at the end, when everything up to a position is stored."""
         ...
 
@@ -70,7 +70,7 @@ class ExportFile:
     def __init__(self, lines: Lines, first: bytes, *, allow_partial: bool) -> None:
         self.lines = lines
         self.first = _with_lf(first)
-        self.known: Known | None = None
+        self.last_skipped: SkippedEvent | None = None
         self.skipped = 0
         self._allow_partial = allow_partial
         try:
@@ -84,9 +84,9 @@ class ExportFile:
 
     def progress(self) -> tuple[int, int]:
         """Bytes read, and the total."""
-        return self.lines.done(), self.lines.size
+        return self.lines.bytes_read(), self.lines.size
 
-    def stored(self, position: int) -> None:
+    def on_stored(self, position: int) -> None:
         """Nothing to record: the ids of the events are sufficient proof."""
 
     def check(self) -> None:
@@ -97,7 +97,7 @@ class ExportFile:
         except TruncatedExport:
             pass
 
-    def events(self, past: int, source: str) -> Iterator[Arrival]:
+    def events(self, past: int, source: str) -> Iterator[SourceEvent]:
         """The events after a position. At the end, the trailer is checked."""
         try:
             yield from self._events(past)
@@ -105,7 +105,7 @@ class ExportFile:
             if not self._allow_partial:
                 raise
 
-    def _events(self, past: int) -> Iterator[Arrival]:
+    def _events(self, past: int) -> Iterator[SourceEvent]:
         last = self.after
         for raw in self._lines():
             line = self._line(raw)
@@ -115,9 +115,9 @@ class ExportFile:
             stream = self._stream(line.stream)
             if last <= past:
                 self.skipped += 1
-                self.known = Known(last, stream or export_format.EVENTS, line.id)
+                self.last_skipped = SkippedEvent(last, stream or export_format.EVENTS, line.id)
                 continue
-            yield Arrival(last, stream, self._event(line, line.id), len(raw), line.version)
+            yield SourceEvent(last, stream, self._event(line, line.id), len(raw), line.version)
 
     def _lines(self) -> Iterator[bytes]:
         """The lines of the events. At the end, the trailer is compared with them."""
@@ -151,7 +151,7 @@ class ExportFile:
             raise self.lines.invalid(str(error)) from error
 
     def _to_file_error(self, error: Exception) -> InvalidExport:
-        if not self.lines.ended:
+        if not self.lines.has_line_end:
             return self.lines.truncated("its last line is incomplete")
         return self.lines.invalid(str(error))
 
@@ -184,7 +184,7 @@ def _with_lf(line: bytes) -> bytes:
     return line[:-2] + b"\n" if line.endswith(b"\r\n") else line
 
 
-class StoreSupply:
+class StoreEvents:
     """The events of another store, with its positions."""
 
     def __init__(
@@ -200,10 +200,10 @@ class StoreSupply:
         self._last_position = self._head = 0
         self.names = (export_format.source_of(store, select)[1],)
         self.after = after
-        self.known: Known | None = None
+        self.last_skipped: SkippedEvent | None = None
         self.skipped = 0
 
-    def events(self, past: int, source: str) -> Iterator[Arrival]:
+    def events(self, past: int, source: str) -> Iterator[SourceEvent]:
         """The events after a position, up to the current head."""
         if past:
             self._find_last_stored(past)
@@ -215,7 +215,7 @@ class StoreSupply:
             self._last_position = event.position
             copy = export_format.copy_of(event, event.id)
             stream = export_format.stream_of(event.stream)
-            yield Arrival(event.position, stream, copy, _size(event), event.version)
+            yield SourceEvent(event.position, stream, copy, _size(event), event.version)
 
     def _find_last_stored(self, past: int) -> None:
         """Find the last event that an earlier run stored. An event visible now was visible then."""
@@ -223,13 +223,13 @@ class StoreSupply:
         with events:
             last = next(visible(self._store, events), None)
         if last is not None:
-            self.known = Known(last.position, last.stream, last.id)
+            self.last_skipped = SkippedEvent(last.position, last.stream, last.id)
 
     def progress(self) -> tuple[int, int]:
         """Position and head."""
         return self._last_position, self._head
 
-    def stored(self, position: int) -> None:
+    def on_stored(self, position: int) -> None:
         """Nothing to record: the ids of the events are sufficient proof."""
 
 

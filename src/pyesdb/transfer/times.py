@@ -34,7 +34,7 @@ _DAY_OR_MONTH_FIRST = re.compile(r"\d\d?[-/]\d\d?[-/]\d{2,4}(?!\d)")
 _NUMBER = re.compile(r"\d{1,100}(?:\.\d*)?")
 
 
-def moment(value: object, name: str, *, utc: bool = False) -> datetime:
+def parse_time(value: object, name: str, *, utc: bool = False) -> datetime:
     """Parse ISO 8601, a date with an unambiguous order of day and month, or a Unix time.
 
     Between 1973 and 2100, the size of a number determines its unit. A time without a zone is an

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 
 import pyesdb
 
-_KNOWN_MAX = 65_536
+_CACHED_STREAMS_MAX = 65_536
 
 
 def visible(
@@ -23,7 +23,7 @@ def visible(
     for event in events:
         first = first_versions.get(event.stream)
         if first is None:
-            if len(first_versions) == _KNOWN_MAX:
+            if len(first_versions) == _CACHED_STREAMS_MAX:
                 first_versions.clear()
             first = first_versions[event.stream] = store.stream_info(event.stream).first_version
         if event.version >= first:

@@ -12,7 +12,7 @@ import msgspec
 from pyesdb.model import encoding
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.event_classes import kind_of, name_of
-from pyesdb.model.events import NewEvent, Origin, RecordedEvent, raw_metadata, recorded
+from pyesdb.model.events import NewEvent, Origin, RecordedEvent, raw_metadata, to_recorded
 from pyesdb.model.fingerprints import digest, of_shape, of_value
 from pyesdb.model.pydantic_models import reader, reads_names
 from pyesdb.types.comparing import difference
@@ -25,14 +25,14 @@ class NoCodec(Exception):
     """A class cannot be registered. The message gives the reason."""
 
 
-class _Known(msgspec.Struct):
+class _Metadata(msgspec.Struct):
     """The part of an event's metadata that a codec reads."""
 
     schema_version: int | msgspec.UnsetType = msgspec.UNSET
 
 
 _UNSTORED = Origin("", 0)
-_metadata_decoder = msgspec.json.Decoder(_Known)
+_metadata_decoder = msgspec.json.Decoder(_Metadata)
 
 
 def version_in(metadata: bytes) -> int | None:
@@ -50,7 +50,7 @@ def version_in(metadata: bytes) -> int | None:
     return version
 
 
-def called(function: Any) -> str:
+def function_name(function: Any) -> str:
     """Return the name of a function, for messages."""
     return str(getattr(function, "__qualname__", repr(function)))
 
@@ -99,7 +99,7 @@ class Codec:
         """
         if given.__class__ is not self.cls:  # plain data, maybe of an older version
             try:
-                self.body(recorded(event, _UNSTORED, "", 0, 0, 0))
+                self.body(to_recorded(event, _UNSTORED, "", 0, 0, 0))
             except InvalidEvent as error:
                 raise self._mismatch_error(event, error.__cause__ or error) from error.__cause__
             return
@@ -149,7 +149,9 @@ class Codec:
             document = upcaster(document)  # pyright: ignore[reportUnknownArgumentType]
             if not isinstance(document, dict):
                 type_name = type(document).__name__
-                raise TypeError(f"upcaster {called(upcaster)} returned a {type_name}, not a dict")
+                raise TypeError(
+                    f"upcaster {function_name(upcaster)} returned a {type_name}, not a dict"
+                )
         return numbers.encode(document, "the result of the upcasters")
 
     def _read_error(

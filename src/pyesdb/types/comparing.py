@@ -18,7 +18,7 @@ import msgspec
 from pyesdb.model import encoding
 from pyesdb.model.all_fields import fields_of, is_encodable, with_omitted_fields
 from pyesdb.model.event_classes import kind_of
-from pyesdb.model.pydantic_models import dumped_whole, has_dataclasses, shows_classes
+from pyesdb.model.pydantic_models import dump_with_subclasses, has_dataclasses, shows_classes
 
 Path = tuple[Any, ...]
 """The names of fields, keys and list indexes that lead to a value."""
@@ -31,11 +31,11 @@ class Difference(NamedTuple):
     advice: str
 
 
-def difference(back: Any, given: Any) -> Difference | None:
+def difference(decoded: Any, original: Any) -> Difference | None:
     """Return the first part that would be lost or changed, or None if the content is the same."""
-    if _equal(back, given) or _has_same_encoding(back, given):
+    if _equal(decoded, original) or _has_same_encoding(decoded, original):
         return None
-    return _difference(back, given, ())
+    return _difference(decoded, original, ())
 
 
 def _equal(decoded: Any, original: Any) -> bool:
@@ -50,7 +50,9 @@ def _has_same_encoding(decoded: Any, original: Any) -> bool:
     cls = cast("Any", type(decoded))
     try:
         if _kind(cls) == "pydantic":  # a field that its serializers omit is omitted on purpose
-            if not shows_classes(cls) or dumped_whole(decoded) != dumped_whole(original):
+            if not shows_classes(cls) or dump_with_subclasses(decoded) != dump_with_subclasses(
+                original
+            ):
                 return False
             return not has_dataclasses(cls) or _class_counts(decoded) == _class_counts(original)
         # unlike JSON, msgpack distinguishes bytes from text

@@ -15,7 +15,7 @@ from pyesdb.model.event_classes import KINDS, kind_of, name_of
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.mutexes import new_rlock
 from pyesdb.model.names import check_type
-from pyesdb.types.codecs import Codec, NoCodec, Upcaster, called
+from pyesdb.types.codecs import Codec, NoCodec, Upcaster, function_name
 from pyesdb.types.resolved import Resolved
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -99,7 +99,7 @@ def resolve(types: object) -> Resolved:
     with types._lock:  # pyright: ignore[reportPrivateUsage]
         resolved = types._resolved  # pyright: ignore[reportPrivateUsage]
         if resolved is None:
-            resolved = _Resolving(types).resolved()
+            resolved = _Resolver(types).resolved()
             types._resolved = resolved  # pyright: ignore[reportPrivateUsage]
         return resolved
 
@@ -158,7 +158,7 @@ def _pickle_types(source: object) -> Carried:
         return Carried(b"", f"{type(error).__name__}: {error}")
 
 
-class _Resolving:
+class _Resolver:
     """Checks a registration and collects all problems."""
 
     def __init__(self, types: EventTypes) -> None:
@@ -204,7 +204,7 @@ class _Resolving:
 
         chains: dict[str, dict[int, Upcaster]] = {name: {} for name in versions}
         for name, start, function in self._types._upcasters:  # pyright: ignore[reportPrivateUsage]
-            label = f"upcaster {called(function)} of {name!r} from version {start}"
+            label = f"upcaster {function_name(function)} of {name!r} from version {start}"
             if name not in versions:
                 matches = get_close_matches(name, versions, 1)
                 hint = f" (did you mean {matches[0]!r}?)" if matches else ""
@@ -216,8 +216,8 @@ class _Resolving:
                 )
             elif start in chains[name]:
                 self._problem(
-                    f"{label}: {called(chains[name][start])} converts the same version: keep only "
-                    "one of the two upcasters"
+                    f"{label}: {function_name(chains[name][start])} converts the same version: "
+                    "keep only one of the two upcasters"
                 )
             else:
                 chains[name][start] = function

@@ -6,8 +6,8 @@ from uuid import UUID
 
 from pyesdb.model import encoding
 from pyesdb.model.errors import InvalidEvent
-from pyesdb.model.event_classes import kind_of, listed, name_of, not_an_event
-from pyesdb.model.events import NewEvent, RecordedEvent, made_of, raw_metadata, with_metadata
+from pyesdb.model.event_classes import kind_of, name_of, not_an_event, to_event_list
+from pyesdb.model.events import NewEvent, RecordedEvent, raw_metadata, source_object, with_metadata
 from pyesdb.model.ids import derived_uuid
 from pyesdb.types.codecs import Codec, version_in
 
@@ -53,7 +53,7 @@ class Resolved:
         command id, ids of objects are derived from it, so that a repeated call has equal content.
         `earlier` is the number of events before these that the call has for the same stream.
         """
-        items = [events] if isinstance(events, NewEvent) else listed(events)
+        items = [events] if isinstance(events, NewEvent) else to_event_list(events)
         return [
             self._new_event(item, stream, command_id, n) for n, item in enumerate(items, earlier)
         ]
@@ -64,7 +64,7 @@ class Resolved:
             if codec is None:
                 return item
             event = self._with_version(item, codec)
-            codec.check(event, made_of(event))
+            codec.check(event, source_object(event))
             return event
         codec = self._by_class.get(type(item))
         if codec is None:
@@ -81,7 +81,7 @@ class Resolved:
         """
         metadata = raw_metadata(event)
         stated = version_in(metadata)
-        source = made_of(event)
+        source = source_object(event)
         cls: Any = None if source is None else source.__class__
         if cls is codec.cls:
             if stated is None:

@@ -25,7 +25,7 @@ _INVALID_PURPOSE = 26
 """X509_V_ERR_INVALID_PURPOSE of OpenSSL."""
 
 
-class Checked(NamedTuple):
+class ValidCertificate(NamedTuple):
     """A certificate that may be used."""
 
     context: ssl.SSLContext
@@ -36,7 +36,7 @@ class Checked(NamedTuple):
     """Why some clients will refuse it."""
 
 
-def check_for_clients(cert: Path, key: Path) -> Checked:
+def check_for_clients(cert: Path, key: Path) -> ValidCertificate:
     """Check the certificate of a single server. Raises RequestError if no client accepts it."""
     with _report_read_errors(cert, key):
         server, chain = _server_context(cert, key), _read_chain(cert)
@@ -65,12 +65,12 @@ def check_for_clients(cert: Path, key: Path) -> Checked:
             "has no subjectAltName"
         )
     messages = tuple([f"{warning}. Replace it, then send SIGHUP" for warning in warnings])
-    return Checked(server, min(member.not_after for member in chain), messages)
+    return ValidCertificate(server, min(member.not_after for member in chain), messages)
 
 
 def check_for_nodes(
     cert: Path, key: Path, ca: Path | None, host: str, *, is_alone: bool = False
-) -> Checked:
+) -> ValidCertificate:
     """Check that the other nodes accept a certificate for a host. Raises RequestError.
 
     Between nodes both sides show their certificate, so this one is tried on both sides.
@@ -103,7 +103,7 @@ def check_for_nodes(
         f'{strict_reason}. See "Renew certificates" in the manual'
     )
     expires = min(member.not_after for member in chain)
-    return Checked(context, expires, (warning,) if strict_reason else ())
+    return ValidCertificate(context, expires, (warning,) if strict_reason else ())
 
 
 def has_expired(expires: datetime) -> bool:

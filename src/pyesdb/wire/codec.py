@@ -276,6 +276,6 @@ def decode_answer(asked: Query | Request | Job, data: bytes, origin: Origin) -> 
     return answer if unpack is None else unpack(answer, origin)
 
 
-def following_of(page: bytes) -> q.ReadState | None:
+def next_read_state(page: bytes) -> q.ReadState | None:
     """Where a read continues after a page, without decoding its events. Raises RequestError."""
     return _decode(_page_ends, page, "page").following

@@ -29,11 +29,11 @@ def part(offset: int, data: bytes) -> Part:
     return Part(offset, data, sha256(data).digest())
 
 
-def check_part(found: Part) -> bytes:
+def check_part(part: Part) -> bytes:
     """The bytes of a part; raises Corrupt if they were damaged in transit."""
-    if sha256(found.data).digest() != found.sha256:
-        raise Corrupt(f"the file was damaged in transit, at byte {found.offset:,}. Try again")
-    return found.data
+    if sha256(part.data).digest() != part.sha256:
+        raise Corrupt(f"the file was damaged in transit, at byte {part.offset:,}. Try again")
+    return part.data
 
 
 class WriteBackup(Request[BackupInfo], frozen=True):

@@ -15,7 +15,7 @@
 """
 
 from pyesdb.worker.aio import AsyncWorker
-from pyesdb.worker.declared import Defer
+from pyesdb.worker.declaration import Defer
 from pyesdb.worker.status import Failure, Turn, WorkerStatus
 from pyesdb.worker.sync import Worker
 

@@ -35,7 +35,7 @@ class AsyncWorker(BaseWorker):
         concurrency: int = 8,
     ) -> None:
         super().__init__(prefix, tags, types, concurrency)
-        self._database = self._checked(database, pyesdb.AsyncDatabase)
+        self._database = self._check_database(database, pyesdb.AsyncDatabase)
 
     def projection(self, projection: AsyncProjection, *, into: Target) -> None:
         """See `Worker.projection`."""
@@ -60,13 +60,13 @@ class AsyncWorker(BaseWorker):
 
     def _open_database(self, database: Source) -> AbstractAsyncContextManager[pyesdb.AsyncDatabase]:
         kind = pyesdb.AsyncDatabase
-        source = self._database if database is None else self._checked(database, kind)
+        source = self._database if database is None else self._check_database(database, kind)
         return nullcontext(source) if isinstance(source, kind) else pyesdb.open_async(source)
 
     async def _run_loops(self, database: Source, timeout_s: float | None) -> None:
         new_waiter = partial(AsyncWaiter, asyncio.get_running_loop())
         async with self._open_database(database) as db:
-            with self._running(db, new_waiter, timeout_s) as run:
+            with self._start_run(db, new_waiter, timeout_s) as run:
                 async with asyncio.TaskGroup() as group:
                     for loop in run.loops():
                         group.create_task(loop)

@@ -9,9 +9,9 @@ from typing import Any, TypeVar, cast
 
 from pyesdb.model.checks import check_progress
 from pyesdb.model.errors import RequestError, StoreNotFound, StoreRemoved
-from pyesdb.runtime.concurrency.blocking import settled
-from pyesdb.worker.declared import Declaration
-from pyesdb.worker.running import Run, Waiter, stopped_by
+from pyesdb.runtime.concurrency.blocking import resolve
+from pyesdb.worker.declaration import Declaration
+from pyesdb.worker.running import Run, Waiter, stop_on_signal
 from pyesdb.worker.status import WorkerStatus
 
 T = TypeVar("T")
@@ -38,7 +38,7 @@ class BaseWorker(Declaration):
         if (run := self._run) is not None:
             run.stop()
 
-    def _checked(self, database: T, kind: type) -> T:
+    def _check_database(self, database: T, kind: type) -> T:
         if database is not None and not isinstance(database, (kind, str, PathLike)):
             raise RequestError(
                 f"{type(self).__name__} needs an open {kind.__name__}, a directory or an address, "
@@ -47,7 +47,7 @@ class BaseWorker(Declaration):
         return cast("T", database)
 
     @contextmanager
-    def _running(
+    def _start_run(
         self, database: Any, new_waiter: Callable[[], Waiter], timeout_s: float | None
     ) -> Generator[Run]:
         if self._run is not None:
@@ -59,7 +59,7 @@ class BaseWorker(Declaration):
         try:
             if self._stop_requested:  # checked after the line above, so that no stop is missed
                 run.stop()
-            with stopped_by(SIGTERM, run.stop) if timeout_s is None else nullcontext():
+            with stop_on_signal(SIGTERM, run.stop) if timeout_s is None else nullcontext():
                 yield run
             run.check()
         finally:
@@ -69,17 +69,17 @@ class BaseWorker(Declaration):
         plan = self.projection_plan(name)
         plan.projection.reset_hook()  # raises RequestError if there is none
         check_progress(on_progress)
-        store_ids = await settled(database.list_stores(prefix=self.prefix, tags=self.tags))
+        store_ids = await resolve(database.list_stores(prefix=self.prefix, tags=self.tags))
         report: OnProgress = on_progress or (lambda _done, _total: None)
         report(0, len(store_ids))
         for done, store_id in enumerate(store_ids, 1):
             store = database.store(store_id, types=self.types)
             try:
-                await settled(plan.projection.rebuild(store, plan.into(store_id)))
+                await resolve(plan.projection.rebuild(store, plan.into(store_id)))
             except (StoreNotFound, StoreRemoved):
                 pass  # it was removed after the list was made
             except Exception as error:
                 error.add_note(f"in store {store_id!r}; the stores before it are rebuilt")
                 raise
-            await settled(database._backend.close_files(store_id))
+            await resolve(database._backend.close_files(store_id))
             report(done, len(store_ids))

@@ -26,12 +26,12 @@ from pyesdb.model.errors import (
     Unavailable,
 )
 from pyesdb.model.results import StoreReport
-from pyesdb.runtime.concurrency.blocking import settled
+from pyesdb.runtime.concurrency.blocking import resolve
 from pyesdb.runtime.concurrency.signals import AsyncWaiter, SyncWaiter
 from pyesdb.runtime.telemetry.log import logger
-from pyesdb.worker.declared import Declaration
+from pyesdb.worker.declaration import Declaration
 from pyesdb.worker.schedule import Job, Schedule, Tenant
-from pyesdb.worker.turns import Misuse, Turns, note_failure
+from pyesdb.worker.turns import Misuse, Turns, record_failure
 
 PAUSE_S, PAUSE_MAX_S = 0.1, 30.0
 """The pause after a job's first failed turn, and the maximum. It doubles with each failure."""
@@ -51,21 +51,21 @@ class Run:
 
     def __init__(
         self,
-        declared: Declaration,
+        declaration: Declaration,
         database: Any,
         new_waiter: Callable[[], Waiter],
         timeout_s: float | None,
     ) -> None:
-        if not declared.plans:
+        if not declaration.plans:
             raise RequestError(
                 "This worker has nothing to do. Register a consumer or a projection first."
             )
-        self._declaration = declared
+        self._declaration = declaration
         self._backend: WatchedDatabase = database._backend
         self._new_waiter = new_waiter
         self._timeout_s = timeout_s
-        self.schedule = Schedule(declared.plans.values())
-        self._turns = Turns(declared, database, strict=timeout_s is not None)
+        self.schedule = Schedule(declaration.plans.values())
+        self._turns = Turns(declaration, database, strict=timeout_s is not None)
         self._report_waiter, self._stop_waiter = new_waiter(), new_waiter()
         self._idle: dict[Waiter, None] = {}
         """The waiters of the loops that have no turn to run."""
@@ -105,7 +105,7 @@ class Run:
     async def _report(self, cursor: bytes) -> bytes:
         """Pass the stores that changed after the cursor to the schedule. Return the next cursor."""
         request = ChangedStores(self._declaration.prefix, self._declaration.tags, cursor)
-        report: StoreReport = await settled(self._backend.administer(request))
+        report: StoreReport = await resolve(self._backend.administer(request))
         self.schedule.update(report)
         self._wake_one()
         return report.cursor
@@ -121,10 +121,10 @@ class Run:
                     cursor = await self._report(cursor)
                 except _OUTAGES as error:
                     logger.debug("the worker is waiting for the database: %s", error)
-                    await settled(self._report_waiter.wait(OUTAGE_PAUSE_S))
+                    await resolve(self._report_waiter.wait(OUTAGE_PAUSE_S))
                 else:
-                    await settled(self._stop_waiter.wait(REPORT_S))
-                    await settled(self._report_waiter.wait(None))
+                    await resolve(self._stop_waiter.wait(REPORT_S))
+                    await resolve(self._report_waiter.wait(None))
         finally:
             changed.discard(self._report_waiter)
 
@@ -149,7 +149,7 @@ class Run:
                     )
                 if self.schedule.is_idle():
                     break
-                await settled(self._report_waiter.wait(remaining_s))
+                await resolve(self._report_waiter.wait(remaining_s))
 
     # -- turns
 
@@ -170,14 +170,14 @@ class Run:
                 if self._timeout_s is not None:
                     self._report_waiter.wake()
                 wait_s = schedule.next_time() - time.monotonic()
-                await settled(waiter.wait(None if wait_s == inf else wait_s))
+                await resolve(waiter.wait(None if wait_s == inf else wait_s))
                 continue
             self._idle.pop(waiter, None)
             if schedule.next_time() < inf:
                 self._wake_one()
             if isinstance(work, Tenant):
                 await self._turns.release(work)
-                await settled(self._backend.close_files(work.store_id))
+                await resolve(self._backend.close_files(work.store_id))
             else:
                 await self._turn(work)
 
@@ -193,12 +193,12 @@ class Run:
             elif not await self._is_store_gone(job):
                 raise
         finally:
-            self.schedule.done(job, time.monotonic(), due, paused=paused)
+            self.schedule.end_turn(job, time.monotonic(), due, paused=paused)
 
     async def _is_store_gone(self, job: Job) -> bool:
         """Whether a handler has removed or frozen the job's store since the last report."""
         request = ChangedStores(job.tenant.store_id, (), b"")
-        report: StoreReport = await settled(self._backend.administer(request))
+        report: StoreReport = await resolve(self._backend.administer(request))
         running = {store.incarnation for store in report.stores if store.state == "running"}
         return job.tenant.incarnation not in running
 
@@ -206,7 +206,7 @@ class Run:
 def _pause_after(job: Job, error: Exception) -> float:
     """Record and log the error of a turn, and return the pause before the next turn."""
     previous = job.failure
-    failure = note_failure(job, error)
+    failure = record_failure(job, error)
     is_outage = isinstance(error, _OUTAGES)
     if not isinstance(error, _TRANSIENT) and (previous is None or previous.error != failure.error):
         logger.warning(
@@ -221,7 +221,7 @@ def _pause_after(job: Job, error: Exception) -> float:
 
 
 @contextmanager
-def stopped_by(number: signal.Signals, stop: Callable[[], None]) -> Generator[None]:
+def stop_on_signal(number: signal.Signals, stop: Callable[[], None]) -> Generator[None]:
     """Call `stop` on a signal, unless the application handles that signal itself.
 
     A second signal has its usual effect, in case a handler never returns.

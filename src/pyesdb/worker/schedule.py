@@ -19,7 +19,7 @@ from typing import Any
 
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.results import StoreReport, WatchedStore
-from pyesdb.worker.declared import Plan
+from pyesdb.worker.declaration import Plan
 from pyesdb.worker.status import Failure, Turn, WorkerStatus
 
 OPEN_MAX, OPEN_S = 32, 2.0
@@ -39,7 +39,7 @@ class Tenant:
     store: Any = None
     """The store's handle, while the store is open."""
     jobs: "list[Job]" = field(default_factory=list["Job"])
-    gone: bool = False
+    is_removed: bool = False
 
 
 @dataclass(eq=False, slots=True)
@@ -58,7 +58,7 @@ class Job:
     failure: Failure | None = None
     seen: int | None = None
     """The entry or position up to which the job has nothing to do before `due`."""
-    late: int = 0
+    lagging_turns: int = 0
     """The number of consecutive turns in which the replica lacked the tenant's `entry`."""
     prepared: bool = False
     """Whether the subscription is known to exist, or the projection's `setup` has run."""
@@ -120,7 +120,7 @@ class Schedule:
     def _remove(self, store_id: str) -> None:
         """Drop a tenant. Each job gets a last turn, in which it closes its consumer."""
         tenant = self._tenants.pop(store_id)
-        tenant.gone = True
+        tenant.is_removed = True
         for job in tenant.jobs:
             job.due, job.changed = inf, True
             if not job.running:
@@ -152,14 +152,14 @@ class Schedule:
                     return job
             return None
 
-    def done(self, job: Job, now: float, due: float, *, paused: bool = False) -> None:
+    def end_turn(self, job: Job, now: float, due: float, *, paused: bool = False) -> None:
         """End a turn. The job gets the next one at `due`, or when its store changes."""
         with self._mutex:
             job.running, job.paused = False, paused
             self._running.pop(job, None)
             if due <= now:
                 self._queue(job, self._backlog)
-            elif job.changed and (job.tenant.gone or not paused):
+            elif job.changed and (job.tenant.is_removed or not paused):
                 self._queue(job, self._fresh)
             job.due = due
             if now < due < inf:
@@ -202,4 +202,6 @@ class Schedule:
         failures = sorted(
             filter(None, [job.failure for job in jobs]), key=lambda failure: failure.since
         )
-        return WorkerStatus(stores, sum(not tenant.gone for tenant in busy), tuple(failures), turns)
+        return WorkerStatus(
+            stores, sum(not tenant.is_removed for tenant in busy), tuple(failures), turns
+        )

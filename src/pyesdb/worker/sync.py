@@ -36,7 +36,7 @@ class Worker(BaseWorker):
         concurrency: int = 8,
     ) -> None:
         super().__init__(prefix, tags, types, concurrency)
-        self._database = self._checked(database, pyesdb.Database)
+        self._database = self._check_database(database, pyesdb.Database)
 
     def projection(self, projection: Projection, *, into: Target) -> None:
         """Run a projection for every store.
@@ -75,9 +75,11 @@ class Worker(BaseWorker):
             finish(self._rebuild(name, db, on_progress))
 
     def _open_database(self, database: Source) -> AbstractContextManager[pyesdb.Database]:
-        source = self._database if database is None else self._checked(database, pyesdb.Database)
+        source = (
+            self._database if database is None else self._check_database(database, pyesdb.Database)
+        )
         return nullcontext(source) if isinstance(source, pyesdb.Database) else pyesdb.open(source)
 
     def _run_loops(self, database: Source, timeout_s: float | None) -> None:
-        with self._open_database(database) as db, self._running(db, SyncWaiter, timeout_s) as run:
+        with self._open_database(database) as db, self._start_run(db, SyncWaiter, timeout_s) as run:
             run_threads([partial(finish, loop) for loop in run.loops()], run.stop)

@@ -19,10 +19,10 @@ from pyesdb.model.errors import (
     SubscriptionAlreadyExists,
     SubscriptionNotFound,
 )
-from pyesdb.model.subscriptions import DeliveredEvent, SubscriptionInfo, checked_settings
-from pyesdb.runtime.concurrency.blocking import entered, left, settled
+from pyesdb.model.subscriptions import DeliveredEvent, SubscriptionInfo, check_settings
+from pyesdb.runtime.concurrency.blocking import enter_context, exit_context, resolve
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.worker.declared import ConsumerPlan, Declaration, Defer, ProjectionPlan
+from pyesdb.worker.declaration import ConsumerPlan, Declaration, Defer, ProjectionPlan
 from pyesdb.worker.schedule import Job, Tenant
 from pyesdb.worker.status import Failure
 
@@ -45,7 +45,7 @@ class Misuse(BaseException):
         self.error = error
 
 
-def note_failure(job: Job, error: BaseException) -> Failure:
+def record_failure(job: Job, error: BaseException) -> Failure:
     """Record an error for the worker's status."""
     previous = job.failure
     since, count = (previous.since, previous.count) if previous else (to_datetime(now_us()), 0)
@@ -60,8 +60,8 @@ class Turns:
     With `strict`, a handler's error is raised, and only events that are due count as work.
     """
 
-    def __init__(self, declared: Declaration, database: Any, *, strict: bool) -> None:
-        self._declaration = declared
+    def __init__(self, declaration: Declaration, database: Any, *, strict: bool) -> None:
+        self._declaration = declaration
         self._database = database
         self._strict = strict
         self._consumers: dict[Job, Any] = {}
@@ -87,7 +87,7 @@ class Turns:
         history that the server no longer has.
         """
         tenant, plan = job.tenant, job.plan
-        if tenant.gone:
+        if tenant.is_removed:
             self._handlers_failed.discard(job)
             await self._close(job)
             return inf
@@ -96,7 +96,7 @@ class Turns:
                 tenant.store_id, types=self._declaration.types
             )
             tenant.store, entry = store, tenant.entry
-            progress: q.Reached = await settled(store._ask(q.Progress()))
+            progress: q.Reached = await resolve(store._ask(q.Progress()))
             mark = progress.applied if isinstance(plan, ConsumerPlan) else progress.position
             if mark == job.seen and time.monotonic() < job.due:
                 due = job.due
@@ -113,8 +113,12 @@ class Turns:
             raise
         if job not in self._handlers_failed:
             job.failure = None
-        job.late = job.late + 1 if progress.applied < entry else 0
-        return min(due, time.monotonic() + min(LATE_MAX_S, LATE_S * job.late)) if job.late else due
+        job.lagging_turns = job.lagging_turns + 1 if progress.applied < entry else 0
+        return (
+            min(due, time.monotonic() + min(LATE_MAX_S, LATE_S * job.lagging_turns))
+            if job.lagging_turns
+            else due
+        )
 
     # -- consumers
 
@@ -124,12 +128,13 @@ class Turns:
             if not job.prepared:
                 await _ensure_subscription(plan, store)
                 job.prepared = True
-            with q.from_any_copy():  # a linearizable read commits, which would cause another turn
-                consumer = await entered(store.consume(plan.name))
+            # a linearizable read commits, which would cause another turn
+            with q.from_any_replica():
+                consumer = await enter_context(store.consume(plan.name))
         self._consumers[job] = consumer
         end, claimed = time.monotonic() + TURN_S, False
         while not self._stopped:
-            event_or_wait: DeliveredEvent | float = await settled(
+            event_or_wait: DeliveredEvent | float = await resolve(
                 consumer._poll(job, eager=self._strict)
             )
             if isinstance(event_or_wait, DeliveredEvent):
@@ -149,8 +154,8 @@ class Turns:
     async def _end_idle_turn(self, job: Job, store: Any, wait_s: float) -> float:
         """End the turn of a consumer that has no event, and return the time until its next turn."""
         if self._strict or (job in self._handlers_failed and wait_s > KEEP_S):
-            with q.from_any_copy():
-                info: SubscriptionInfo = await settled(store.subscription_info(job.plan.name))
+            with q.from_any_replica():
+                info: SubscriptionInfo = await resolve(store.subscription_info(job.plan.name))
             pending = info.lag or info.in_flight
             if self._strict:
                 wait_s = min(wait_s, BUSY_S) if pending else inf
@@ -181,17 +186,17 @@ class Turns:
             if self._strict:
                 error.add_note(f"in consumer {job.plan.name!r} of store {event.store!r}: {event!r}")
                 raise
-            note_failure(job, error)
+            record_failure(job, error)
             self._handlers_failed.add(job)
-            await left(handling, error)
+            await exit_context(handling, error)
         else:
             self._handlers_failed.discard(job)
-            await left(handling)
+            await exit_context(handling)
 
     async def _close(self, job: Job, cause: BaseException | None = None) -> None:
         consumer = self._unfinished.pop(job, None) or self._consumers.pop(job, None)
         if consumer is not None:
-            await left(consumer, cause)
+            await exit_context(consumer, cause)
 
     async def release(self, tenant: Tenant) -> None:
         """Before a store is closed: close the consumers that would write to it in the background.
@@ -201,7 +206,7 @@ class Turns:
         tenant.store = None
         for job in tenant.jobs:
             if (consumer := self._unfinished.pop(job, None)) is not None:
-                await left(consumer)
+                await exit_context(consumer)
 
     async def close(self, cause: BaseException | None) -> None:
         """Close the open consumers: store their acks, and return the events that they hold.
@@ -227,7 +232,7 @@ class Turns:
         try:
             if self._stopped:  # checked after the line above, so that no stop is missed
                 return 0.0
-            status = await settled(projector.catch_up(on_progress=after_batch))
+            status = await resolve(projector.catch_up(on_progress=after_batch))
         except ProjectionBusy:
             return BUSY_S
         finally:
@@ -252,9 +257,9 @@ def _call_or_defer(plan: ConsumerPlan, store: Any, event: DeliveredEvent) -> Any
 async def _ensure_subscription(plan: ConsumerPlan, store: Any) -> None:
     """Create a store's subscription, or apply the declared settings to the existing one."""
     try:
-        info = await settled(store.subscription_info(plan.name))
+        info = await resolve(store.subscription_info(plan.name))
     except SubscriptionNotFound:
-        info = await settled(
+        info = await resolve(
             store.save_subscription(
                 plan.name, plan.select, after=plan.after, exist_ok=True, **plan.settings
             )
@@ -265,8 +270,8 @@ async def _ensure_subscription(plan: ConsumerPlan, store: Any) -> None:
             f"worker's consumer selects {plan.select}. No events were handled. Give the consumer a "
             "new name, or remove the subscription."
         )
-    if not checked_settings(plan.settings).items() <= checked_settings(info.settings).items():
-        await settled(store.update_subscription(plan.name, **plan.settings))
+    if not check_settings(plan.settings).items() <= check_settings(info.settings).items():
+        await resolve(store.update_subscription(plan.name, **plan.settings))
 
 
 def _awaitable_error(job: Job, result: object) -> Misuse:

@@ -184,7 +184,7 @@ inside, leave = threading.Event(), threading.Event()
 def stay():
     with forking.in_sqlite():
         inside.set()
-        while not forking.wanted():
+        while not forking.is_fork_waiting():
             time.sleep(0.001)
         with forking.in_sqlite():        # it goes on in what it has begun: no fork comes here
             leave.wait()
@@ -337,22 +337,22 @@ def test_a_fork_while_a_store_is_written_anew(data_dir: Path) -> None:
     """No fork happens between two steps of the rewrite: the child could not open the store."""
     code = """
 from pyesdb.engine.sqlite import compacting
-from pyesdb.engine.sqlite.connection import Copying
+from pyesdb.engine.sqlite.connection import OnlineBackup
 db = pyesdb.open(base)
 store = db.store()
 store.append("s", [NewEvent("T", "x" * 1000)] * 100)
 compacting.STEP_PAGES = 1
-begun, step = threading.Event(), Copying.step
+begun, step = threading.Event(), OnlineBackup.step
 
 def slow(self, pages=-1):
     found = step(self, pages)
     if pages == 1 and not begun.is_set():
         begun.set()
-        while not forking.wanted():
+        while not forking.is_fork_waiting():
             time.sleep(0.001)
     return found
 
-Copying.step = slow
+OnlineBackup.step = slow
 thread = threading.Thread(target=store.scavenge, kwargs={"rewrite": True})
 thread.start()
 begun.wait()
@@ -440,12 +440,12 @@ def test_subprocesses_do_not_wait_for_a_store(data_dir: Path) -> None:
     with pyesdb.open(data_dir) as db:
         db.store().append("s", pyesdb.NewEvent("T"))
         taken: list[float] = []
-        keep_out = forking._keep_out
-        forking._keep_out = lambda until: taken.append(until) is None and keep_out(until)  # type: ignore[assignment]
+        keep_out = forking._block_threads
+        forking._block_threads = lambda until: taken.append(until) is None and keep_out(until)  # type: ignore[assignment]
         try:
             assert output_of("print(1)") == "1"
         finally:
-            forking._keep_out = keep_out
+            forking._block_threads = keep_out
     assert taken == []
 
 

@@ -72,7 +72,7 @@ def answer(sent: socket.socket) -> tuple[bytes, bool]:
 
 
 def test_strangers_do_not_displace_a_client_with_a_token(shop: Shop) -> None:
-    shop.server.listener.strangers_max = 1
+    shop.server.listener.unauthenticated_max = 1
     with shop.request("GET /name") as known, ExitStack() as stack:
         assert answer(known) == (b'"app"', False)
         place = "127.0.0.1", shop.port

@@ -117,7 +117,7 @@ def test_a_removed_token_is_refused_before_the_watch_has_noticed(
     monkeypatch.setattr(service, "_CHECK_S", 3600)
     client.get("/name")
     until(site.service._has_current_tokens)
-    monkeypatch.setattr(site.service._refreshed._event, "set", lambda: None)  # type: ignore[union-attr]
+    monkeypatch.setattr(site.service._refresh_waiter._event, "set", lambda: None)  # type: ignore[union-attr]
     operations.remove_token(database, "app")
     assert client.get("/name").text == "unauthenticated"
 
@@ -142,7 +142,7 @@ def test_a_stream_ends_when_the_server_drains(client: httpx.Client, site: SmallS
 def test_a_request_that_ignores_the_end_of_its_handle_is_cancelled(
     server: Serving, site: SmallSite, token: str, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(handles, "LAST_WORDS_S", 0)
+    monkeypatch.setattr(handles, "FINAL_ERROR_S", 0)
     with raw_request(server.port, "GET /wait", token) as connection:
         until(lambda: site.service.callers)
         operations.remove_token(database, "app")

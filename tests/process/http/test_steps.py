@@ -13,6 +13,6 @@ def test_a_large_body_yields_after_each_step() -> None:
     body = json.dumps({"events": [{"type": "E"}] * (10 * STEP_ITEMS)}).encode()
     share: Any = Mock()
     found = run_in_steps(share, lambda: decode_body(StreamAppend, body))
-    assert (len(found.events), share.give_way.call_count) == (10 * STEP_ITEMS, 11)
+    assert (len(found.events), share.yield_to_others.call_count) == (10 * STEP_ITEMS, 11)
     decode_body(StreamAppend, body)  # as on the event loop, which must not sleep
-    assert share.give_way.call_count == 11
+    assert share.yield_to_others.call_count == 11

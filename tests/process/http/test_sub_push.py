@@ -183,7 +183,7 @@ def test_an_event_that_alone_finds_the_endpoint_down_is_parked(
     receiver: Receiver, endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pyesdb.api.sync.consumer.retry_after_s", lambda _: 0.0)
-    monkeypatch.setattr("pyesdb.api.sync.consumer._ALONE_S", 3600)
+    monkeypatch.setattr("pyesdb.api.sync.consumer._NO_SUCCESS_S", 3600)
     receiver.answer = lambda request: request.reply(502 if b"Bad" in request.body else 200)
     with pyesdb.open(":memory:") as db:
         store = db.store()

@@ -79,7 +79,7 @@ def test_ctrl_c_at_any_line(lite: Kit, own: bool) -> None:
 
 
 def test_ctrl_c_right_after_the_lock_was_taken(lite: Kit, monkeypatch: pytest.MonkeyPatch) -> None:
-    locked = locks._locked
+    locked = locks._try_lock
 
     def and_interrupted(descriptor: int, key: int) -> bool:
         locked(descriptor, key)
@@ -87,7 +87,7 @@ def test_ctrl_c_right_after_the_lock_was_taken(lite: Kit, monkeypatch: pytest.Mo
 
     lite.append("a", 1)
     with monkeypatch.context() as patch:
-        patch.setattr(locks, "_locked", and_interrupted)
+        patch.setattr(locks, "_try_lock", and_interrupted)
         with pytest.raises(KeyboardInterrupt):
             lite.catch_up(lite.projection())
     assert locks._open == {}, "another process may take it"

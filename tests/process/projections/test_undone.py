@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from pyesdb.projections import HandlerFailed, projector
-from pyesdb.projections.readmodel import undone_for_others
+from pyesdb.projections.readmodel import is_retryable_conflict
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import KINDS, Kit, needs_postgres
 
@@ -128,7 +128,7 @@ def test_a_batch_is_tried_again_whatever_says_so(lite: Kit) -> None:
 def test_the_state_is_found_in_any_drivers_error(name: str) -> None:
     wrapped = ValueError()
     wrapped.__cause__ = DriverError("40P01", name)
-    assert undone_for_others(wrapped)
-    assert not undone_for_others(DriverError("08006", name))
-    assert not undone_for_others(DriverError(None, name))
-    assert not undone_for_others(ValueError())
+    assert is_retryable_conflict(wrapped)
+    assert not is_retryable_conflict(DriverError("08006", name))
+    assert not is_retryable_conflict(DriverError(None, name))
+    assert not is_retryable_conflict(ValueError())

@@ -173,13 +173,13 @@ def test_followers_and_consumers_go_on_after_an_outage(
     from their next call, and who waits for an event makes none.
     """
     waiting: set[Outage] = set()
-    began = Outage.began
+    began = Outage.on_error
 
     def noted(self: Outage, error: BaseException) -> bool:
         waiting.add(self)
         return began(self, error)
 
-    monkeypatch.setattr(Outage, "began", noted)
+    monkeypatch.setattr(Outage, "on_error", noted)
     cut = threading.Event()
     database.update_store("default", timeout=0.2)
     store = database.store()
@@ -239,7 +239,7 @@ def test_a_lost_connection_is_logged_although_nobody_calls(
         threads = [threading.Thread(target=next, args=(each,)) for each in (*followers, consumer)]
         for thread in threads:
             thread.start()
-        (known,) = db._backend.connection._known.values()
+        (known,) = db._backend.connection._histories.values()
         until(lambda: len(known.changes.head.waiting) >= len(followers))
         target, proxy.target = proxy.target, 1
         proxy.cut()

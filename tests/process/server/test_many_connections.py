@@ -26,7 +26,7 @@ from websockets.uri import parse_uri
 import pyesdb
 from pyesdb import operations
 from pyesdb.model.limits import CONNECTIONS_MAX
-from pyesdb.server.listening import STRANGERS_MAX
+from pyesdb.server.listening import UNAUTHENTICATED_MAX
 from pyesdb.wire import messages as m
 from tests.support.server.serve_command import served
 
@@ -214,14 +214,14 @@ def crowd(tmp_path: Path) -> Iterator[Crowd]:
 
 
 def test_connections_that_say_nothing(crowd: Crowd) -> None:
-    grown = crowd.run(crowd.say_nothing, kept=STRANGERS_MAX)
-    assert grown < SPARE_KB + STRANGERS_MAX * STRANGER_KB
+    grown = crowd.run(crowd.say_nothing, kept=UNAUTHENTICATED_MAX)
+    assert grown < SPARE_KB + UNAUTHENTICATED_MAX * STRANGER_KB
 
 
 def test_connections_without_a_token(crowd: Crowd) -> None:
     grown = crowd.run(lambda: crowd.ask(""), kept=0)
     assert crowd.outcomes == {"401 a token is needed": CONNECTIONS}
-    assert grown < SPARE_KB + STRANGERS_MAX * STRANGER_KB
+    assert grown < SPARE_KB + UNAUTHENTICATED_MAX * STRANGER_KB
 
 
 def test_connections_of_one_token(crowd: Crowd) -> None:
@@ -230,4 +230,4 @@ def test_connections_of_one_token(crowd: Crowd) -> None:
     assert crowd.outcomes.pop("welcome") == share
     (refusal,) = crowd.outcomes
     assert refusal.startswith(f"503 the clients of 'many' have {share:,} connections, half of")
-    assert grown < SPARE_KB + STRANGERS_MAX * STRANGER_KB + share * CLIENT_KB
+    assert grown < SPARE_KB + UNAUTHENTICATED_MAX * STRANGER_KB + share * CLIENT_KB

@@ -55,7 +55,7 @@ def kurrent(database: Any) -> Iterator[Any]:
     official()
     application, listener = app(database, open_to_all=True), listen("127.0.0.1", 0)
     service = library("pyesdb.server.kurrent.service").KurrentService(application.handles)
-    config = running.configured(application, listener)
+    config = running.uvicorn_config(application, listener)
     server = running._Uvicorn(config, application, lambda: None, None, service)
     thread = Thread(target=server.run, args=[[listener]], daemon=True)
     thread.start()
@@ -145,7 +145,7 @@ def test_a_blocking_connection_leaves_although_its_link_has_a_healthy_node(
     server: Serving, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(blocking, "OPEN_AFTER", 0)
-    monkeypatch.setattr(blocking, "_AGAIN_S", 0.0)
+    monkeypatch.setattr(blocking, "_RETRY_S", 0.0)
     with (
         serving(database, open_to_all=True) as healthy,
         through_proxy(healthy.port) as balancer,

@@ -82,14 +82,14 @@ def test_a_host_that_answers_pings_may_take_its_time(
     proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pongs = threading.Semaphore(0)
-    query = ClientQueries._query
+    query = ClientQueries._answer_on_thread
 
     def slow(queries: ClientQueries, call: Any) -> None:
         for _ in range(3):
             assert pongs.acquire(timeout=SOON_S)
         query(queries, call)
 
-    monkeypatch.setattr(ClientQueries, "_query", slow)
+    monkeypatch.setattr(ClientQueries, "_answer_on_thread", slow)
     monkeypatch.setattr(websocket.WebSocket, "acknowledge_pings", lambda *_: pongs.release())
     monkeypatch.setattr(websocket, "TICK_S", 0.01)
     monkeypatch.setattr(websocket, "SILENT_TICKS", 10_000)

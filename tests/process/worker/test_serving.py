@@ -206,7 +206,9 @@ def test_an_idle_store_has_no_open_files(local: Harness, monkeypatch: pytest.Mon
     node = node_of(local.db)
     with local.running(worker):
         local.until(lambda: len(local.handled) == 3)
-        local.until(lambda: not [one for one in node.opened.all() if one.store_id != "default"])
+        local.until(
+            lambda: not [one for one in node.open_stores.all() if one.store_id != "default"]
+        )
         assert "pyesdb-poll" not in [thread.name for thread in threading.enumerate()]
 
 

@@ -15,7 +15,7 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.upkeep import detector
-from pyesdb.engine.node.upkeep.inotify import Notices
+from pyesdb.engine.node.upkeep.inotify import DirectoryWatcher
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.administration import ChangedStores
 from pyesdb.operations import add_token, remove_token
@@ -72,7 +72,7 @@ def test_writes_of_another_process_wake_the_worker(
     local: Harness, monkeypatch: pytest.MonkeyPatch, *, notices: bool
 ) -> None:
     if not notices:
-        monkeypatch.setattr(Notices, "add", lambda *_: False)
+        monkeypatch.setattr(DirectoryWatcher, "add", lambda *_: False)
     local.db.create_store("t-old").append("s", NewEvent("E"))
     worker = local.worker()
     worker.consumer("notes", select.everything)(local.note)
@@ -142,7 +142,7 @@ def test_the_expiry_reports_no_change_until_an_event_expires(holder: str) -> Non
         cursor = report(db)[0]
         for seconds, changed, left in (59, {}, 1), (2, {"t-1": "running"}, 0), (900, {}, 0):
             clock.move(seconds=seconds)
-            node_of(db).opened.expire()
+            node_of(db).open_stores.expire()
             cursor, _, stores = report(db, cursor)
             assert (stores, len(store.read("s").to_list())) == (changed, left)
 
@@ -152,7 +152,7 @@ def test_the_expiry_leaves_a_store_closed_that_a_worker_closes_meanwhile(
 ) -> None:
     with pyesdb.open(data_dir) as db:
         db.store().append("s", NewEvent("E"))
-        opened = node_of(db).opened
+        opened = node_of(db).open_stores
         listed = opened.all()
         db._backend.close_files("default")
         with monkeypatch.context() as patch:

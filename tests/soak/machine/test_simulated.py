@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 from pyesdb import select
-from pyesdb.engine.log.contract import Batch, Log, Standing, State
+from pyesdb.engine.log.contract import Batch, Log, LogStatus, State
 from pyesdb.engine.machine.subscriptions import DEFERRED, OVERDUE
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model import commands as c
-from pyesdb.model.commands import stamped
+from pyesdb.model.commands import set_expiry
 from pyesdb.model.limits import EXPIRES_US
 from pyesdb.model.outcomes import Appended, Outcome
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
@@ -57,10 +57,10 @@ class Member:
         for command, outcome in zip(entry.commands, outcomes, strict=True):
             self.outcomes.setdefault(command.id, []).append(outcome)
         if batch := self.proposed.pop(entry.commands[-1].id, None):
-            self.log.settled(batch)
+            self.log.settle(batch)
 
     def propose(self, command: c.Command, now: int) -> None:
-        batch = Batch(stamped([command], now), now + EXPIRES_US)
+        batch = Batch(set_expiry([command], now), now + EXPIRES_US)
         self.proposed[command.id] = batch
         self.log.propose(batch)
 
@@ -273,16 +273,16 @@ def test_without_a_leader_nothing_is_ordered_and_all_of_it_later(tmp_path: Path)
     told: list[State] = []
 
     def deliver(entries: Any) -> None:
-        told.append(member.log.standing.state)
+        told.append(member.log.status.state)
         member.deliver(entries)
 
     member.log.start(0, 0, deliver)
-    sim.standing = Standing(State.NO_LEADER, 1.0)
+    sim.status = LogStatus(State.NO_LEADER, 1.0)
     member.propose(some_command(Random(1), 1), START)
     sim.settle()
     assert not sim.entries
     assert set(told) == {State.NO_LEADER}
-    sim.standing = Standing(State.OPEN)
+    sim.status = LogStatus(State.OPEN)
     sim.settle()
     assert member.applier.applied == len(sim.entries) >= 1
     member.applier.close()

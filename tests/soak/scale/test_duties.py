@@ -92,7 +92,7 @@ def test_starting_and_stopping_at_the_same_time() -> None:
 def test_a_forgotten_database_warns_though_it_has_duties(data_dir: Path) -> None:
     db = pyesdb.open(data_dir, durability="os")
     db.store().append("s", NewEvent("E"))
-    assert "idle" in node_of(db).duties._tasks
+    assert "idle" in node_of(db).periodic_tasks._tasks
     holder = [db]
     del db
     with pytest.warns(ResourceWarning, match="unclosed database"):

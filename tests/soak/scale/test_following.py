@@ -161,12 +161,12 @@ def test_followers_are_told_behind_the_commit(store: pyesdb.Store) -> None:
 
 def test_a_head_never_goes_back() -> None:
     head = Head()
-    head.committed(7)
-    head.seen(5)
-    head.committed(6)
+    head.on_commit(7)
+    head.on_read(5)
+    head.on_commit(6)
     assert head.position == 7
-    head.seen(9)
-    head.committed(8)
+    head.on_read(9)
+    head.on_commit(8)
     assert head.position == 9
 
 
@@ -230,7 +230,7 @@ def test_a_leader_that_is_interrupted_behind_its_commit_leaves_nobody_asleep(
             raise KeyboardInterrupt
 
         def append() -> None:
-            monkeypatch.setattr(head, "committed", interrupted)
+            monkeypatch.setattr(head, "on_commit", interrupted)
             with pytest.raises(KeyboardInterrupt):
                 store.append("a", one())
 
@@ -243,9 +243,9 @@ def test_a_head_that_was_noted_and_not_told_is_told_by_the_next_who_sees_it() ->
     head, waiter = Head(), SyncWaiter()
     head.add(Failing(KeyboardInterrupt(), KeyboardInterrupt()))
     with pytest.raises(KeyboardInterrupt):
-        head.seen(5)
+        head.on_read(5)
     head.add(waiter)
-    head.seen(5)
+    head.on_read(5)
     assert waiter.wait(0)
 
 

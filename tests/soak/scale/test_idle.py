@@ -74,7 +74,7 @@ def test_a_store_that_rests_costs_no_descriptor(crowd: Path) -> None:
 def test_many_readers_of_a_store_count_as_what_they_cost(crowd: Path) -> None:
     """Below the limit of stores, descriptors are the limit: the process needs some, too."""
     with pyesdb.open(crowd) as db:
-        node_of(db).opened.budget.descriptors = 60
+        node_of(db).open_stores.budget.descriptors = 60
 
         def nested(store: Any, left: int) -> int:
             """So many readers at once."""
@@ -121,8 +121,8 @@ def test_threads_use_many_more_stores_than_may_be_open(crowd: Path) -> None:
         assert all(sorted(found) == list(range(8)) for found in answers.values())
         sample = stores[CROWD[7]].read("threads")
         assert sorted(event.json()["seed"] for event in sample) == list(range(8))
-        node_of(db).duties.run("idle")
-        assert len(node_of(db).opened) <= 4
+        node_of(db).periodic_tasks.run("idle")
+        assert len(node_of(db).open_stores) <= 4
 
 
 def test_tasks_use_many_more_stores_than_may_be_open(crowd: Path) -> None:
@@ -181,7 +181,7 @@ def test_a_template_that_another_process_changed_holds(data_dir: Path, rests: bo
             let_rest(store)
         output_of(UPDATE, str(data_dir))
         if not rests:
-            node_of(db).duties.run("refresh")
+            node_of(db).periodic_tasks.run("refresh")
         with pytest.raises(pyesdb.LimitExceeded):
             store.append("s", [NewEvent("E"), NewEvent("E")])
         assert store.append("s", NewEvent("E")).version == 2
@@ -204,7 +204,7 @@ def test_idle_stores_close_by_their_own_setting(data_dir: Path) -> None:
         assert lasting.info().config.idle_close_after == 300
         for store in (brief, lasting):
             store.append("s", NewEvent("E"))
-        opened = node_of(db).opened
+        opened = node_of(db).open_stores
         opened.close_idle(time.monotonic() + 4)
         assert len(opened) == 2
         opened.close_idle(time.monotonic() + 6)
@@ -302,7 +302,7 @@ def test_expiry_reaches_stores_that_rest_and_lets_them_rest(clock: Any, data_dir
         for store in (ageing, plain, by_stream):
             let_rest(store)
         clock.move(seconds=61)
-        node_of(db).duties.run("age")
+        node_of(db).periodic_tasks.run("age")
         assert store_files(data_dir) == []
         found = [store.read("s").to_list() for store in (ageing, plain, by_stream)]
         assert [len(events) for events in found] == [0, 1, 0]
@@ -312,10 +312,10 @@ def test_what_was_long_enough_in_the_trash_is_erased(clock: Any, data_dir: Path)
     with pyesdb.open(data_dir, durability="os") as db:
         db.create_store("acme")
         db.remove_store("acme")
-        node_of(db).duties.run("trash")
+        node_of(db).periodic_tasks.run("trash")
         assert [trashed.store_id for trashed in db.trash()] == ["acme"]
         clock.move(hours=25)
-        node_of(db).duties.run("trash")
+        node_of(db).periodic_tasks.run("trash")
         assert db.trash() == []
 
 
@@ -325,7 +325,7 @@ def test_a_store_that_nobody_names_is_forgotten(data_dir: Path) -> None:
         db.create_store("acme").append("s", NewEvent("E"))
         node = node_of(db)
         let_rest(db.store("acme"))
-        node.duties.run("age")
+        node.periodic_tasks.run("age")
         gc.collect()
         assert "acme" not in node._runtimes
         assert db.store("acme").version("s") == 0

@@ -51,7 +51,7 @@ def test_a_change_while_a_store_looks_is_not_lost(db: Any, monkeypatch: pytest.M
         patch.setattr(node.catalog, "template", template)
         store.append("s", NewEvent("E"))
         template("t")
-    node.duties.run("refresh")
+    node.periodic_tasks.run("refresh")
     with pytest.raises(pyesdb.LimitExceeded):
         store.append("s", TWO)
 
@@ -85,7 +85,7 @@ def test_an_error_behind_the_opening_closes_the_file_again(
 
     def count() -> Any:
         if positions:
-            node.opened.close(runtime)  # a duty: it has nothing open yet
+            node.open_stores.close(runtime)  # a duty: it has nothing open yet
             return positions.pop()
         raise pyesdb.Unavailable("the disk hiccups")
 
@@ -149,8 +149,8 @@ def test_expiry_that_failed_is_still_owed(
 
     with monkeypatch.context() as patch:
         patch.setattr(store._store().runtime, "expire", broken)
-        node.duties.run("age")
-    node.duties.run("age")
+        node.periodic_tasks.run("age")
+    node.periodic_tasks.run("age")
     assert store.read("s").to_list() == []
 
 
@@ -160,7 +160,7 @@ def test_nothing_is_owed_to_a_frozen_store(clock: Any, db: Any) -> None:
     db.freeze_store("ageing")
     let_rest(store)
     clock.move(seconds=61)
-    node.duties.run("age")
+    node.periodic_tasks.run("age")
     runtime = store._store().runtime
     assert not runtime.open
     assert not runtime.needs_expiry
@@ -217,15 +217,15 @@ def test_others_close_for_a_store_before_it_takes_its_lane(
     store, other = db.store("acme"), db.create_store("other")
     let_rest(store)
     other.append("s", NewEvent("E"))
-    node.opened.budget.stores = 1
+    node.open_stores.budget.stores = 1
     queue = store._store().runtime.queue
-    real, free = node.opened.close, []
+    real, free = node.open_stores.close, []
 
     def close(runtime: Any) -> bool:
         free.append(queue._leader is None)
         return real(runtime)
 
-    monkeypatch.setattr(node.opened, "close", close)
+    monkeypatch.setattr(node.open_stores, "close", close)
     assert store.append("s", NewEvent("E")).version == 1
     assert free == [True]
-    assert len(node.opened) == 1
+    assert len(node.open_stores) == 1

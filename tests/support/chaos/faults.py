@@ -177,7 +177,7 @@ def damage_store(nodes: Nodes, random: Random) -> str:
 def is_intact(path: Path) -> bool:
     """Whether all pages of a file match their checksums. Its node does not notice this."""
     try:
-        return not pages.damaged(path, lambda *_: None, 1)
+        return not pages.find_damaged(path, lambda *_: None, 1)
     except PyesdbError:  # it is being replaced
         return False
 

@@ -27,7 +27,7 @@ def scrub_only(store: str) -> None:
     LogScrubbing._scrub_own = scrub_if_wanted
     LogScrubbing._scrub_shared = lambda self, stream: None
     log_scrubbing.CHECK_S = 0.5
-    log_scrubbing.EVERY_S = log_scrubbing.REPAIR_AGAIN_S = log_scrubbing.PAUSE_S = 0.0
+    log_scrubbing.EVERY_S = log_scrubbing.REPAIR_RETRY_S = log_scrubbing.PAUSE_S = 0.0
 
 
 if __name__ == "__main__":

@@ -29,8 +29,8 @@ def take_over(nodes: Nodes, load: Load, random: Random) -> str:
         load.start(base)
         _wait(load, "writes to the directory", lambda: len(load.acknowledged()) >= WRITES)
         nodes.launch_all(taking_over=name)
-        if nodes.gets_ready(name) or IN_USE not in nodes.last_words(name):
-            raise Broken(f"{name} has not refused a directory in use: {nodes.last_words(name)}")
+        if nodes.gets_ready(name) or IN_USE not in nodes.last_log_line(name):
+            raise Broken(f"{name} has not refused a directory in use: {nodes.last_log_line(name)}")
         load.stop()
         load.start_visitors([base, *[nodes.address(n) for n in range(len(nodes.names))]])
         killed = _kill_starting(nodes, load, random, name)
@@ -54,7 +54,7 @@ def _kill_starting(nodes: Nodes, load: Load, random: Random, name: str) -> str:
     base, is_early = nodes.data(name), random.random() < 0.5
 
     def is_node() -> bool:
-        marker = directory.known(base)
+        marker = directory.read_marker(base)
         return marker is not None and marker.format == directory.CLUSTERED
 
     def is_due() -> bool:
@@ -84,8 +84,8 @@ def _start(nodes: Nodes, name: str) -> int:
 
 
 def _check_refusal(nodes: Nodes, name: str) -> None:
-    if IN_USE not in nodes.last_words(name):
-        raise Broken(f"node {name} did not start: {nodes.last_words(name)}")
+    if IN_USE not in nodes.last_log_line(name):
+        raise Broken(f"node {name} did not start: {nodes.last_log_line(name)}")
 
 
 def _wait(load: Load, what: str, is_done: Callable[[], bool]) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 from pyesdb.cluster.logs.roll_call import Question
 from pyesdb.cluster.logs.stream_check import StreamCheck
 from pyesdb.cluster.logs.stream_log import StreamLog
-from pyesdb.cluster.nats.connection import Stored
+from pyesdb.cluster.nats.connection import StreamMessage
 from pyesdb.engine.log.contract import Batch
 from pyesdb.engine.log.periods import Progress
 from pyesdb.model.commands import Barrier, Entry, encode_entry, with_digest
@@ -34,10 +34,10 @@ class Server:
     async def ask_all(self, *_: Any) -> list[bytes]:
         return []
 
-    async def read(self, _: str, first: int, **__: float) -> list[Stored]:
+    async def read(self, _: str, first: int, **__: float) -> list[StreamMessage]:
         return self.stored[first - 1 :]
 
-    async def read_one(self, _: str, number: int) -> Stored:
+    async def read_one(self, _: str, number: int) -> StreamMessage:
         return self.stored[number - 1]
 
     async def request(self, _: str, __: bytes, ___: float) -> bytes:
@@ -52,8 +52,10 @@ class Pool:
         return Future()
 
 
-def stored(number: int, time: int) -> Stored:
-    return Stored(number, time, encode_entry(Entry(0, 0, [with_digest(Barrier, uuid7_bytes())])))
+def stored(number: int, time: int) -> StreamMessage:
+    return StreamMessage(
+        number, time, encode_entry(Entry(0, 0, [with_digest(Barrier, uuid7_bytes())]))
+    )
 
 
 class Store:

@@ -16,7 +16,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.nats.process import process_of
-from pyesdb.cluster.nats.supervisor import end_left_server
+from pyesdb.cluster.nats.supervisor import stop_orphaned_server
 from tests.support.cluster.monitoring import monitor_of
 from tests.support.cluster.serving import Cluster, Node
 from tests.support.waiting import until
@@ -87,7 +87,7 @@ class Shop:
             self.nodes["c"].process.send_signal(SIGSTOP)
             until(lambda: self.group().get("cluster_size") == 4)
             self.nodes["b"].stop(SIGKILL)
-            end_left_server(self.cluster.folder / "b" / "log")
+            stop_orphaned_server(self.cluster.folder / "b" / "log")
             shutil.rmtree(self.cluster.folder / "b" / "log")
             until(lambda: (group := self.group()) != {} and not group.get("leader"))
         finally:

@@ -4,10 +4,12 @@ from pathlib import Path
 
 import msgspec
 
-from pyesdb.cluster.nats.configuration import Kept
+from pyesdb.cluster.nats.configuration import NatsSettings
 from pyesdb.cluster.nats.monitoring import Monitor
 
 
 def monitor_of(data: Path) -> Monitor:
     """The monitoring port of the nats-server of a node's directory."""
-    return msgspec.json.decode((data / "log" / "server.json").read_bytes(), type=Kept).monitor
+    return msgspec.json.decode(
+        (data / "log" / "server.json").read_bytes(), type=NatsSettings
+    ).monitor

@@ -33,7 +33,7 @@ from pyesdb.engine.node import directory
 from pyesdb.engine.node.backups.backup import write_backup
 from pyesdb.engine.node.replicas.files import list_copies
 from pyesdb.model.administration import ListCopies
-from pyesdb.model.commands import RaiseMachine, required
+from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.results import CopyState
 from tests.support.cluster.ports import free_ports
@@ -127,7 +127,9 @@ class Nodes:
 
     def raise_machine(self) -> None:
         """Let all nodes follow today's machine version, as the nodes of a new cluster do."""
-        raising = required(RaiseMachine, (self.identity, 0), MACHINE_VERSION, MACHINE_VERSION)
+        raising = catalog_command(
+            RaiseMachine, (self.identity, 0), MACHINE_VERSION, MACHINE_VERSION
+        )
         for database in self.databases:
             node_of(database).system.submit(raising, 60)
 

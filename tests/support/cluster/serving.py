@@ -11,7 +11,7 @@ from pathlib import Path
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.process import PID
-from pyesdb.cluster.nats.supervisor import end_left_server
+from pyesdb.cluster.nats.supervisor import stop_orphaned_server
 from tests.support.cluster.fixtures import SECRET, three
 from tests.support.cluster.ports import free_ports
 
@@ -134,4 +134,4 @@ class Cluster:
         for node in self._nodes:
             node.stop()
         for file in self.folder.glob(f"*/log/{PID}"):  # of nodes that were killed
-            end_left_server(file.parent)
+            stop_orphaned_server(file.parent)

@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from pyesdb.config import text
-from pyesdb.config.settings import EVERY, offered
+from pyesdb.config.settings import SETTINGS, available_settings
 from pyesdb.model.errors import InvalidConfig
 
 WORDS: dict[text.Kind, tuple[str, ...]] = {
@@ -22,7 +22,7 @@ def word(name: str) -> str:
     """A text for a setting that is allowed and not its default."""
     for found in (*reversed(text.choices(name)), *WORDS[text.KINDS[name]]):
         try:
-            if EVERY[name].check(text.parse(name, found)) != EVERY[name].default:
+            if SETTINGS[name].check(text.parse(name, found)) != SETTINGS[name].default:
                 return found
         except InvalidConfig:
             continue
@@ -31,7 +31,7 @@ def word(name: str) -> str:
 
 def stored(name: str) -> Any:
     """What that text is stored as."""
-    return EVERY[name].check(text.parse(name, word(name)))
+    return SETTINGS[name].check(text.parse(name, word(name)))
 
 
 def toml(name: str) -> str:
@@ -40,6 +40,6 @@ def toml(name: str) -> str:
     return f"{name} = {json.dumps(kept)}\n"
 
 
-NAMES = sorted(EVERY)
-ANYWHERE = list(offered(is_cluster=False))
+NAMES = sorted(SETTINGS)
+ANYWHERE = list(available_settings(is_cluster=False))
 """The settings of a store that need no cluster."""

@@ -128,8 +128,9 @@ def main() -> None:
         raise SystemExit(f"{archive.name} is there: a landed format is never written again")
     set_source(Clock())
     transaction.RUN = 16  # so that each store has indexed events and recent events
-    actor._fixed.cache_clear()
-    actor._fixed = lambda pid: {"user": "golden", "host": "example", "pid": 1, "program": "make"}  # type: ignore[assignment]
+    actor._process_identity.cache_clear()
+    identity = {"user": "golden", "host": "example", "pid": 1, "program": "make"}
+    actor._process_identity = lambda pid: dict(identity)  # type: ignore[assignment]
     with tempfile.TemporaryDirectory() as folder:
         base = Path(folder, "data")
         with pyesdb.open(base, timeout=30) as db:

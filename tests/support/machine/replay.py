@@ -78,10 +78,10 @@ def apply_all(path: Path, identity: dict[str, Any], entries: Sequence[bytes]) ->
     """A new file with these entries; the applier is still open."""
     identity = dict(identity)
     begins, clock = identity.pop("begins", None), identity.pop("clock", 0)
-    connection = files.draft(path, identity)
+    connection = files.create_staging(path, identity)
     if begins is not None:
         begin_after(connection, begins, clock)
-    files.finish_draft(connection)
+    files.finish_staging(connection)
     connection.close()
     applier = Applier(path, "os")
     for number, encoded in enumerate(entries):

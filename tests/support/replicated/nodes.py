@@ -8,7 +8,7 @@ from uuid import uuid4
 
 import pytest
 
-from pyesdb.engine.log.contract import Batch, Deliver, Standing, State
+from pyesdb.engine.log.contract import Batch, Deliver, LogStatus, State
 from pyesdb.engine.log.periods import FIRST, Period
 from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.node import registry
@@ -16,7 +16,7 @@ from pyesdb.engine.node.directory import is_database
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replication import NewStream, OnCreated
 from pyesdb.engine.store.offline.commit import incarnation_of, last_entry
-from pyesdb.model.commands import RaiseMachine, required
+from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.runtime.telemetry.clock import now_us
@@ -141,17 +141,17 @@ class StoreLog:
         assert self._member is not None
         self._member.propose(batch)
 
-    def settled(self, batch: Batch) -> None:
+    def settle(self, batch: Batch) -> None:
         assert self._member is not None
-        self._member.settled(batch)
+        self._member.settle(batch)
 
     def remind(self, delay_s: float) -> None:
         assert self._member is not None
         self._member.remind(delay_s)
 
     @property
-    def standing(self) -> Standing:
-        return self._member.standing if self._member else Standing(State.OPEN)
+    def status(self) -> LogStatus:
+        return self._member.status if self._member else LogStatus(State.OPEN)
 
     def close(self) -> None:
         if self._member is not None:
@@ -174,7 +174,9 @@ def replicate(patch: pytest.MonkeyPatch) -> None:
         made = Node(base, **options, replication=logs)
         if logs is not None and made.machine() < MACHINE_VERSION:  # as a new cluster does
             version = MACHINE_VERSION
-            made.system.submit(required(RaiseMachine, (made.database, 0), version, version), 60)
+            made.system.submit(
+                catalog_command(RaiseMachine, (made.database, 0), version, version), 60
+            )
         return made
 
     def without(base: Path, *, replication: None = None, **options: Any) -> Node:

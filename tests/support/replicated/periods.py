@@ -17,7 +17,7 @@ from pyesdb.cluster.members import Member
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.sleeping import Sleeping
 from pyesdb.config import settings
-from pyesdb.engine.log.contract import Standing, State
+from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.periods import FIRST, Period, PeriodLog
 from pyesdb.engine.node.periods.periods import Periods
 from pyesdb.engine.node.replication import NewStream, OnCreated
@@ -158,8 +158,8 @@ class SimulatedNode:
     def log(self, store_id: str, incarnation: int, period: Period) -> Any:
         cluster = self.cluster
         if period.stream in cluster.deleted:
-            methods = dict.fromkeys(("start", "propose", "settled", "remind", "close"), nothing)
-            return SimpleNamespace(standing=Standing(State.GONE), **methods)
+            methods = dict.fromkeys(("start", "propose", "settle", "remind", "close"), nothing)
+            return SimpleNamespace(status=LogStatus(State.GONE), **methods)
         if period.stream not in cluster.streams:
             cluster.add_stream(period)
         assert cluster.streams[period.stream].after == period.after, "two periods share a stream"
@@ -271,7 +271,7 @@ class SimulatedCluster:
         return bool(behind)
 
     def upkeep(self, node: SimulatedNode) -> None:
-        node.sleeping._again.clear()
+        node.sleeping._retry_at.clear()
         node.sleeping.run()
 
     def fall_asleep(self) -> None:

@@ -18,7 +18,7 @@ import msgspec
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.sleeping import Sleeping
-from pyesdb.engine.log.contract import Standing, State
+from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.parts import Part
 from pyesdb.engine.log.periods import Period, PeriodLog
 from pyesdb.engine.log.sharing import SHARED_SINCE, is_shared, shared_key
@@ -115,7 +115,7 @@ class SharingNode:
         return call
 
     def upkeep(self) -> None:
-        self.sleeping._again.clear()
+        self.sleeping._retry_at.clear()
         self.sleeping.run()
 
     def copies(self, wanted: ListCopies) -> list[CopyState]:
@@ -134,8 +134,8 @@ class SharingNode:
     def log(self, store_id: str, incarnation: int, period: Period) -> Any:
         key, stream = period.stream, self.cluster.streams.get(period.stream)
         if stream is None:
-            methods = dict.fromkeys(("start", "propose", "settled", "remind", "close"), nothing)
-            return SimpleNamespace(standing=Standing(State.GONE), **methods)
+            methods = dict.fromkeys(("start", "propose", "settle", "remind", "close"), nothing)
+            return SimpleNamespace(status=LogStatus(State.GONE), **methods)
         if not is_shared(key):
             stream.after = period.after
             return stream.member()
@@ -175,7 +175,7 @@ class SharingCluster:
     def __init__(self, folder: Path, seed: int, rates: FaultRates, machine: int = SHARED_SINCE):
         self.folder, self.rates, self.random = folder, rates, Random(seed)
         self.catalog = SharedLog(seed, now_us, rates)
-        raising = c.required(c.RaiseMachine, ("lab", 0), machine, machine)
+        raising = c.catalog_command(c.RaiseMachine, ("lab", 0), machine, machine)
         self.catalog.entries.append(c.Entry(1, now_us(), [raising]))
         self.streams: dict[str, SharedLog] = {}
         self.timers: list[Callable[[], None]] = []

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.nats.connection import Stored
+from pyesdb.cluster.nats.connection import StreamMessage
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.contract import Batch, State
 from pyesdb.engine.log.periods import LogRecord, Period, Progress
@@ -43,12 +43,12 @@ class Connection(short_logs.Connection):
         streams = [stream.info() | {"config": {"name": NAME}}] if stream else []
         return {"streams": streams, "limit": 1, "total": 1}
 
-    async def read(self, _: str, first: int, **limits: float) -> list[Stored]:
+    async def read(self, _: str, first: int, **limits: float) -> list[StreamMessage]:
         messages = await super().read(_, first) if self._cluster.stream else []
         kept = self._cluster.on_follower
         return [kept.get(each.number, each) for each in messages[: int(limits.get("count", 256))]]
 
-    async def read_one(self, _: str, number: int) -> Stored:
+    async def read_one(self, _: str, number: int) -> StreamMessage:
         self._cluster.leader_reads += 1
         return await super().read_one(_, number)
 
@@ -76,7 +76,7 @@ class Replica:
 
     @property
     def state(self) -> State:
-        return self.log.standing.state
+        return self.log.status.state
 
     def start(self) -> None:
         self.calls = {}
@@ -92,7 +92,7 @@ class Replica:
         self.file += entries
         for entry in entries:
             if batch := self.calls.pop(entry.commands[0].id, None):
-                self.log.settled(batch)
+                self.log.settle(batch)
 
 
 class Node:
@@ -139,7 +139,7 @@ class Cluster:
         self.refusal = b""
         self.unanswered: set[str] = set()
         """The subjects whose requests time out, instead of failing at once."""
-        self.on_follower: dict[int, Stored] = {}
+        self.on_follower: dict[int, StreamMessage] = {}
         self.questions = self.leader_reads = self.skew_us = 0
         self.named = {KEY}
         self.records = SimpleNamespace(
@@ -162,7 +162,7 @@ class Cluster:
         return any(node.logs.shared.is_unusable(KEY) for node in self.running())
 
     def commit(self, body: bytes) -> int:
-        stored = Stored(self.stream.last + 1, now_us() + self.skew_us, body)
+        stored = StreamMessage(self.stream.last + 1, now_us() + self.skew_us, body)
         self.stream.messages.append(stored)
         headers = {"Nats-Sequence": stored.number, "Nats-Time-Stamp": timestamp(stored.time)}
         message = SimpleNamespace(subject=f"pyesdb.new.{KEY}", headers=headers, data=body)

@@ -16,7 +16,7 @@ from typing import Any
 
 from pyesdb.cluster.admin.short_logs import ShortLogs
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.nats.connection import NO_MESSAGE, NO_STREAM, Stored, StreamError
+from pyesdb.cluster.nats.connection import NO_MESSAGE, NO_STREAM, StreamError, StreamMessage
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.contract import Batch, State
 from pyesdb.model.commands import Barrier, Entry, with_digest
@@ -60,7 +60,7 @@ class Stream:
     """A stream as its leader has it."""
 
     def __init__(self, first: int = 1) -> None:
-        self.first, self.messages = first, list[Stored]()
+        self.first, self.messages = first, list[StreamMessage]()
         self.created, self.leader = now_us(), "a-1"
         self.elected: int | None = self.created
 
@@ -129,11 +129,11 @@ class Connection:
     async def ask_all(self, *_: Any) -> list[bytes]:
         return []
 
-    async def read(self, _: str, first: int, **__: float) -> list[Stored]:
+    async def read(self, _: str, first: int, **__: float) -> list[StreamMessage]:
         await asyncio.sleep(0.001)
         return [each for each in self._stream().messages if each.number >= first and self.is_up]
 
-    async def read_one(self, _: str, number: int) -> Stored:
+    async def read_one(self, _: str, number: int) -> StreamMessage:
         await self._travel()
         for message in self._stream().messages:
             if message.number == number:
@@ -190,7 +190,7 @@ class Node:
             self.file.append(entry)
             self.cluster.applied.setdefault(entry.seq, set()).add(entry.time)
             if batch := self.calls.pop(entry.commands[0].id, None):
-                self.log.settled(batch)
+                self.log.settle(batch)
 
     def running(self, _: str) -> Any:
         return SimpleNamespace(applier=SimpleNamespace(newest=len(self.file)), sync=lambda: None)
@@ -214,7 +214,7 @@ class Cluster:
 
     def commit(self, body: bytes) -> int:
         assert self.stream is not None
-        message = Stored(self.stream.last + 1, now_us() + self.skew_us, body)
+        message = StreamMessage(self.stream.last + 1, now_us() + self.skew_us, body)
         self.stream.messages.append(message)
         for node in self.running():
             if self.random.random() > 0.1:
@@ -234,9 +234,9 @@ class Cluster:
             await asyncio.sleep(1)
             for node in self.running():
                 assert self.stream is not None
-                node.log.listed(self.stream.info())
+                node.log.on_info(self.stream.info())
                 node.short_logs.run()
-                if node.log.standing.state is State.BEHIND:
+                if node.log.status.state is State.BEHIND:
                     node.file = list(max([other.file for other in self.running()], key=len))
                     node.kill()
                     node.start()
@@ -248,4 +248,4 @@ class Cluster:
             await self.pass_time(1)
             if all(not n.calls and len(n.file) == len(self.applied) for n in self.running()):
                 return
-        raise AssertionError(f"no progress: {[node.log.standing for node in self.nodes]}")
+        raise AssertionError(f"no progress: {[node.log.status for node in self.nodes]}")

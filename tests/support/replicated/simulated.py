@@ -15,7 +15,7 @@ from functools import partial
 from random import Random
 from typing import Any, NamedTuple
 
-from pyesdb.engine.log.contract import Batch, Deliver, NotYetError, Standing, State
+from pyesdb.engine.log.contract import Batch, Deliver, LogStatus, NotYetError, State
 from pyesdb.engine.log.part_log import PartLog, PartLogs
 from pyesdb.engine.log.part_sender import Flight, Job
 from pyesdb.engine.log.parts import Location, PartIndex
@@ -62,7 +62,7 @@ class SharedLog:
         self._random = Random(seed)
         self._clock = clock
         self._rates = rates or FaultRates()
-        self._standing = Standing(State.OPEN)
+        self._status = LogStatus(State.OPEN)
         self._sent: list[Batch] = []
         """Copies of batches on their way."""
         self._late: list[tuple[int, Batch]] = []
@@ -78,14 +78,14 @@ class SharedLog:
         return self.after + len(self.entries)
 
     @property
-    def standing(self) -> Standing:
+    def status(self) -> LogStatus:
         """Whether batches become entries. To set it ends or begins an outage."""
-        return self._standing
+        return self._status
 
-    @standing.setter
-    def standing(self, standing: Standing) -> None:
+    @status.setter
+    def status(self, standing: LogStatus) -> None:
         with self._changed:
-            self._standing = standing
+            self._status = standing
             for member in self._members:
                 member.tell = True
             self._changed.notify_all()
@@ -122,7 +122,7 @@ class SharedLog:
         """Advance by one step; returns whether anything is left to do."""
         with self._changed:
             self._steps += 1
-            if self._standing.state is State.OPEN:
+            if self._status.state is State.OPEN:
                 self._advance()
             self._send_again()
             waiting = [member for member in self._members if member.has_more()]
@@ -155,7 +155,7 @@ class SharedLog:
             self.step()
 
     def _has_work(self) -> bool:
-        can_order = self._standing.state is State.OPEN
+        can_order = self._status.state is State.OPEN
         return (
             any(member.has_more() for member in self._members)
             or (can_order and bool(self._sent or self._late))
@@ -192,7 +192,7 @@ class SharedLog:
         self.entries.append(Entry(self.last + 1, self._clock(), list(batch.commands)))
         if not self._chance(self._rates.unconfirmed):
             for member in self._members:
-                member.settled(batch)
+                member.settle(batch)
 
     def _send_again(self) -> None:
         """Send the batches again of which no copy is on its way; drop expired ones."""
@@ -200,9 +200,9 @@ class SharedLog:
         for member in self._members:
             for batch in list(member.unsettled):
                 if batch.expires < self._clock():
-                    member.settled(batch)
+                    member.settle(batch)
                     member.tell = True
-                elif id(batch) not in sent and self._standing.state is State.OPEN:
+                elif id(batch) not in sent and self._status.state is State.OPEN:
                     self._sent.append(batch)
 
     # -- entries to members
@@ -263,7 +263,7 @@ class SimulatedLog:
         """See `log.contract.Log`."""
         self._shared.send(batch, self)
 
-    def settled(self, batch: Batch) -> None:
+    def settle(self, batch: Batch) -> None:
         """See `log.contract.Log`."""
         self.unsettled.pop(batch, None)
 
@@ -274,9 +274,9 @@ class SimulatedLog:
         self._shared.woken()
 
     @property
-    def standing(self) -> Standing:
+    def status(self) -> LogStatus:
         """See `log.contract.Log`."""
-        return self._shared.standing
+        return self._shared.status
 
     def close(self) -> None:
         """See `log.contract.Log`."""
@@ -314,7 +314,7 @@ class SimulatedCarrier:
 
     def _step(self, messages: Sequence[Any]) -> None:
         logs, jobs, self._jobs = self.logs, self._jobs, []
-        logs.set_standing(self._shared.standing)
+        logs.set_status(self._shared.status)
         for message in messages:
             if message.seq > logs.index.messages:
                 logs.add(message.time, message.commands[0])
@@ -330,7 +330,7 @@ class SimulatedCarrier:
         self._member.propose(self._flights[flight])
 
     def withdraw(self, flight: Flight) -> None:
-        self._member.settled(self._flights.pop(flight))
+        self._member.settle(self._flights.pop(flight))
 
     def later(self, delay_s: float, job: Job) -> None:
         self._jobs.append(job)

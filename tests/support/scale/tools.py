@@ -19,7 +19,7 @@ def node_of(database: Any) -> Node:
 def rests(store: Any) -> bool:
     """Whether a duty that closes what nobody uses closes this store now, through either face."""
     found = store._store()
-    return found.node.opened.close(found.runtime)
+    return found.node.open_stores.close(found.runtime)
 
 
 def let_rest(store: Any) -> None:
@@ -84,4 +84,4 @@ def written_stores(database: Any, count: int, **settings: Any) -> list[Any]:
 
 def open_ids(database: Any) -> list[str]:
     """The stores that have files open, the least recently used first."""
-    return [runtime.store_id for runtime in node_of(database).opened.all() if runtime.open]
+    return [runtime.store_id for runtime in node_of(database).open_stores.all() if runtime.open]

@@ -79,7 +79,7 @@ class Direct:
         return answer
 
     def result(self, call: Any, encoded: bytes, applied: int) -> None:
-        match call.sent.kind:
+        match call.message.kind:
             case "command":
                 value = codec.decode_outcome(encoded)
             case "find":

@@ -153,11 +153,13 @@ def of_errors() -> Facts:
 def of_configuration() -> Facts:
     """Keys of a configuration, and variables."""
     from pyesdb.config import keys, load
-    from pyesdb.config.settings import EVERY
+    from pyesdb.config.settings import SETTINGS
 
-    yield from (("settings", name) for name in EVERY)
+    yield from (("settings", name) for name in SETTINGS)
     yield from (("settings encryption", name) for name in (*keys._SOURCES, "required"))
-    yield from (("variables", name) for name in (*load.PLACES, *map(load.variable, EVERY)))
+    yield from (
+        ("variables", name) for name in (*load.OTHER_VARIABLES, *map(load.variable, SETTINGS))
+    )
 
 
 def of_views() -> Facts:

@@ -79,7 +79,7 @@ def test_a_search_finds_what_a_read_finds(
     if is_slow:
         request.getfixturevalue("no_time")
     monkeypatch.setattr(previews, "_SPAN", 7)
-    monkeypatch.setattr(previews, "_FOUND", 3)
+    monkeypatch.setattr(previews, "_POSITIONS_MAX", 3)
     for n in range(30):
         store.append(f"s-{n % 4}", NewEvent(f"T{n % 3}", {"n": n % 10}, tags=[f"t{n % 5}"]))
     for selector in SELECTORS:

@@ -10,9 +10,9 @@ import pytest
 
 import pyesdb
 from pyesdb.cli.options.settings import flag
-from pyesdb.config.load import PLACES, load, variable
-from pyesdb.config.sample import sample, spelled
-from pyesdb.config.settings import BY_NAME, EVERY
+from pyesdb.config.load import OTHER_VARIABLES, load, variable
+from pyesdb.config.sample import format_duration, sample
+from pyesdb.config.settings import BY_NAME, SETTINGS
 from pyesdb.config.text import duration
 from tests.support.cli.fixtures import Shell, run_here
 from tests.support.config.samples import ANYWHERE, stored, toml, word
@@ -27,22 +27,22 @@ def test_the_sample_file_has_every_setting_and_none_of_it_counts(tmp_path: Path)
     assert load(path, {}).given == {}
     path.write_text(re.sub("^#(?! )", "", sample(), flags=re.MULTILINE))
     found = load(path, {})
-    assert list(found.given) == list(EVERY)
+    assert list(found.given) == list(SETTINGS)
     for name, (value, _) in found.given.items():
-        assert EVERY[name].default in (value, None), name
+        assert SETTINGS[name].default in (value, None), name
 
 
 def test_durations_are_spelled_as_they_are_read() -> None:
     for seconds in (0.25, 1, 59, 90, 900, 3600, 5400, 86_400, 2_592_000):
-        assert duration(spelled(seconds), "max_age") == seconds
-    assert [spelled(s) for s in (15, 900, 3600, 86_400)] == ["15s", "15min", "1h", "1d"]
+        assert duration(format_duration(seconds), "max_age") == seconds
+    assert [format_duration(s) for s in (15, 900, 3600, 86_400)] == ["15s", "15min", "1h", "1d"]
 
 
 def test_the_page_has_a_row_for_every_setting() -> None:
     rows = re.findall(r"^\| `(\w+)` \|.*$", PAGE.read_text("utf-8"), re.MULTILINE)
-    assert rows == [*EVERY, *PLACES]
+    assert rows == [*SETTINGS, *OTHER_VARIABLES]
     text = PAGE.read_text("utf-8")
-    for name, setting in EVERY.items():
+    for name, setting in SETTINGS.items():
         assert f"`{variable(name)}`" in text
         assert f" {setting.about} |" in text
         assert (f"`{flag(name)}`" in text) == (name in BY_NAME)
@@ -69,17 +69,17 @@ def test_show_says_where_each_value_comes_from(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "pyesdb.toml"
-    file.write_text("".join(map(toml, EVERY)))
+    file.write_text("".join(map(toml, SETTINGS)))
     monkeypatch.setenv("PYESDB_MAX_STORES", "5")
     (document,) = run_here("config", "show", "--config", str(file), "--json").documents
-    expected = {name: {"value": stored(name), "origin": str(file)} for name in EVERY}
+    expected = {name: {"value": stored(name), "origin": str(file)} for name in SETTINGS}
     assert document["settings"] == {
         **expected,
         "max_stores": {"value": 5, "origin": "PYESDB_MAX_STORES"},
     }
     people = run_here("config", "show").lines
     assert people[0].split() == ["SETTING", "VALUE", "ORIGIN"]
-    assert [line.split()[0] for line in people[1:]] == list(EVERY)
+    assert [line.split()[0] for line in people[1:]] == list(SETTINGS)
     assert ["max_stores", "5", "PYESDB_MAX_STORES"] in [line.split() for line in people]
     monkeypatch.setenv("PYESDB_CONFIG", str(file))
     assert json.loads(run_here("config", "show", "--json").out) == document

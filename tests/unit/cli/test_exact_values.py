@@ -53,7 +53,7 @@ def test_stored_json_is_escaped_for_an_output_that_is_not_utf_8(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(io.BytesIO(), "ascii"))
-    found = show.encoded(Setting(msgspec.Raw('"ë😀"'), "é"))
+    found = show.to_json(Setting(msgspec.Raw('"ë😀"'), "é"))
     assert found.isascii()
     assert json.loads(found) == {"value": "ë😀", "origin": "é"}
 

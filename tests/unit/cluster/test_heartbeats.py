@@ -65,7 +65,7 @@ def test_the_others_hear_a_returning_node_as_soon_as_it_hears_them() -> None:
         sent.append(data)
         message: Any = SimpleNamespace(data=data)
         for node in nodes.values():
-            await node._heard(message)
+            await node._on_heartbeat(message)
 
     connection: Any = SimpleNamespace(publish=publish)
     for name in "abc":

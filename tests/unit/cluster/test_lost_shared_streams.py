@@ -13,7 +13,7 @@ from pyesdb.cluster.admin import lost_shared_streams
 from pyesdb.cluster.admin.lost_logs import has_same_end
 from pyesdb.cluster.admin.lost_shared_streams import LostSharedStreams, without_stream
 from pyesdb.cluster.placement import Placement
-from pyesdb.engine.log.contract import Standing, State
+from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.parts import PartIndex
 from pyesdb.engine.log.periods import LogRecord, Period
 from pyesdb.engine.log.sharing import SharedList, shared_key
@@ -112,8 +112,8 @@ class World:
 
     # -- as `Replication`
 
-    def standing(self, _: str) -> Standing:
-        return Standing(self.state)
+    def status(self, _: str) -> LogStatus:
+        return LogStatus(self.state)
 
     def is_unusable(self, _: str) -> bool:
         return self.exists and self.is_damaged

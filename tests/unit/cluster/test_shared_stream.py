@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from pyesdb.cluster.logs import replication, shared_check, shared_stream, shared_streams, stream_log
-from pyesdb.cluster.nats.connection import LOG_FULL, Stored
+from pyesdb.cluster.nats.connection import LOG_FULL, StreamMessage
 from pyesdb.engine.log import parts
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.periods import Progress
@@ -246,7 +246,7 @@ async def test_the_old_messages_of_a_late_server_replace_no_entry(seed: int) -> 
     late.kill()
     entry, stream = late.replicas[1].file[-1], cluster.stream
     body = parts.encode_message(0, [((1, 0), encode_entry(entry))] * 5)
-    stream.messages.append(Stored(stream.last + 1, stream.messages[-1].time + 1, body))
+    stream.messages.append(StreamMessage(stream.last + 1, stream.messages[-1].time + 1, body))
     files = [list(node.replicas[1].file) for node in cluster.nodes]
     for node in others:
         bring_back(node)
@@ -296,8 +296,10 @@ async def test_a_starting_node_indexes_no_message_that_only_a_follower_has(kept:
     cluster, former = Cluster(0), parts.PartIndex()
     node = await write_and_kill(cluster, 3)
     for number, time, body in cluster.stream.messages:
-        lost = Stored(number, time - 1, parts.encode_message(0, [((3, 0), b"")], former.prefix()))
-        cluster.on_follower[number] = lost if number in kept else Stored(number, time, body)
+        lost = StreamMessage(
+            number, time - 1, parts.encode_message(0, [((3, 0), b"")], former.prefix())
+        )
+        cluster.on_follower[number] = lost if number in kept else StreamMessage(number, time, body)
         former.add(*cluster.on_follower[number][1:])
     node.start()
     await cluster.until(lambda: node.logs.indexed_since(KEY))
@@ -310,7 +312,7 @@ async def test_a_leader_that_has_kept_a_lost_message_shifts_no_entry() -> None:
     cluster = Cluster(0)
     node = await write_and_kill(cluster, 3)
     first = cluster.stream.messages[0]
-    cluster.stream.messages[1] = Stored(2, first.time + 1, first.body)
+    cluster.stream.messages[1] = StreamMessage(2, first.time + 1, first.body)
     node.start()
     await cluster.pass_time(10)
     assert [len(replica.file) for replica in cluster.replicas(1)] == [3, 3, 3]
@@ -404,7 +406,7 @@ async def test_a_deleted_stream_is_followed_until_the_catalog_no_longer_names_it
     cluster.nodes[0].start()
     states = [State.GONE, State.NO_LEADER, State.NO_LEADER]
     await cluster.until(lambda: [replica.state for replica in cluster.replicas(1)] == states)
-    assert [node.logs.shared.standing(KEY).state for node in cluster.nodes] == states
+    assert [node.logs.shared.status(KEY).state for node in cluster.nodes] == states
 
     cluster.named.clear()
     for listener in cluster.records.listeners:

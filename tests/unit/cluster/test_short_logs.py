@@ -112,9 +112,9 @@ def test_one_file_is_enough_if_its_node_returns_before_the_next_write(run: Run, 
         second.start()
         cluster.elect()
         await cluster.pass_time(10)
-        assert late.log.standing.state is State.OPEN
+        assert late.log.status.state is State.OPEN
         third.start()
-        while late.log.standing.state is not State.UNCONFIRMED:
+        while late.log.status.state is not State.UNCONFIRMED:
             assert cluster.replaced == 0
             await cluster.pass_time(1)
         late.append()

@@ -30,12 +30,12 @@ def test_nothing_is_applied_after_entries_that_the_log_has_lost(applied: int) ->
         await until(lambda: store.numbers == [1, 2, 3] and store.log._confirmed.is_set())
         store.others = {"b": Progress(4, 50)}
         server.stored = [*server.stored[:2], stored(3, 40), stored(4, 50)]
-        store.log.arrived(server.stored[2])
+        store.log.on_message(server.stored[2])
         store.log.propose(Batch([], now_us() + 60_000_000))
-        store.log.arrived(server.stored[3])
-        await until(lambda: bool(store.log.standing.error) or 4 in store.numbers)
+        store.log.on_message(server.stored[3])
+        await until(lambda: bool(store.log.status.error) or 4 in store.numbers)
         assert store.numbers == [1, 2, 3]
-        assert isinstance(store.log.standing.error, StoreFailed)
+        assert isinstance(store.log.status.error, StoreFailed)
 
     run(test)
 
@@ -63,7 +63,7 @@ def test_entries_do_not_pile_up_while_a_store_cannot_apply_them(
         def deliver(entries: Sequence[Entry]) -> None:
             sizes.append(len(entries))
             if len(sizes) < 20:
-                store.log.arrived(stored(len(sizes) + 1, 10))
+                store.log.on_message(stored(len(sizes) + 1, 10))
                 server.stored.append(stored(len(sizes) + 1, 10))
                 raise NotYetError(0.0)
             store.deliver(entries)
@@ -82,7 +82,7 @@ def test_a_log_that_is_closed_while_it_starts_stays_closed() -> None:
         store.log.close()
         store.log.start(0, 0, store.deliver)
         await store.closed.wait()
-        store.log.arrived(stored(1, 10))
+        store.log.on_message(stored(1, 10))
         await until(lambda: len(asyncio.all_tasks()) == 1)
         assert store.log._deliver is None
         assert store.numbers == []
@@ -109,13 +109,13 @@ def test_a_log_is_open_again_after_an_outage_that_no_batch_has_outlived(
 ) -> None:
     async def test() -> None:
         log, batch = await proposing(Refusing(state))
-        await until(lambda: log.standing.state is state)
-        log.works()
-        assert log.standing.state is state  # the batch finds out
+        await until(lambda: log.status.state is state)
+        log.mark_available()
+        assert log.status.state is state  # the batch finds out
         monkeypatch.setattr(stream_log, "now_us", lambda: batch.expires + 1)
         await until(lambda: not log._sending)
-        log.works()
-        await until(lambda: log.standing.state is State.OPEN)
+        log.mark_available()
+        await until(lambda: log.status.state is State.OPEN)
 
     run(test)
 
@@ -123,10 +123,10 @@ def test_a_log_is_open_again_after_an_outage_that_no_batch_has_outlived(
 def test_a_log_is_open_again_when_a_batch_was_stored_without_an_acknowledgement() -> None:
     async def test() -> None:
         log, batch = await proposing(Refusing(State.NO_LEADER))
-        await until(lambda: log.standing.state is State.NO_LEADER)
-        log.settled(batch)
+        await until(lambda: log.status.state is State.NO_LEADER)
+        log.settle(batch)
         await until(lambda: not log._sending)
-        assert log.standing.state is State.OPEN
+        assert log.status.state is State.OPEN
 
     run(test)
 
@@ -193,10 +193,10 @@ def test_a_copy_stays_too_old_whatever_becomes_of_its_servers() -> None:
     async def test() -> None:
         store = Store(Shortened())
         store.log.start(10, 0, store.deliver)
-        await until(lambda: store.log.standing.state is State.BEHIND)
+        await until(lambda: store.log.status.state is State.BEHIND)
         store.log.out_of_space()
-        store.log.works()
-        assert store.log.standing.state is State.BEHIND
+        store.log.mark_available()
+        assert store.log.status.state is State.BEHIND
 
     run(test)
 
@@ -208,7 +208,7 @@ def test_one_old_answer_after_an_outage_is_no_lost_log(monkeypatch: pytest.Monke
 
     class Returning(Server):
         async def ask(self, _: str) -> dict[str, Any]:
-            errors.append(store.log.standing.error)
+            errors.append(store.log.status.error)
             if (last := lasts.pop(0)) is None:
                 clock.monotonic = lambda: 3600.0
                 raise LeaderUnavailable("no leader")
@@ -233,7 +233,7 @@ class Short(Server):
         self.store = Store(self)
 
     async def ask(self, _: str) -> dict[str, Any]:
-        self.states.append(self.store.log.standing.state)
+        self.states.append(self.store.log.status.state)
         return self.infos.pop(0) if self.infos else await super().ask(_)
 
 
@@ -256,20 +256,20 @@ def test_only_a_leader_can_say_that_entries_are_lost_and_they_may_come_back(
     server = Short([{"state": {"first_seq": 1, "last_seq": 1}, "cluster": group}] * 2)
     run(test)
     assert server.states[-1] is meanwhile
-    assert server.store.log.standing[::2] == (State.OPEN, None)
+    assert server.store.log.status[::2] == (State.OPEN, None)
 
 
 def test_a_shorter_log_with_a_later_entry_has_another_history_at_once() -> None:
     async def test() -> None:
         server.store.log.start(2, 20, server.store.deliver)
-        await until(lambda: bool(server.store.log.standing.error or server.store.numbers))
+        await until(lambda: bool(server.store.log.status.error or server.store.numbers))
 
     state = {"first_seq": 1, "last_seq": 1}
     server = Short([{"state": state}] * 2)
     server.stored = [stored(1, 1_000_000)]
     server.store.others = {"b": Progress(1, 1_000_000)}
     run(test)
-    assert (server.store.log.standing.state, server.store.numbers) == (State.DIVERGED, [])
+    assert (server.store.log.status.state, server.store.numbers) == (State.DIVERGED, [])
 
 
 @pytest.mark.parametrize(
@@ -282,7 +282,7 @@ def test_a_stream_that_has_lost_its_close_is_not_followed(
         store = Store(Server(10, 20, 30))
         store.others, store.log.check._recorded_end = {"b": other}, lambda: 4
         store.log.start(1, 10, store.deliver)
-        await until(lambda: store.log.standing.state is state or bool(store.numbers))
+        await until(lambda: store.log.status.state is state or bool(store.numbers))
         assert store.numbers == []
 
     monkeypatch.setattr(stream_log, "_OLD_ANSWERS_S", -1.0)
@@ -297,8 +297,8 @@ def test_an_election_that_was_missed_is_found_before_entries_are_read() -> None:
         await until(lambda: store.numbers == [1])
         server.stored.append(stored(2, 25))
         store.others = {"b": Progress(2, 20)}
-        store.log.listed(await server.ask("") | {"cluster": {"leader": "a-1"}})
-        await until(lambda: store.log.standing.state is State.UNCONFIRMED or 2 in store.numbers)
+        store.log.on_info(await server.ask("") | {"cluster": {"leader": "a-1"}})
+        await until(lambda: store.log.status.state is State.UNCONFIRMED or 2 in store.numbers)
         assert store.numbers == [1]
 
     run(test)
@@ -348,7 +348,7 @@ def test_an_entry_that_only_another_server_has_is_not_applied(
         await until(lambda: bool(entries))
         assert entries[0].time == 70_000_000
 
-    monkeypatch.setattr(stream_log, "_AGAIN_MAX_S", 0.0)
+    monkeypatch.setattr(stream_log, "_RETRY_MAX_S", 0.0)
     run(test)
 
 

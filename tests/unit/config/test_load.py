@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.config.load import ENCRYPTION, PLACES, load, unknown_variables, variable
-from pyesdb.config.settings import EVERY
+from pyesdb.config.load import ENCRYPTION, OTHER_VARIABLES, load, unknown_variables, variable
+from pyesdb.config.settings import SETTINGS
 from pyesdb.config.text import KINDS, choices, duration
 from tests.support.config.samples import NAMES, stored, toml, word
 
@@ -21,7 +21,7 @@ def file(tmp_path: Path) -> Path:
 
 
 def test_the_table_and_the_types_name_the_same_settings() -> None:
-    assert set(KINDS) == set(EVERY) == set(pyesdb.ServerSettings.__annotations__)
+    assert set(KINDS) == set(SETTINGS) == set(pyesdb.ServerSettings.__annotations__)
     assert choices("durability") == ("fsync", "os")
 
 
@@ -174,13 +174,13 @@ def test_the_table_of_encryption_is_kept_apart(file: Path) -> None:
     file.write_text('[encryption]\nkey_file = "/keys/{store}"\n')
     found = load(file, {})
     assert (found.given, found.encryption) == ({}, {"key_file": "/keys/{store}"})
-    assert ENCRYPTION not in EVERY
+    assert ENCRYPTION not in SETTINGS
 
 
 def test_variables_that_mean_nothing_are_named() -> None:
     variables = {
-        **dict.fromkeys(PLACES, "x"),
-        **{variable(name): "x" for name in EVERY},
+        **dict.fromkeys(OTHER_VARIABLES, "x"),
+        **{variable(name): "x" for name in SETTINGS},
         "PYESDB_MAX_EVENT": "5",
         "PYESDB_COLOUR": "red",
         "HOME": "x",

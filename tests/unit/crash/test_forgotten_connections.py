@@ -42,9 +42,9 @@ def test_no_python_code_runs_while_a_connection_is_destroyed(tmp_path: Path) -> 
     references = getweakrefs(connection)
     assert references
     assert all(reference.__callback__ is None for reference in references)
-    assert connection in list(forking.opened)
+    assert connection in list(forking.open_connections)
     connection.close()
-    assert connection not in list(forking.opened)
+    assert connection not in list(forking.open_connections)
 
 
 class Thing:

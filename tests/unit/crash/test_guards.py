@@ -191,7 +191,7 @@ def test_a_store_that_cannot_be_made_can_be_removed(
         patch.setattr(reconcile, "hook", crash)
         with pytest.raises(InterruptedError):
             db.create_store("x")
-        patch.setattr(reconcile, "_make", full)
+        patch.setattr(reconcile, "_create_store_file", full)
         db.remove_store("x", purge=purge)
     assert [event.type for event in db.audit(store_id="x")] == ["StoreCreated", "StoreCreateFailed"]
     assert "x" not in db.list_stores()
@@ -439,7 +439,7 @@ def test_an_interrupt_leaves_no_lock_file_locked(tmp_path: Path) -> None:
         with suppress(KeyboardInterrupt):
             at_step(step, interrupt, lambda owner=owner: lock.try_acquire(owner))
         assert not lock._mutex.locked()
-        assert not lock._opening.locked()
+        assert not lock._open_mutex.locked()
         lock.release_and_close(owner)
         assert holders(path) == 0
     lock.close()

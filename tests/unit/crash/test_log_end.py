@@ -15,9 +15,9 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.node import full_disk
 from pyesdb.engine.sqlite import files, tail
-from pyesdb.engine.sqlite.compacting import Compacting
+from pyesdb.engine.sqlite.compacting import Compactor
 from pyesdb.engine.store.offline import commit
-from pyesdb.model.commands import Seal, required
+from pyesdb.model.commands import Seal, catalog_command
 from tests.support.crash.damaged_wal import damage_log, killed, left_with_a_flipped_page
 
 
@@ -36,15 +36,15 @@ def test_a_log_that_begins_anew_during_the_look_is_no_damage(
             if len(looks) > 1:
                 return False
             looking.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-            while tail._end(looking) < end:
+            while tail._frame_count(looking) < end:
                 store.append("s", NewEvent("E"))
-            assert tail._end(looking) == end
+            assert tail._frame_count(looking) == end
             return True
 
         store.append("s", NewEvent("E"))
         looking.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
         store.append("s", NewEvent("E"))
-        monkeypatch.setattr(tail, "_damaged", damaged)
+        monkeypatch.setattr(tail, "_is_damaged", damaged)
         tail.check(looking, path)
         looking.close()
         assert len(looks) == 2
@@ -69,7 +69,7 @@ def test_commits_behind_a_damaged_page_are_not_cut_off_when_a_store_goes(data_di
 
 
 def test_an_entry_is_added_to_a_log_that_was_never_synced(torn: Path) -> None:
-    commit.commit_into(torn, [required(Seal, ("", 1), 1, True, 1)], None, durability="os")
+    commit.commit_into(torn, [catalog_command(Seal, ("", 1), 1, True, 1)], None, durability="os")
     with closing(files.open_reader(torn)) as reader:
         assert files.identity_of(reader)["sealed"] == 1
 
@@ -90,7 +90,7 @@ def test_a_store_whose_commits_are_not_synced_is_sealed_whatever_its_log_lost(
         assert db.store("x").append("s", NewEvent("E")).version == len(left)
 
 
-@pytest.mark.parametrize("step", ["_header", "_damaged"])
+@pytest.mark.parametrize("step", ["_header", "_is_damaged"])
 def test_a_log_that_could_not_be_checked_keeps_commits_behind_a_damaged_page(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
@@ -143,12 +143,12 @@ def test_a_read_only_handle_finds_the_log_of_a_killed_process_whole(
         assert db.store("x").verify().ok
         assert db.backup_store("x", tmp_path / "backup").position == 40
     with closing(files.open_without_checkpoint(path)) as connection:
-        assert tail._recovered_end(Path(f"{path}-wal")) == tail._end(connection) > 40
+        assert tail._recovered_end(Path(f"{path}-wal")) == tail._frame_count(connection) > 40
 
 
-@pytest.mark.parametrize("how", [Compacting.cut_log, Compacting.empty_log])
+@pytest.mark.parametrize("how", [Compactor.cut_log, Compactor.empty_log])
 def test_no_room_is_made_by_cutting_off_commits_behind_a_damaged_page(
-    data_dir: Path, how: Callable[[Compacting], bool]
+    data_dir: Path, how: Callable[[Compactor], bool]
 ) -> None:
     """A full disk: the logs of other stores are shortened, also of those that nobody has used."""
     log = Path(f"{left_with_a_flipped_page(data_dir, 'fsync')}-wal")

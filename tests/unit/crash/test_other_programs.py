@@ -55,7 +55,7 @@ def left(original: Path, tmp_path: Path) -> Iterator[Path]:
     copy = tmp_path / "data"
     shutil.copytree(original, copy)
     yield copy
-    foreign_pages = other_programs.misfits(copy / "stores" / "$system" / "store.db")
+    foreign_pages = other_programs.find_mismatches(copy / "stores" / "$system" / "store.db")
     assert not foreign_pages
 
 
@@ -100,7 +100,7 @@ def test_a_store_goes_on_after_another_program(
     left: Path, statements: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     use(file_of(left), *statements)
-    assert other_programs.misfits(file_of(left))
+    assert other_programs.find_mismatches(file_of(left))
     with caplog.at_level(logging.WARNING), pyesdb.open(left) as db:
         store = db.store("acme")
         assert numbers(store) == EXPECTED
@@ -108,7 +108,7 @@ def test_a_store_goes_on_after_another_program(
         result = store.verify()
         assert result.ok, result.problems
         assert total(store) == 12345
-    assert not other_programs.misfits(file_of(left))
+    assert not other_programs.find_mismatches(file_of(left))
     assert any("file:...?mode=ro" in record.getMessage() for record in caplog.records)
     with closing(sqlite3.connect(f"file:{file_of(left)}?mode=ro", uri=True)) as connection:
         assert connection.execute("PRAGMA journal_mode").fetchone() == ("wal",)
@@ -163,8 +163,8 @@ def test_pages_that_a_power_cut_tore_are_taken_from_the_log(
     torn = bytearray(before)
     torn[(number - 1) * PAGE : (number - 1) * PAGE + 512] = b"\x77" * 512
     file.write_bytes(torn)
-    assert list(other_programs.misfits(file)) == [number]
-    assert repair.repaired(file) is other_programs.Pages.FIT
+    assert list(other_programs.find_mismatches(file)) == [number]
+    assert repair.try_repair(file) is other_programs.Pages.FIT
     assert file.read_bytes() == torn
     with pyesdb.open(left) as db:
         assert numbers(db.store("acme")) == EXPECTED
@@ -178,30 +178,30 @@ def test_a_repair_that_is_cut_short_is_finished(
     """After any number of pages."""
     file = file_of(left)
     use(file, SELECT)
-    after, fit = file.read_bytes(), other_programs.fit
+    after, fit = file.read_bytes(), other_programs.write_checksums
 
     class Killed(BaseException):
         pass
 
-    total = len(other_programs.misfits(file))
+    total = len(other_programs.find_mismatches(file))
     for pages in (0, 1, total // 2, total - 2, total - 1):
         file.write_bytes(after)
         room = pages
 
-        def some(path: Path, found: dict[int, other_programs.Misfit]) -> None:
+        def some(path: Path, found: dict[int, other_programs.Mismatch]) -> None:
             nonlocal room
             fit(path, dict(list(found.items())[:room]))
             if len(found) > room:
                 raise Killed
             room -= len(found)
 
-        monkeypatch.setattr(other_programs, "fit", some)
+        monkeypatch.setattr(other_programs, "write_checksums", some)
         with suppress(Killed), pyesdb.open(left) as db:
             db.store("acme").read_all().to_list()
-        monkeypatch.setattr(other_programs, "fit", fit)
+        monkeypatch.setattr(other_programs, "write_checksums", fit)
         with pyesdb.open(left) as db:
             assert numbers(db.store("acme")) == EXPECTED, pages
-        assert not other_programs.misfits(file)
+        assert not other_programs.find_mismatches(file)
 
 
 def flip(file: Path, place: int, bit: int = 1) -> None:
@@ -214,7 +214,7 @@ def test_damage_in_a_page_that_another_program_wrote_is_found(left: Path) -> Non
     file = file_of(left)
     use(file, SELECT)
     place = file.read_bytes().rindex(b'"kind":"k1"') + 9
-    assert place // PAGE + 1 in other_programs.misfits(file)
+    assert place // PAGE + 1 in other_programs.find_mismatches(file)
     flip(file, place)
     with pyesdb.open(left) as db, pytest.raises(pyesdb.Corrupt, match="restore a backup"):
         db.store("acme").read_all().to_list()
@@ -234,16 +234,16 @@ def test_damage_without_another_program_is_never_repaired(left: Path, damage: by
     with pyesdb.open(left) as db:
         db.store("acme").append("order-1", NewEvent("OrderPaid"))
     file = file_of(left)
-    assert not other_programs.misfits(file)
+    assert not other_programs.find_mismatches(file)
     content = bytearray(file.read_bytes())
     place = content.index(b"adaada")
     content[place : place + len(damage)] = damage
     file.write_bytes(content)
-    damaged = list(other_programs.misfits(file))
+    damaged = list(other_programs.find_mismatches(file))
     assert len(damaged) == 1
     with pyesdb.open(left) as db, pytest.raises(pyesdb.Corrupt):
         db.store("acme").stream_info("order-1")
-    assert list(other_programs.misfits(file)) == damaged
+    assert list(other_programs.find_mismatches(file)) == damaged
 
 
 def test_any_flipped_bit_is_harmless_or_found(left: Path) -> None:
@@ -281,7 +281,7 @@ def test_a_file_that_changed_while_it_was_examined_is_examined_again(
         return next(results)
 
     monkeypatch.setattr(repair, "_repair", examine)
-    found = [repair.repaired(file) for _ in range(3)]
+    found = [repair.try_repair(file) for _ in range(3)]
     assert found == [first, Pages.REPAIRED, Pages.REPAIRED]
 
 
@@ -296,7 +296,7 @@ def with_counter(left: Path) -> Path:
         use(file_of(left), *statements)
         with pyesdb.open(left) as db:
             db.store("acme").set_stream_metadata("order-2", max_count=100)
-    assert not other_programs.misfits(file_of(left))
+    assert not other_programs.find_mismatches(file_of(left))
     return left
 
 
@@ -309,7 +309,7 @@ def test_a_tool_may_change_its_own_tables(with_counter: Path, change: str, first
     if "DROP" in change and sqlite3.sqlite_version == apsw.sqlite_lib_version():
         pytest.skip("the header shows another program only if that has another release of SQLite")
     use(file_of(with_counter), change)
-    assert other_programs.misfits(file_of(with_counter))
+    assert other_programs.find_mismatches(file_of(with_counter))
     with pyesdb.open(with_counter) as db:
         if first == "backup":
             db.backup_store("acme", with_counter.with_name("backup"))
@@ -323,7 +323,7 @@ def test_a_tools_table_excuses_no_damage(with_counter: Path, change: str, damage
     file = file_of(with_counter)
     use(file, change)
     file.write_bytes(content := file.read_bytes().replace(b"adaada", damaged, 1))
-    assert repair.repaired(file) is Pages.DAMAGED
+    assert repair.try_repair(file) is Pages.DAMAGED
     assert file.read_bytes() == content
 
 
@@ -338,4 +338,4 @@ def test_new_tables_may_displace_pages_of_the_store(left: Path, tables: int) -> 
         with pyesdb.open(left) as db:
             db.store("acme").set_stream_metadata("order-2", max_count=100 + visit)
         use(file_of(left), *(f"CREATE TABLE tool_{visit}_{n} (x)" for n in range(tables)))
-        assert repair.repaired(file_of(left)) is Pages.REPAIRED, visit
+        assert repair.try_repair(file_of(left)) is Pages.REPAIRED, visit

@@ -83,10 +83,10 @@ def test_a_file_that_is_opened_while_it_closes_is_locked_again(tmp_path: Path) -
     file = tmp_path / "stores" / "acme" / "store.db"
     last = files.open_reader(file)
     assert last.hold()
-    last.release()
+    last.before_close()
     with closing(files.open_reader(file)) as other:
         last.shut()
-        last.released()
+        last.after_close()
         assert other.hold()
         log = os.stat(f"{file}-wal").st_ino
         file.read_bytes()

@@ -103,7 +103,9 @@ def test_a_sweep_wakes_its_callers_once(tenants: Tenants) -> None:
 @pytest.mark.usefixtures("patient")
 def test_a_large_call_joins_no_sweep(tenants: Tenants, monkeypatch: pytest.MonkeyPatch) -> None:
     paced = threading.Event()
-    monkeypatch.setattr(runtime_of(tenants.stores[ODD]).queue, "pace", lambda: paced.set() or 100)
+    monkeypatch.setattr(
+        runtime_of(tenants.stores[ODD]).queue, "batch_size", lambda: paced.set() or 100
+    )
     tenants.post("large", "x" * 20_000)
     tenants.answered(5)
     assert paced.is_set()

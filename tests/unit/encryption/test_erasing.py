@@ -9,7 +9,7 @@ import pytest
 
 from pyesdb import NewEvent
 from pyesdb.engine.node import scavenging
-from pyesdb.engine.sqlite.compacting import Compacting
+from pyesdb.engine.sqlite.compacting import Compactor
 from tests.support.encryption.fixtures import Open
 from tests.support.encryption.plaintext import SECRETS, fill, found_in
 
@@ -24,13 +24,13 @@ def test_a_scavenge_leaves_no_plain_text(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     seen: list[list[str]] = []
-    open_copy = Compacting._open_copy
+    open_copy = Compactor._open_copy
 
-    def looked(self: Compacting, aside: Path) -> object:
+    def looked(self: Compactor, aside: Path) -> object:
         seen.append([str(path) for path in found_in(data_dir, SECRETS)])
         return open_copy(self, aside)
 
-    monkeypatch.setattr(Compacting, "_open_copy", looked)
+    monkeypatch.setattr(Compactor, "_open_copy", looked)
     keys["y"] = keys["x"]
     with open_db() as db:
         store = db.create_store("x")

@@ -552,7 +552,7 @@ def test_every_error_has_one_of_the_library() -> None:
     """Conflicts, and nothing else, are what the library's users try again."""
     conflicts = (pyesdb.ConflictError, pyesdb.StreamDeleted, pyesdb.StreamTombstoned)
     for kind in pyesdb.PyesdbError.by_code.values():
-        found = errors.of(kind("text"))
+        found = errors.to_library_error(kind("text"))
         assert str(found) == "text"
         assert isinstance(found, IntegrityError) is issubclass(kind, conflicts), kind
 

@@ -234,19 +234,19 @@ def test_a_copy_of_a_refused_call_stays_refused_and_a_new_call_is_decided(lab: L
 def test_commands_of_the_catalog_cause_one_effect_whoever_proposes_them(lab: Lab) -> None:
     """Three nodes propose them, at any time; a late copy does not undo what came after it."""
     store = ("lab", 1)
-    freeze = c.required(c.Configure, store, 7, 7, {"max_events": 5}, frozen=True)
-    assert freeze == c.required(c.Configure, store, 7, 7, {"max_events": 5}, frozen=True)
-    assert freeze.id != c.required(c.Configure, ("lab", 2), 7, 7, {"max_events": 5}, True).id
+    freeze = c.catalog_command(c.Configure, store, 7, 7, {"max_events": 5}, frozen=True)
+    assert freeze == c.catalog_command(c.Configure, store, 7, 7, {"max_events": 5}, frozen=True)
+    assert freeze.id != c.catalog_command(c.Configure, ("lab", 2), 7, 7, {"max_events": 5}, True).id
     assert freeze.id < uuid7_bytes()  # recorded ids keep their order
     assert [value(outcome) for outcome in lab.send(freeze, freeze)] == [7, 7]
-    thaw = c.required(c.Configure, store, 8, 8, {}, frozen=False)
+    thaw = c.catalog_command(c.Configure, store, 8, 8, {}, frozen=False)
     year = 365 * 86400 * SECOND
     lab.send(thaw, at=lab.now + year)
     for _ in range(4):  # forget what is recorded
         lab.send(*[lab.make(c.Barrier) for _ in range(500)], at=lab.now + 1000 * SECOND)
     assert value(lab.send(freeze)[0]) == 8
     assert stored(lab.append("s", 6))[0] == 6
-    seal, unseal = (c.required(c.Seal, store, n, n == 9, n) for n in (9, 10))
+    seal, unseal = (c.catalog_command(c.Seal, store, n, n == 9, n) for n in (9, 10))
     lab.send(seal, seal, unseal)
     for _ in range(4):
         lab.send(*[lab.make(c.Barrier) for _ in range(500)], at=lab.now + 1000 * SECOND)

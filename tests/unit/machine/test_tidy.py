@@ -54,10 +54,10 @@ def test_an_index_of_many_events_is_built_in_steps(lab: Lab) -> None:
     lab.append("s", numbered(0, MANY))
     lab.configure(indexed_payload=["a"])
     assert 0 < len(payloads(lab)) <= tidy.STEP
-    assert tidy.indexed(lab.meta()) == ()
+    assert tidy.indexed_paths(lab.meta()) == ()
     lab.append("s", numbered(0, 10))  # indexed at once
     assert finish(lab) >= MANY // tidy.STEP
-    assert tidy.indexed(lab.meta()) == ("a",)
+    assert tidy.indexed_paths(lab.meta()) == ("a",)
     assert payloads(lab) == expected(lab, "a")
     lab.configure()
     assert payloads(lab)
@@ -106,7 +106,7 @@ def test_settings_that_change_halfway_and_events_that_come_and_go(lab: Lab, seed
                 lab.do(c.Tidy)
         there = {row[0] for row in lab.rows("SELECT position FROM event")}
         assert {row[2] for row in payloads(lab)} <= there  # nothing of what was scavenged
-        complete = set(tidy.indexed(lab.meta()))
+        complete = set(tidy.indexed_paths(lab.meta()))
         found = [row for row in payloads(lab) if row[0] in complete]
         assert found == expected(lab, *complete)
     finish(lab)
@@ -191,14 +191,14 @@ def test_a_store_finishes_by_itself_and_answers_right_in_the_meantime(data_dir: 
         assert len(list(store.read_all(select=select.payload({"a": 3})))) == wanted
         applier = node_of(db).runtime("default").applier
         before = store.append("s", NewEvent("E", {"a": 3})).token.applied
-        while applier.owes:
+        while applier.has_pending_work:
             assert applier.open
         assert len(list(store.read_all(select=select.payload({"a": 3})))) == wanted + 1
         assert store.append("s", NewEvent("E")).token.applied > before
         assert store.verify().problems == ()
         db.freeze_store("default")
         db.update_store("default", indexed_payload=["b"])  # a frozen store is tidied, too
-        while applier.owes:
+        while applier.has_pending_work:
             assert applier.open
 
 
@@ -215,7 +215,7 @@ def test_the_next_process_goes_on(data_dir: Path, monkeypatch: pytest.MonkeyPatc
         assert len(list(store.read_all(select=select.payload({"a": 3})))) == 333
         store.append("s", NewEvent("E"))
         applier = node_of(db).runtime("default").applier
-        while applier.owes:
+        while applier.has_pending_work:
             assert applier.open
         assert store.verify().problems == ()
         assert store.append("s", NewEvent("E"), expected=pyesdb.StreamState.EXISTS).version == 3001

@@ -126,7 +126,7 @@ def whole(command: c.Command) -> c.Command | None:
         if isinstance(command, c.AppendEvents):
             parts = tuple(c.stream_append(p.stream, p.expected, p.events) for p in command.appends)
             command = msgspec.structs.replace(command, appends=parts)
-        command = msgspec.structs.replace(command, digest=c.digest_again(command))
+        command = msgspec.structs.replace(command, digest=c.recompute_digest(command))
         return c.decode_entry(c.encode_entry(c.Entry(1, 1, [command]))).commands[0]
     except (UnicodeEncodeError, OverflowError, pyesdb.NewerFormat):
         return None

@@ -4,7 +4,7 @@ import sys
 from typing import Any
 from weakref import WeakValueDictionary
 
-from pyesdb.runtime.concurrency.weak import alive
+from pyesdb.runtime.concurrency.weak import live_values
 
 
 class Value:
@@ -26,7 +26,7 @@ def test_values_may_come_and_go_between_any_two_lines() -> None:
     before = sys.gettrace()
     sys.settrace(meddle)
     try:
-        found = alive(weak)
+        found = live_values(weak)
     finally:
         sys.settrace(before)
     assert found[:2] == kept

@@ -18,7 +18,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.config import load
-from pyesdb.config.settings import EVERY
+from pyesdb.config.settings import SETTINGS
 from pyesdb.operations import doctor, environment
 from pyesdb.operations import doctor as examine
 from pyesdb.transfer import export_events
@@ -224,7 +224,7 @@ def test_a_large_log(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_every_variable_that_pyesdb_reads_is_known() -> None:
-    environ = dict.fromkeys([*load.PLACES, *map(load.variable, EVERY)], "x")
+    environ = dict.fromkeys([*load.OTHER_VARIABLES, *map(load.variable, SETTINGS)], "x")
     findings = environment.environment(environ)
     assert [one for one in findings if one.area == "settings"] == []
 

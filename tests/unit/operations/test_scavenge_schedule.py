@@ -14,7 +14,7 @@ from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.scavenging import scavenge
 from pyesdb.operations import back_up, scavenge_schedule
-from pyesdb.operations.scavenge_schedule import AGAIN_S, ScavengeSchedule
+from pyesdb.operations.scavenge_schedule import RETRY_S, ScavengeSchedule
 from tests.support.clock import Clock
 from tests.support.replicated.nodes import replicate
 from tests.support.server.serve_command import COMMAND
@@ -92,11 +92,11 @@ def test_a_failed_scavenge_is_repeated_before_the_next_round(
         store = with_hidden_event(db, "a")
         schedule = ScavengeSchedule(db, 100_000 * DAY_S)
         schedule._round -= 1
-        for seconds, left in (0, 1), (0, 1), (AGAIN_S, 0), (AGAIN_S, 0):
+        for seconds, left in (0, 1), (0, 1), (RETRY_S, 0), (RETRY_S, 0):
             clock.move(seconds=seconds)
             schedule.scavenge_due()
             assert len(failures) == left
-        clock.move(seconds=AGAIN_S)
+        clock.move(seconds=RETRY_S)
         assert schedule.scavenge_due() == ["a"]
         assert store.stats().events == 0
         clock.move(seconds=DAY_S)

@@ -118,7 +118,7 @@ def test_a_rebuild_waits_for_a_reader(
 
 def test_a_second_projector_is_told_so_while_nobody_can_read(plain: Kit) -> None:
     """As in a rebuild that is larger than SQLite's memory for pages."""
-    held = locks.FileLock(str(plain.file), locks.number("totals", "s"))
+    held = locks.FileLock(str(plain.file), locks.lock_key("totals", "s"))
     assert held.take()
     with closing(sqlite3.connect(plain.file, isolation_level=None)) as rebuilding:
         rebuilding.execute("BEGIN EXCLUSIVE")

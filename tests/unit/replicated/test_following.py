@@ -25,7 +25,7 @@ from tests.support.waiting import until
 @pytest.fixture
 def database(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[pyesdb.Database]:
     replicate(monkeypatch)
-    monkeypatch.setattr(reconciler, "_AGAIN_S", 0.01)
+    monkeypatch.setattr(reconciler, "_RETRY_S", 0.01)
     with pyesdb.open(data_dir) as opened:
         yield opened
 
@@ -83,7 +83,7 @@ def test_a_busy_store_does_not_keep_erased_events_in_the_others(
         raise Unavailable("the store is busy")
 
     monkeypatch.setattr(scavenging, "cleaned_here", lambda _: -1)
-    monkeypatch.setattr(scavenging._Emptying, "run", run)
+    monkeypatch.setattr(scavenging._FileCleaner, "run", run)
     scavenging.clean_copies(node_of(database))
     assert stores.keys() <= tried
 

@@ -13,7 +13,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, OutcomeUnknown, StoreRemoved
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.log.contract import Standing, State
+from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.node.lifecycle import stores
 from pyesdb.engine.node.replicas import files as replica_files
 from tests.support.replicated.nodes import replicate
@@ -61,7 +61,7 @@ def test_a_store_that_takes_no_entries_can_be_removed_recovered_and_read(
         incarnation = db.create_store("a").append("s", NewEvent("E")).token.incarnation
         logs: Any = node_of(db).replication
         stream = logs.streams[logs._records.of(incarnation).current.stream]
-        stream.standing = Standing(State.OPEN, error=pyesdb.StoreFailed("lost"))
+        stream.status = LogStatus(State.OPEN, error=pyesdb.StoreFailed("lost"))
         db.remove_store("a")
         assert [event.type for event in db.recover_store("a").read("s")] == ["E"]
 

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from pyesdb.engine.log import part_sender, parts
-from pyesdb.engine.log.contract import Batch, NotYetError, Standing, State
+from pyesdb.engine.log.contract import Batch, LogStatus, NotYetError, State
 from pyesdb.engine.log.periods import End, LogRecord, Period, PeriodLog, Progress
 from pyesdb.model import commands as c
 from pyesdb.model.errors import NewerFormat, StoreFailed
@@ -48,7 +48,7 @@ class Store:
         self.file += entries
         for entry in entries:
             if batch := self.calls.pop(entry.commands[0].id, None):
-                self.log.settled(batch)
+                self.log.settle(batch)
 
     def propose(self, name: bytes, expires: int = 2 * START) -> Batch:
         batch = Batch([c.with_digest(c.Barrier, name)], expires, on_current=self._on_current)
@@ -198,7 +198,7 @@ def test_a_message_waits_for_the_callers_that_were_just_answered(
 def test_no_batch_is_sent_after_it_is_settled_or_expired_or_closed(stream: SharedLog) -> None:
     node = SimulatedCarrier(stream)
     settled, expired, closed, sent = stores = [Store(node, number) for number in range(4)]
-    settled.log.settled(settled.propose(b"settled"))
+    settled.log.settle(settled.propose(b"settled"))
     expired.propose(b"expired", START - 1)
     closed.propose(b"closed")
     closed.log.close()
@@ -243,9 +243,9 @@ def test_no_part_after_the_first_close_is_applied(stream: SharedLog) -> None:
 def test_a_store_is_notified_of_outages_and_of_its_last_reminder(stream: SharedLog) -> None:
     store = Store(SimulatedCarrier(stream))
     for count, state in enumerate([State.NO_LEADER, State.FULL, State.OPEN], 1):
-        stream.standing = Standing(state, 1.0)
+        stream.status = LogStatus(state, 1.0)
         stream.settle()
-        assert (store.log.standing.state, store.notices) == (state, count)
+        assert (store.log.status.state, store.notices) == (state, count)
     store.log.remind(1.0)
     store.log.remind(1.0)
     stream.settle()
@@ -279,8 +279,8 @@ def test_a_malformed_part_stops_only_its_store(stream: SharedLog, body: bytes, k
     stream.send(Batch([message], START))
     stream.settle()
     assert (len(failed.file), len(other.file), failed.notices) == (1, 1, 1)
-    assert isinstance(failed.log.standing.error, kind)
-    assert other.log.standing.error is None
+    assert isinstance(failed.log.status.error, kind)
+    assert other.log.status.error is None
 
 
 def test_close_waits_for_the_delivery_in_progress(stream: SharedLog) -> None:

@@ -278,7 +278,7 @@ def test_the_chain_of_most_copies_replaces_that_of_a_diverged_copy(
 def test_one_copy_does_not_change_a_recorded_chain() -> None:
     record = LogRecord(1, (Period("s", 0),), 5, b"x")
     other = CopyState("shop", STORE, 5, b"y".hex(), marks={5: b"y"})
-    assert sleeping.corrected(record, "abc", {"a": other, "d": other}) == record
+    assert sleeping.correct_chains(record, "abc", {"a": other, "d": other}) == record
 
 
 def test_a_stream_is_not_recorded_after_its_time(cluster: SimulatedCluster) -> None:
@@ -309,15 +309,15 @@ def test_a_node_follows_a_period_although_its_catalog_was_unreadable_at_first(
 
 def test_calls_behind_the_end_of_a_sealed_store_are_refused(cluster: SimulatedCluster) -> None:
     first, second, _ = cluster.nodes
-    first.post(c.required(c.Seal, ("lab", STORE), 1, sealed=True, revision=1))
+    first.post(c.catalog_command(c.Seal, ("lab", STORE), 1, sealed=True, revision=1))
     cluster.fall_asleep()
     calls = [second.post(append(1)), second.post(append(2)), read(second, [])]
-    calls.append(second.post(c.required(c.Seal, ("lab", STORE), 1, sealed=True, revision=1)))
+    calls.append(second.post(c.catalog_command(c.Seal, ("lab", STORE), 1, sealed=True, revision=1)))
     cluster.settle()
     assert [getattr(call.answer, "code", None) for call in calls] == ["store_removed"] * 4
     assert not cluster.streams
 
-    second.post(c.required(c.Seal, ("lab", STORE), 2, sealed=False, revision=2))
+    second.post(c.catalog_command(c.Seal, ("lab", STORE), 2, sealed=False, revision=2))
     cluster.fall_asleep()
     found = [type(command) for entry in cluster.entries for command in entry.commands]
     assert found == [c.Seal, c.Close] * 2

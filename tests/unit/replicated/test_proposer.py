@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from pyesdb.engine.log.contract import Batch, Standing, State
+from pyesdb.engine.log.contract import Batch, LogStatus, State
 from pyesdb.engine.store.writing import applier as applier_module
 from pyesdb.engine.store.writing import proposer
 from pyesdb.engine.store.writing.pending import RemoteCall
@@ -43,7 +43,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
     made = Cluster(tmp_path, 1, CALM, members=2)
     made.follow()
     yield made
-    made.log.standing = Standing(State.OPEN)
+    made.log.status = LogStatus(State.OPEN)
     made.log.settle()
     made.close()
 
@@ -59,7 +59,7 @@ def batches(cluster: Cluster) -> list[int]:
 
 
 def without_leader(cluster: Cluster, since: float | None = None) -> None:
-    cluster.log.standing = Standing(State.NO_LEADER, time.monotonic() if since is None else since)
+    cluster.log.status = LogStatus(State.NO_LEADER, time.monotonic() if since is None else since)
 
 
 # -- batches
@@ -82,7 +82,7 @@ def test_the_calls_of_one_turn_of_a_server_share_a_batch(cluster: Cluster) -> No
 def test_a_call_in_flight_ends_when_the_copy_is_found_too_old(cluster: Cluster) -> None:
     queue, call = cluster.members[0].proposer, RemoteCall(appending(1), lambda _: None)
     queue.post(call)
-    cluster.log.standing = Standing(State.BEHIND)
+    cluster.log.status = LogStatus(State.BEHIND)
     queue._deliver([])
     assert isinstance(call.error, OutcomeUnknown)
 
@@ -151,7 +151,7 @@ def test_a_call_is_answered_by_its_entry_whoever_proposed_it(cluster: Cluster) -
     first.log.unsettled.clear()
     cluster.log._sent.clear()  # it never arrives; the client tries another node
     again = second.post(appending(1))
-    cluster.log.standing = Standing(State.OPEN)
+    cluster.log.status = LogStatus(State.OPEN)
     cluster.log.settle()
     assert isinstance(lost.answer, Appended)
     assert isinstance(again.answer, Appended)
@@ -265,15 +265,15 @@ def test_settings_are_due_also_while_the_file_is_closed(cluster: Cluster) -> Non
     member = cluster.members[0]
     applier = member.applier
     applier.control = applier_module.Control(7, {"max_event_bytes": 10}, frozen=False)
-    while_open = applier.due()
+    while_open = applier.required_commands()
     assert [type(command) for command in while_open] == [c.Configure]
     assert member.proposer.run_if_idle(applier.close)
     assert not applier.loaded
-    assert applier.due() == while_open
+    assert applier.required_commands() == while_open
     member.post(appending(1))
     cluster.log.settle()
     assert member.proposer.run_if_idle(applier.close)
-    assert applier.due() == []
+    assert applier.required_commands() == []
 
 
 # -- deadlines
@@ -302,7 +302,7 @@ def test_at_the_deadline_a_queued_call_is_not_stored_and_one_in_flight_is_in_dou
         submit(member, 1, 0.01, on_loop=on_loop)
     with pytest.raises(DeadlineExceeded, match="nothing was stored"):
         submit(member, 2, 0.01, on_loop=on_loop)
-    cluster.log.standing = Standing(State.OPEN)
+    cluster.log.status = LogStatus(State.OPEN)
     cluster.log.settle()
     assert [event for _, event in member.events()] == [(1).to_bytes(16)]
 
@@ -325,7 +325,7 @@ def test_doubt_ends_after_two_minutes_of_the_log_s_time(cluster: Cluster) -> Non
         cluster.log.step()
     assert call.answers == []  # the log may still have it
     cluster.log._sent.clear()
-    cluster.log.standing = Standing(State.OPEN)
+    cluster.log.status = LogStatus(State.OPEN)
     cluster.log.settle()  # the member sends a barrier by itself
     assert isinstance(call.answer, DeadlineExceeded)
     assert member.events() == []
@@ -339,13 +339,13 @@ def test_a_long_outage_refuses_calls_at_once(cluster: Cluster) -> None:
 
 
 def test_a_full_log_refuses_calls(cluster: Cluster) -> None:
-    cluster.log.standing = Standing(State.FULL)
+    cluster.log.status = LogStatus(State.FULL)
     with pytest.raises(Unavailable, match="full"):
         cluster.members[0].proposer.submit(appending(1), 60)
 
 
 def test_the_catalog_says_why_a_log_is_gone(cluster: Cluster) -> None:
-    cluster.log.standing = Standing(State.GONE)
+    cluster.log.status = LogStatus(State.GONE)
     with pytest.raises(Internal):
         cluster.members[0].proposer.submit(appending(1), 60)
 
@@ -462,7 +462,7 @@ def test_an_interrupt_while_a_batch_is_sent_loses_no_call(
         monkeypatch.setattr(owner, place, real)
         raise KeyboardInterrupt
 
-    cluster.log._standing = Standing(State.OPEN)
+    cluster.log._status = LogStatus(State.OPEN)
     monkeypatch.setattr(owner, place, interrupted)
     with pytest.raises(KeyboardInterrupt):
         member.proposer.submit(appending(4), 60)
@@ -493,7 +493,7 @@ def test_one_barrier_serves_all_reads_that_came_before_it_was_sent(cluster: Clus
     commands = [member.proposer.barrier() for _ in range(3)]
     reads = [member.post(command) for command in commands]
     write = member.post(appending(2))
-    cluster.log.standing = Standing(State.OPEN)
+    cluster.log.status = LogStatus(State.OPEN)
     cluster.log.settle()
     assert [call.answer for call in reads] == [Done()] * 3
     assert isinstance(write.answer, Appended)

@@ -32,7 +32,7 @@ _numbers = count(1)
 
 @pytest.fixture(autouse=True)
 def simulated(monkeypatch: pytest.MonkeyPatch, unrecorded: None) -> None:
-    for name in "TURN_S", "EMPTY_S", "IDLE_S", "SURVEY_S", "CLOSE_AGAIN_S":
+    for name in "TURN_S", "EMPTY_S", "IDLE_S", "SURVEY_S", "CLOSE_RETRY_S":
         monkeypatch.setattr(sleeping, name, 0.0)
     monkeypatch.setattr(sleeping, "list_copies", SharingNode.copies)
     monkeypatch.setattr(rotation, "STALLED_S", 3600.0)
@@ -222,7 +222,7 @@ def test_only_the_newest_shared_streams_wait_for_a_node_that_is_away(
     cluster: SharingCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sleeping, "SHARED_WAITING_MAX", 2)
-    monkeypatch.setattr(sleeping, "_AGAIN_MAX_S", 0.0)
+    monkeypatch.setattr(sleeping, "_RETRY_MAX_S", 0.0)
     node, keys, cluster.away = cluster.nodes[0], list[str](), cluster.nodes[2].name
     for _ in range(4):
         keys += write(cluster, 1)
@@ -237,7 +237,7 @@ def test_a_stuck_store_keeps_a_stream_but_no_neighbour(
     cluster: SharingCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sleeping, "CLOSED_MAX", 1)
-    monkeypatch.setattr(sleeping, "CLOSE_AGAIN_S", 3600.0)
+    monkeypatch.setattr(sleeping, "CLOSE_RETRY_S", 3600.0)
     key, node = write(cluster, *STORES)[0], cluster.nodes[0]
     stuck = min(STORES, key=node.sleeping._rank)
     log_of(node.stores[stuck]).close()

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
-from pyesdb.engine.log.contract import Standing, State
+from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.store.writing import proposer
 from pyesdb.model import commands as c
 from pyesdb.model.errors import OutcomeUnknown, PyesdbError
@@ -55,9 +55,9 @@ def something_else(cluster: Cluster, made: list[Made]) -> None:
     match random.randrange(9):
         case 0:
             since = random.choice((0.0, time.monotonic()))  # long ago, or just now
-            cluster.log.standing = Standing(State.NO_LEADER, since)
+            cluster.log.status = LogStatus(State.NO_LEADER, since)
         case 1 | 2 | 3:
-            cluster.log.standing = Standing(State.OPEN)
+            cluster.log.status = LogStatus(State.OPEN)
         case 4:
             member.fail_a_commit(stored=random.random() < 0.5)
         case 5:
@@ -86,7 +86,7 @@ def run(folder: Path, seed: int) -> None:
         made.append(Made(new.appends[0].events[0][1], [posted], before))
         for _ in range(random.randrange(12)):
             cluster.log.step()
-    cluster.log.standing = Standing(State.OPEN)
+    cluster.log.status = LogStatus(State.OPEN)
     cluster.follow()
     cluster.log.settle()
     cluster.now += EXPIRES_US + SECOND  # ends every doubt

@@ -99,9 +99,9 @@ def test_the_parts_of_an_upload_count_as_bytes_in_flight(database: Any) -> None:
     async def body(client: Direct) -> None:
         state = client.caller.client
         answer = client.ask(files.SendPart(b"t" * 16, files.part(0, bytes(100_000))))
-        assert state.bytes == state.share.taken >= 100_000
+        assert state.bytes == state.share.bytes_in_flight >= 100_000
         await answer
-        assert state.bytes == state.share.taken == 0
+        assert state.bytes == state.share.bytes_in_flight == 0
 
     run(database, body, may=["manage"])
 
@@ -149,7 +149,7 @@ def test_a_removed_token_ends_its_caller(database: Any) -> None:
         await client.use("default")
         await asyncio.to_thread(operations.remove_token, database, "shop")
         with pytest.raises(Unauthenticated):
-            await asyncio.wait_for(client.caller.over, LONGEST_S)
+            await asyncio.wait_for(client.caller.ended, LONGEST_S)
         with pytest.raises(Unauthenticated):
             await client.ask(q.Head())
 

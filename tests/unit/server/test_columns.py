@@ -141,9 +141,11 @@ def test_a_long_gap_is_passed_in_one_page(data_dir: Any) -> None:
 def test_rows_are_sent_if_sqlite_joins_in_another_order(
     database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store, text, joined = database.find("default", None, None), joining._joining, []
+    store, text, joined = database.find("default", None, None), joining._join_statement, []
     shuffled = "FROM (SELECT * FROM page ORDER BY created % 7, type LIMIT 9999)"
-    monkeypatch.setattr(joining, "_joining", lambda name: text(name).replace("FROM page", shuffled))
+    monkeypatch.setattr(
+        joining, "_join_statement", lambda name: text(name).replace("FROM page", shuffled)
+    )
     assert read(store, q.ReadAll(), joined) == read(store, q.ReadAll(), None)
     assert not joined
 

@@ -62,7 +62,7 @@ def test_a_login_link_works_once_and_expires(monkeypatch: pytest.MonkeyPatch) ->
 @pytest.mark.parametrize("name", ["a", "a b", "a:b", "*", '"', "\\", 'x\\"y', "é\u00a0", "\u202e"])
 @pytest.mark.parametrize("kind", ["type", "stream", "tag"])
 def test_a_spelled_term_selects_exactly_its_name(kind: str, name: str) -> None:
-    assert filter_line.parse(filter_line.spelled(kind, name)) == [filter_line.Term(kind, name)]
+    assert filter_line.parse(filter_line.format_term(kind, name)) == [filter_line.Term(kind, name)]
 
 
 @pytest.mark.parametrize(
@@ -84,7 +84,7 @@ def test_a_preview_never_shows_a_part_of_a_value() -> None:
 
 def test_formatted_json_is_indented_like_the_standard_library_does() -> None:
     value = {"a": [], "b": [1, {}, {"c": None}], "<é>": 'x: "y", {z}'}
-    found = payloads.formatted(json.dumps(value).encode(), JSON).html
+    found = payloads.format_data(json.dumps(value).encode(), JSON).html
     text = html.unescape(re.sub("</?span[^>]*>", "", str(found)))
     assert text == json.dumps(value, indent=2, ensure_ascii=False)
 
@@ -93,7 +93,7 @@ def test_formatted_json_is_indented_like_the_standard_library_does() -> None:
     "data", [b"[" * 99_999, b'"' + b"\\" * 99_999, b"}]:,<b>", b"", b'{"\\ud800']
 )
 def test_odd_data_is_formatted_within_bounds(data: bytes) -> None:
-    found = payloads.formatted(data, JSON).html
+    found = payloads.format_data(data, JSON).html
     assert len(found.encode()) < 40 * payloads.FORMATTED_BYTES_MAX
     assert "<b>" not in found
     assert len(payloads.fields(data[:512], JSON, len(data))) <= 1

@@ -30,7 +30,7 @@ def test_an_entry_needs_version_4_and_keeps_the_placement(
 
 
 def test_the_entries_of_a_token_are_limited_each_day(monkeypatch: pytest.MonkeyPatch) -> None:
-    allowance = audited.Allowance()
+    allowance = audited.AuditQuota()
     monkeypatch.setattr(clock, "now_us", lambda: 86_399_000_000)
     for _ in range(audited.ENTRIES_PER_DAY_MAX):
         allowance.check("app")

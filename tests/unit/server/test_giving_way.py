@@ -51,7 +51,7 @@ def tokens(clock: Clock) -> tuple[Share, Share]:
     noisy, quiet = Share(pool, recent), Share(pool, recent)
     for share, sizes in ((noisy, [30_000] * 50), (quiet, [300])):
         for size in sizes:
-            share.begun(size)
+            share.on_calls_started(size)
     return noisy, quiet
 
 
@@ -59,7 +59,7 @@ def test_a_step_waits_until_a_small_call_of_others_has_ended(
     clock: Clock, tokens: tuple[Share, Share]
 ) -> None:
     noisy, quiet = tokens
-    clock.on_sleep = lambda: clock.sleeps == 3 and quiet.ended(300)
+    clock.on_sleep = lambda: clock.sleeps == 3 and quiet.on_call_ended(300)
     steps: list[float] = []
     noisy.step(lambda: steps.append(clock.now))
     assert clock.sleeps == 3
@@ -72,11 +72,11 @@ def test_a_step_does_not_wait_for_long(clock: Clock, tokens: tuple[Share, Share]
     """The small call may wait for something else, such as another process."""
     noisy, _ = tokens
     began = clock.now
-    noisy.give_way()
+    noisy.yield_to_others()
     assert 0 < clock.now - began < 2 * shares.PATIENCE * shares.STEP_S
     clock.now = began + shares.RECENT_S + 0.001
     clock.sleeps = 0
-    noisy.give_way()
+    noisy.yield_to_others()
     assert not clock.sleeps
 
 
@@ -85,22 +85,22 @@ def test_equal_tokens_do_not_wait_for_each_other(clock: Clock) -> None:
     pair = Share(pool, recent), Share(pool, recent)
     for _ in range(1000):
         for share in pair:
-            share.begun(300)
-    assert [share.gives_way() for share in pair] == [False, False]
+            share.on_calls_started(300)
+    assert [share.must_yield() for share in pair] == [False, False]
 
 
 def test_commits_are_small_while_others_make_calls(
     clock: Clock, tokens: tuple[Share, Share]
 ) -> None:
     noisy, _ = tokens
-    assert noisy.pace() == shares.STEP_EVENTS
+    assert noisy.batch_size() == shares.STEP_EVENTS
     assert clock.sleeps
     clock.sleeps = 0
     with noisy._recent.leader:  # another leader waits: there must be a thread for small calls
-        assert noisy.pace() == shares.STEP_EVENTS
+        assert noisy.batch_size() == shares.STEP_EVENTS
     assert not clock.sleeps
     clock.now += shares.ALONE_S + 0.001
-    assert noisy.pace() == limits.BATCH_EVENTS_MAX
+    assert noisy.batch_size() == limits.BATCH_EVENTS_MAX
 
 
 def test_a_write_queue_asks_how_many_events_a_commit_may_have(tmp_path: Path) -> None:
@@ -109,7 +109,7 @@ def test_a_write_queue_asks_how_many_events_a_commit_may_have(tmp_path: Path) ->
             store = db.store()
             await store.append("s", NewEvent("E"))
             runtime = db._backend.node.runtime("default")
-            runtime.queue.pace = lambda: 100
+            runtime.queue.batch_size = lambda: 100
             before = runtime.applier.newest
             calls = [store.append(f"s{n}", [NewEvent("E") for _ in range(50)]) for n in range(10)]
             await asyncio.gather(*calls)
@@ -125,7 +125,7 @@ def test_a_server_sets_the_pace_and_counts_calls(database: Any, server: Serving)
         assert db.store().version("s") == 99
         (session,) = server.sessions
         share = session.caller.client.share
-        assert database._backend.node.runtime("default").queue.pace == share.pace
+        assert database._backend.node.runtime("default").queue.batch_size == share.batch_size
         assert share._cost > 0.01
     assert (share.small, share.taken) == (0, 0)
 
@@ -136,20 +136,20 @@ def test_a_token_is_lone_while_no_calls_overlap_and_no_other_token_is_active(clo
 
     def call_in_turn() -> None:
         for _ in range(shares.LONE_CALLS + 1):
-            share.begun(300)
-            share.ended(300)
+            share.on_calls_started(300)
+            share.on_call_ended(300)
 
     assert not share.is_lone()
     call_in_turn()
     assert share.is_lone()
-    other.begun(300)
+    other.on_calls_started(300)
     call_in_turn()
     assert not share.is_lone()
     clock.now += shares.ALONE_S + 0.001
     assert share.is_lone()
-    share.begun(300, 30_000)
+    share.on_calls_started(300, 30_000)
     assert not share.is_lone()
-    assert (share.small, share.taken) == (1, 30_300)
+    assert (share.small, share.bytes_in_flight) == (1, 30_300)
 
 
 @pytest.mark.usefixtures("clock")
@@ -157,11 +157,11 @@ def test_a_token_is_lone_while_no_calls_overlap_and_no_other_token_is_active(clo
 def test_overlapping_calls_are_lone_only_as_commands_for_one_store(other: str | None) -> None:
     share, many = Share(ThreadPoolExecutor(1), Recent()), [300] * (shares.LONE_CALLS + 1)
     for _ in range(2):
-        share.begun(*many, written="orders")
+        share.on_calls_started(*many, written="orders")
     assert share.is_lone()
-    share.begun(*many, written=other)
+    share.on_calls_started(*many, written=other)
     assert not share.is_lone()
-    share.begun(*many, written=other)
+    share.on_calls_started(*many, written=other)
     assert share.is_lone() is (other is not None)
 
 
@@ -185,8 +185,8 @@ def test_converted_pages_make_a_token_expensive_and_its_requests_take_turns(
     monkeypatch.setattr(traffic, "time", clock)
     everyone = shares.Shares(ThreadPoolExecutor(1), 10)
     noisy, quiet = (traffic.Traffic(everyone, Mock()) for _ in range(2))
-    quiet.share.begun(300)
-    quiet.share.ended(300)
+    quiet.share.on_calls_started(300)
+    quiet.share.on_call_ended(300)
 
     async def finished_together() -> int:
         requests = [asyncio.create_task(noisy.step_if_expensive()) for _ in range(20)]

@@ -18,7 +18,7 @@ def client_with(count: int, withdraw: Any, passed: list[int], *, is_forwarded: b
     client = Mock(calls=[], identity=Mock(is_forwarded=is_forwarded))
     store = Mock(runtime=Mock(halted=False, queue=Mock(withdraw=withdraw)))
     for number in range(count):
-        call: Any = SimpleNamespace(sent=SimpleNamespace(n=number))
+        call: Any = SimpleNamespace(message=SimpleNamespace(n=number))
         call.refuse = lambda *_, number=number: passed.append(number)
         call.forward = None if is_forwarded else call.refuse
         call.pending = commands._Queued(call, store, append_command("s"), print)
@@ -31,8 +31,8 @@ def test_a_batch_that_is_formed_meanwhile_overtakes_no_command(is_forwarded: boo
     queue, batch, passed = [0, 1, 2], list[int](), list[int]()
 
     def withdraw(queued: Any) -> bool:
-        if is_queued := queued.call.sent.n in queue:
-            queue.remove(queued.call.sent.n)
+        if is_queued := queued.call.message.n in queue:
+            queue.remove(queued.call.message.n)
             batch.extend(queue)  # the store's thread takes all the others
             queue.clear()
         return is_queued
@@ -52,7 +52,9 @@ def test_a_forwarded_command_is_not_sent_back_before_earlier_ones() -> None:
 
 def test_commands_that_arrive_together_keep_their_order_if_the_catalog_halts_between_them() -> None:
     steps: list[Any] = []
-    calls: Any = [Mock(is_large=False, sent=Mock(kind="command", store="shop")) for _ in range(3)]
+    calls: Any = [
+        Mock(is_large=False, message=Mock(kind="command", store="shop")) for _ in range(3)
+    ]
     caller = Mock(_is_halted=Mock(side_effect=[False, True, True]))
     caller._history.holds.return_value = False
     caller._commands = Mock(start=steps.extend, forward_halted=lambda: steps.append("passed on"))

@@ -8,14 +8,14 @@ import pyesdb
 from pyesdb.cluster.admin.lost_logs import Recovery
 from pyesdb.cluster.admin.status import Overview
 from pyesdb.embedded.handlers import HANDLERS
-from pyesdb.engine.node.figures import Figures
+from pyesdb.engine.node.figures import StoreSampler
 from pyesdb.model import administration as a
 from pyesdb.wire import files
 
 
 def test_each_request_has_one_handler() -> None:
     kinds = [handler.kind for handler in HANDLERS] + list(get_args(files.TransferRequest))
-    for owner in Figures, Overview, Recovery:
+    for owner in StoreSampler, Overview, Recovery:
         kinds += [handler.kind for handler in object.__new__(owner).handlers()]
     assert sorted(kinds, key=str) == sorted(a.Request.__subclasses__(), key=str)
 

@@ -15,7 +15,7 @@ def answered(kept: Requests, number: int) -> RunningRequest:
 
 
 def is_known(kept: Requests, number: int) -> bool:
-    return ("client", b"%d" % number) in kept._known
+    return ("client", b"%d" % number) in kept._by_id
 
 
 def test_the_oldest_answers_make_room_and_running_requests_stay(

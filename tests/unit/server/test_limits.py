@@ -199,7 +199,7 @@ def test_connections_are_limited_and_one_token_gets_half(
 
 
 def test_strangers_close_their_own_connections(server: Serving, token: str) -> None:
-    server.listener.strangers_max = 10
+    server.listener.unauthenticated_max = 10
     with ExitStack() as stack, pyesdb.open(server.url(token)) as before:
         opened = [
             stack.enter_context(socket.create_connection(("127.0.0.1", server.port)))
@@ -263,7 +263,7 @@ def test_a_server_forgets_removed_stores(
     database: Any, server: Serving, token: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shared, "FORGET_AT", 2)
-    server.app.service.shared._forget_at = 2
+    server.app.service.shared._prune_at = 2
     with pyesdb.open(server.url(token)) as db:
         for number in range(20):
             db.create_store(f"s{number}").stats()

@@ -163,7 +163,7 @@ def test_tasks_that_write_to_one_store_are_a_lone_caller(database: Any, server: 
 def test_overlapping_large_appends_are_not_checked_on_the_thread_of_the_loop(
     database: Any, server: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    real, threads = commands._admitted, []
+    real, threads = commands._check_command, []
 
     def admitted(call: Any, command: Any) -> Any:
         if call.is_large:
@@ -177,8 +177,8 @@ def test_overlapping_large_appends_are_not_checked_on_the_thread_of_the_loop(
             for _ in range(shares.LONE_CALLS):
                 await asyncio.gather(*[store.append("s", event) for _ in range(4)])
 
-    monkeypatch.setattr(commands, "_admitted", admitted)
-    monkeypatch.setattr(shares.Share, "ended", lambda *_: None)  # so that all calls overlap
+    monkeypatch.setattr(commands, "_check_command", admitted)
+    monkeypatch.setattr(shares.Share, "on_call_ended", lambda *_: None)  # so that all calls overlap
     asyncio.run(write())
     assert len(threads) == 4 * shares.LONE_CALLS
     assert "test-server" not in threads

@@ -43,8 +43,8 @@ def take_away(proxy: Proxy, db: Any) -> int:
 def outages(monkeypatch: pytest.MonkeyPatch) -> list[BaseException]:
     """The errors that projections have taken for a server that is away."""
     found: list[BaseException] = []
-    is_away = projector._is_away
-    monkeypatch.setattr(projector, "_is_away", lambda e: is_away(e) and not found.append(e))
+    is_away = projector._is_unreachable
+    monkeypatch.setattr(projector, "_is_unreachable", lambda e: is_away(e) and not found.append(e))
     monkeypatch.setattr(projector, "MARK_S", 0.01)
     monkeypatch.setattr(projector, "MARK_MAX_S", 0.01)
     return found
@@ -170,7 +170,7 @@ def test_a_cancelled_consumer_does_not_wait_for_the_server(proxy: Proxy) -> None
 def test_a_stop_does_not_wait_for_the_server(
     kind: str, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pyesdb.client.link._AWAY_S", 0.05)
+    monkeypatch.setattr("pyesdb.client.link._CONNECTION_WAIT_S", 0.05)
     with pyesdb.open(proxy.url) as db:
         events = db.store().follow() if kind == "follower" else db.store().consume("sub")
         take_away(proxy, db)

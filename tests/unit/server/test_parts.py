@@ -16,7 +16,7 @@ from pyesdb.wire import files
 from tests.support.server.tools import serving
 
 
-@pytest.mark.parametrize(("quick_s", "most"), [(inf, backups._AT_ONCE), (0.0, 1)])
+@pytest.mark.parametrize(("quick_s", "most"), [(inf, backups._WINDOW), (0.0, 1)])
 def test_few_are_on_their_way_and_their_answers_come_in_order(
     monkeypatch: pytest.MonkeyPatch, quick_s: float, most: int
 ) -> None:
@@ -37,7 +37,7 @@ def test_few_are_on_their_way_and_their_answers_come_in_order(
 
         return answer
 
-    answers = backups._answers(begin, range(20))  # type: ignore[arg-type]
+    answers = backups._pipeline(begin, range(20))  # type: ignore[arg-type]
     assert next(answers) == 0
     assert sent == [0]
     assert list(answers) == list(range(1, 20))

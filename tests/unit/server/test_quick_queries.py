@@ -14,7 +14,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.store.reading.connections import NotAtOnceError
+from pyesdb.engine.store.reading.connections import WouldBlockError
 from pyesdb.engine.store.reading.progress import head
 from pyesdb.model import queries as q
 from pyesdb.server.access.rights import Identity
@@ -29,13 +29,13 @@ RIGHTS: dict[str, Any] = {"both": {"read", "write"}, "writer": {"write"}}
 def on_threads(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """The queries that threads have got. No query counts as slow, however busy the machine is."""
     found: list[object] = []
-    real = ClientQueries._query
+    real = ClientQueries._answer_on_thread
 
     def query(own: ClientQueries, call: Any) -> None:
         found.append(call)
         real(own, call)
 
-    monkeypatch.setattr(ClientQueries, "_query", query)
+    monkeypatch.setattr(ClientQueries, "_answer_on_thread", query)
     monkeypatch.setattr(queries, "SLOW_S", inf)
     return found
 
@@ -154,9 +154,9 @@ def test_a_file_that_was_replaced_is_not_read_at_once(database: Any) -> None:
     """As when another process has removed the store, and made a new one of that id."""
     database.store().append("s", NewEvent("E"))
     runtime = node_of(database).runtime("default")
-    assert runtime.ask(head) == runtime.ask_at_once(head, 1000) == 1
+    assert runtime.ask(head) == runtime.ask_nowait(head, 1000) == 1
     former = runtime.path.rename(runtime.path.with_name("former"))
     shutil.copy(former, runtime.path)
-    with pytest.raises(NotAtOnceError):
-        runtime.ask_at_once(head, 1000)
+    with pytest.raises(WouldBlockError):
+        runtime.ask_nowait(head, 1000)
     former.replace(runtime.path)

@@ -18,7 +18,7 @@ from pyesdb import NewEvent
 from pyesdb.engine.node.upkeep.open_stores import OpenStores
 from pyesdb.model import limits
 from pyesdb.server.calls import transfers
-from pyesdb.server.calls.shares import _Line
+from pyesdb.server.calls.shares import _WorkQueue
 from pyesdb.server.calls.watches import Watcher
 from tests.support.server.tools import Serving, serving
 
@@ -58,17 +58,17 @@ def test_a_query_is_answered_whose_client_reads_at_that_moment(
 
         class Held(list[Any]):
             def append(self, work: Any) -> None:
-                client.loop.call_soon_threadsafe(sender._was_read, 1)
-                while sender._owed:
+                client.loop.call_soon_threadsafe(sender._on_read, 1)
+                while sender._unread_bytes:
                     time.sleep(0.01)
                 time.sleep(0.1)  # the event loop goes on, unless it waits for this thread
                 super().append(work)
 
         def slow() -> None:
-            client._held = Held()
-            sender._count_owed(1)
+            client._deferred = Held()
+            sender._count_unread(1)
 
-        while sender._owed:  # the greeting
+        while sender._unread_bytes:  # the greeting
             time.sleep(0.01)
         client.loop.call_soon_threadsafe(slow)
         assert store.version("s") == 0
@@ -86,7 +86,7 @@ def test_the_event_loop_closes_no_store(database: Any, monkeypatch: pytest.Monke
     names = ("a", "b", "c")
     for name in names:
         database.create_store(name)
-    database._backend.node.opened.budget.stores = 1
+    database._backend.node.open_stores.budget.stores = 1
     with serving(database, open_to_all=True) as server, pyesdb.open(server.url()) as db:
         stores = [db.store(name) for name in names]
         for store in stores:
@@ -153,7 +153,7 @@ def test_work_goes_on_when_no_thread_could_be_had() -> None:
             raise RuntimeError("can't start new thread")
         begun.append(work)
 
-    line, done = _Line(lambda: 1, start), list[int]()
+    line, done = _WorkQueue(lambda: 1, start), list[int]()
     with pytest.raises(RuntimeError):
         line.put(lambda: done.append(0))
     for number in (1, 2, 3):

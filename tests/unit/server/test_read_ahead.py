@@ -25,8 +25,8 @@ EVENTS = 10 * PAGE
 
 @pytest.fixture
 def url(database: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
-    monkeypatch.setattr(read, "_MOST", PAGE)
-    monkeypatch.setattr(read, "_MOST_JOINED", PAGE)
+    monkeypatch.setattr(read, "_PAGE_ROWS_MAX", PAGE)
+    monkeypatch.setattr(read, "_JOINED_ROWS_MAX", PAGE)
     database.store().append("s", [NewEvent("E", number) for number in range(EVENTS)])
     with serving(database, open_to_all=True) as server:
         yield server.url()

@@ -30,7 +30,7 @@ def test_a_store_is_ready_when_its_creation_is_answered(database: Any) -> None:
 def test_a_creation_that_was_given_up_begins_again(database: Any) -> None:
     begin(database, CREATE)
     node = node_of(database)
-    stores._give_up(node, node.catalog.records()["shop"], Unavailable("no log"))
+    stores._record_failure(node, node.catalog.records()["shop"], Unavailable("no log"))
     assert life_after(database, CREATE) == ["Created", "CreateFailed", "Created", "Ready"]
 
 
@@ -74,7 +74,7 @@ def test_a_removal_that_a_slow_node_goes_on_with_leaves_the_next_store_alone(
         monkeypatch.undo()
         Context().run(on_another_node)
 
-    monkeypatch.setattr(stores, "_make_short_copy", slow)
+    monkeypatch.setattr(stores, "_create_replica_from_log", slow)
     answer(database, remove, carrying_out(database, remove), again=again)
     assert [event.type for event in database.store("shop").read("s")] == ["Later"]
 

@@ -203,7 +203,7 @@ def test_a_deferred_event_is_lag_only_from_its_time_on(
 def test_a_failed_store_needs_attention_and_shows_no_path(served: Server, database: Any) -> None:
     database.create_store("a")
     node = database._backend.node
-    node.opened.close_idle(float("inf"))
+    node.open_stores.close_idle(float("inf"))
     node.layout.file("a").unlink()
     answers = [served.ask(one, TENANT) for one in (m.SumUpStores(), m.ListStoreRows())]
     assert [(one.kind, one.store_id) for one in answers[0].attention] == [("failed", "a")]
@@ -217,16 +217,16 @@ def test_a_sample_opens_only_changed_stores_and_closes_them(
 ) -> None:
     add(database, "a", 1)
     node = database._backend.node
-    node.opened.close_idle(float("inf"))
-    node.opened.expire()
-    before = set(node.opened.all())
+    node.open_stores.close_idle(float("inf"))
+    node.open_stores.expire()
+    before = set(node.open_stores.all())
     served.sample(0)
     monkeypatch.setattr(module, "REFRESH_MAX", 0)
     assert served.ask(m.SumUpStores()).unsampled == 2
     served.sample(60)
     assert served.ask(m.SumUpStores()).events == 1
-    assert set(node.opened.all()) <= before
-    assert node.opened._closed <= before  # else the next expiry run would open them all
+    assert set(node.open_stores.all()) <= before
+    assert node.open_stores._closed <= before  # else the next expiry run would open them all
     monkeypatch.setattr(figures, "status_of", None)  # an idle store costs not even that
     assert served.sample(60) == "idle"
 

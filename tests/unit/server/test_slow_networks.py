@@ -64,7 +64,7 @@ def test_a_client_keeps_a_connection_while_bytes_arrive(monkeypatch: pytest.Monk
     connection, ticks = Mock(_heard=False, _is_open=True), iter(range(1000))
 
     def unanswered_bytes() -> int:
-        connection._heard = next(ticks) < 200
+        connection._has_received = next(ticks) < 200
         return 0
 
     asyncio.run(websocket.WebSocket.end_when_silent(connection, lambda: False, unanswered_bytes))
@@ -76,10 +76,10 @@ def test_a_client_keeps_a_connection_while_bytes_arrive(monkeypatch: pytest.Monk
 def test_a_server_shows_life_while_a_long_message_arrives(
     served: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server_websocket, "_ALIVE_S", 0)
+    monkeypatch.setattr(server_websocket, "_PROGRESS_PING_S", 0)
     url = f"ws://127.0.0.1:{served.port}/connect"
     peer = "127.0.0.1", served.port
-    with blocking.connected(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
+    with blocking.open_socket(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
         connection_of(served)
         frame = binary(LARGE, masked=True)
         client.settimeout(10)  # less than the interval of the keepalive
@@ -90,11 +90,11 @@ def test_a_server_shows_life_while_a_long_message_arrives(
 
 def test_a_server_takes_any_byte_for_a_pong(served: Serving) -> None:
     url, peer = f"ws://127.0.0.1:{served.port}/connect", ("127.0.0.1", served.port)
-    with blocking.connected(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
+    with blocking.open_socket(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
         connection = connection_of(served)
         on_loop(connection, connection.send_keepalive_ping)
         client.sendall(binary(LARGE, masked=True)[:1000])
-        until(lambda: connection._heard)
+        until(lambda: connection._has_received)
         on_loop(connection, connection.keepalive_timeout)
         assert not connection.transport.is_closing()
         on_loop(connection, connection.send_keepalive_ping)
@@ -111,9 +111,9 @@ def test_a_client_that_reads_slowly_is_not_taken_for_one_that_does_not(served: S
 
         def is_ended_with(unsent: int) -> bool:
             connection.unsent_bytes = lambda: unsent
-            only.sender._sending = connection.loop.time() - limits.CLIENT_READ_MAX_S - 1
+            only.sender._sending_since = connection.loop.time() - limits.CLIENT_READ_MAX_S - 1
             only.check_progress()
-            return only.caller.over.done()
+            return only.caller.ended.done()
 
         def check() -> list[bool]:
             only.sender._unsent = 1000
@@ -128,7 +128,7 @@ def test_the_server_notices_reading_that_only_shortens_the_queue_of_the_system(
 ) -> None:
     """The transport's own buffer can stay the same for minutes, above all with TLS."""
     url, peer = f"ws://127.0.0.1:{served.port}/connect", ("127.0.0.1", served.port)
-    with blocking.connected(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
+    with blocking.open_socket(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
         connection = connection_of(served)
 
         def fill() -> None:
@@ -187,7 +187,7 @@ def test_a_blocking_connection_sends_a_call_that_the_network_takes_in_parts(
     proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(blocking, "OPEN_AFTER", 0)
-    monkeypatch.setattr(blocking, "_LOOK_S", 0.01)
+    monkeypatch.setattr(blocking, "_CHECK_S", 0.01)
     with pyesdb.open(proxy.url) as db:
         store = db.store()
         store.version("s")
@@ -213,7 +213,7 @@ def test_a_handshake_that_is_not_completed_ends(answer: bytes | None) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listening:
         place, limit = listening.getsockname(), 0.2 if answer is None else 10 * SOON_S
         responding = Caller(respond)
-        caller = Caller(lambda: blocking.connected("ws://h/", "", place, None, limit))  # type: ignore[arg-type]
+        caller = Caller(lambda: blocking.open_socket("ws://h/", "", place, None, limit))  # type: ignore[arg-type]
         caller.join(SOON_S / 3)
         assert isinstance(caller.error, TimeoutError if answer is None else ConnectionError)
         responding.join()

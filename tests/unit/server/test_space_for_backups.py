@@ -78,7 +78,7 @@ def test_a_backup_does_not_use_the_reserve(
         tenant.restore_backup(backup, as_="again")
     free(GIB + 4 * size)
     tenant.restore_backup(backup, as_="again")
-    server.app.service.shared.transfers.space.kept = 2 * GIB
+    server.app.service.shared.transfers.space.keep_free = 2 * GIB
     with pytest.raises(pyesdb.DiskFull):
         tenant.restore_backup(backup, as_="more")
     assert list(drafts.iterdir()) == []
@@ -112,7 +112,7 @@ def test_clients_of_one_token_share_a_limit(
     database: Any, server: Serving, tenant: Any, backup: Path, drafts: Path
 ) -> None:
     size = backup.stat().st_size
-    server.app.service.shared.transfers.space.most_of_one = 2 * size - 1
+    server.app.service.shared.transfers.space.max_transfer_bytes = 2 * size - 1
     sent(tenant, backup)
     for refused in (
         lambda: tenant.restore_backup(backup, as_="again"),
@@ -135,7 +135,7 @@ def test_a_backup_is_refused_before_it_is_sent(
     server: Serving, tenant: Any, backup: Path, drafts: Path
 ) -> None:
     """What the client says of its size is believed only if that is more than it sends."""
-    most = server.app.service.shared.transfers.space.most_of_one = 2 * files.PART_BYTES
+    most = server.app.service.shared.transfers.space.max_transfer_bytes = 2 * files.PART_BYTES
     with pytest.raises(pyesdb.LimitExceeded):
         sent(tenant, backup)
     transfer = sent(tenant, backup, total=1)
@@ -219,7 +219,7 @@ def test_a_lost_client_can_go_on_for_a_while(
     monkeypatch.setattr(transfers, "CHECK_S", 0.01)
     with pyesdb.open(f"pyesdb://{token}@127.0.0.1:{proxy.port}") as db:
         transfer = sent(db, backup)
-        (found,) = server.app.service.shared.transfers._known.values()
+        (found,) = server.app.service.shared.transfers._transfers.values()
         proxy.cut()
         until(lambda: found.client.closed)
         rest = files.part(files.PART_BYTES, backup.read_bytes()[files.PART_BYTES :][:1000])

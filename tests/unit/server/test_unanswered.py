@@ -13,7 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations, select
-from pyesdb.client.connection import Known
+from pyesdb.client.connection import StoreHistory
 from pyesdb.client.websocket import WebSocket
 from pyesdb.server.calls import caller as server_side
 from pyesdb.server.calls.requests import Requests
@@ -166,10 +166,10 @@ def test_consumers_that_begin_together_are_all_watched(
     first, second = (
         database.store().save_subscription(name, select.everything).name for name in ("a", "b")
     )
-    subscriptions, looked, told = Known.subscriptions, threading.Event(), threading.Event()
-    alone: list[Known] = []
+    subscriptions, looked, told = StoreHistory.subscriptions, threading.Event(), threading.Event()
+    alone: list[StoreHistory] = []
 
-    def slowly(known: Known) -> tuple[int, ...]:
+    def slowly(known: StoreHistory) -> tuple[int, ...]:
         found = subscriptions(known)
         if len(found) == 1:
             alone.append(known)
@@ -178,7 +178,7 @@ def test_consumers_that_begin_together_are_all_watched(
             told.wait(1)
         return found
 
-    monkeypatch.setattr(Known, "subscriptions", slowly)
+    monkeypatch.setattr(StoreHistory, "subscriptions", slowly)
     with serving(database, open_to_all=True) as server, pyesdb.open(server.url()) as db:
         store = db.store()
         with store.consume(first) as one:
@@ -188,7 +188,7 @@ def test_consumers_that_begin_together_are_all_watched(
                 other.get(0)
                 told.set()
                 early.join(SOON_S)
-                known = store._binding.last.known
+                known = store._binding.last.history
                 assert len(known.reported) == 2
 
 

@@ -20,7 +20,7 @@ from tests.support.scale.tools import node_of, open_ids, runtime_of, store_files
 
 
 def test_the_least_recently_used_store_is_evicted(database: Any) -> None:
-    node_of(database).opened.budget.stores = 3
+    node_of(database).open_stores.budget.stores = 3
     stores = written_stores(database, 4)
     stores[1].version("s")  # after the candidates were sorted
     stores[0].version("s")
@@ -28,7 +28,7 @@ def test_the_least_recently_used_store_is_evicted(database: Any) -> None:
 
 
 def test_sqlite_stays_within_the_budget(database: Any) -> None:
-    opened, before = node_of(database).opened, apsw.memory_used()
+    opened, before = node_of(database).open_stores, apsw.memory_used()
     opened.budget.memory = 5_000_000
     for store in written_stores(database, 12):
         for count in range(30, 50):  # each count has its own statement
@@ -40,7 +40,7 @@ def test_sqlite_stays_within_the_budget(database: Any) -> None:
 
 
 def test_the_counted_descriptors_are_the_open_descriptors(database: Any, data_dir: Path) -> None:
-    opened = node_of(database).opened
+    opened = node_of(database).open_stores
     stores = written_stores(database, 5)
 
     def descriptors() -> int:
@@ -72,28 +72,28 @@ def test_a_periodic_task_evicts_no_store(
     clock: Any, database: Any, tmp_path: Path, task: str
 ) -> None:
     node = node_of(database)
-    node.opened.budget.stores = 2
+    node.open_stores.budget.stores = 2
     stores, scavenges = written_stores(database, 4, max_age=60), ScavengeSchedule(database, 60)
     clock.move(seconds=61)
     match task:
         case "figures":
             assert sum(row.events for row in database._backend.figures(lambda _: True)) == 4
         case "expiry":
-            node.opened.expire()
+            node.open_stores.expire()
         case "backups":
             assert len(BackupSchedule(database, tmp_path, every_s=1, keep=1).back_up_due()) >= 4
         case "scavenges":
-            node.opened.expire()
+            node.open_stores.expire()
             assert len(scavenges.scavenge_due()) == 4
         case _:
             clock.move(seconds=-61)
             node.poller.query(runtime_of(stores[0]))
     assert sorted(open_ids(database)) == ["tenant-2", "tenant-3"]
-    assert node.opened.budget.evictions["stores"] == 2
+    assert node.open_stores.budget.evictions["stores"] == 2
 
 
 def test_a_store_that_is_used_during_a_visit_stays_open_and_counts(database: Any) -> None:
-    opened = node_of(database).opened
+    opened = node_of(database).open_stores
     opened.budget.stores = 2
     stores = written_stores(database, 3)
     with opened.visit("tenant-0"):
@@ -104,7 +104,7 @@ def test_a_store_that_is_used_during_a_visit_stays_open_and_counts(database: Any
 def test_expiry_opens_no_connection_without_a_max_age(
     database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    opened, registered = node_of(database).opened, []
+    opened, registered = node_of(database).open_stores, []
     opened.budget.stores = 3
     written_stores(database, 5)
     monkeypatch.setattr(opened, "add", registered.append)
@@ -124,7 +124,7 @@ def test_frequent_evictions_are_counted_and_cause_one_warning(
     database: Any, caplog: Any, monkeypatch: pytest.MonkeyPatch, limit: str, value: int, advice: str
 ) -> None:
     monkeypatch.setattr(budget, "REOPENINGS_MAX", 3)
-    limits = node_of(database).opened.budget
+    limits = node_of(database).open_stores.budget
     setattr(limits, limit, value)
     stores = written_stores(database, 6)
     assert caplog.messages == []  # one pass over all stores

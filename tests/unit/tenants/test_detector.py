@@ -12,7 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb.engine.node.upkeep import detector
-from pyesdb.engine.node.upkeep.inotify import Notices
+from pyesdb.engine.node.upkeep.inotify import DirectoryWatcher
 from pyesdb.engine.node.upkeep.poller import BUSY_POLL_S, LINGER_S, POLL_ALL_S, Poller
 
 WRITTEN_S = 1_000_000_000
@@ -131,7 +131,7 @@ def test_a_busy_store_is_polled_more_often(lab: Lab) -> None:
 def test_thousands_of_idle_stores_share_the_polls_of_a_second(
     lab: Lab, stamps: Mock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Notices, "add", lambda *_: False)
+    monkeypatch.setattr(DirectoryWatcher, "add", lambda *_: False)
     lab.watch(3000)
     lab.run(3)
     stamps.reset_mock()
@@ -157,7 +157,7 @@ def test_many_idle_stores_are_polled_when_the_system_reports_a_change(
 
 
 def test_a_change_without_a_notice_is_found(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Notices, "add", lambda *_: True)
+    monkeypatch.setattr(DirectoryWatcher, "add", lambda *_: True)
     lab.watch(501)
     lab.run(3)
     lab.write()

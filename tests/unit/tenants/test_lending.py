@@ -12,7 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.store.reading import answers
-from pyesdb.engine.store.reading.connections import NotAtOnceError
+from pyesdb.engine.store.reading.connections import WouldBlockError
 from tests.support.contract.tools import output_of
 from tests.support.scale.tools import runtime_of, written_stores
 from tests.support.stress.interrupts import at_step, interrupt
@@ -31,7 +31,7 @@ def test_reads_open_no_second_connection(quiet: Any) -> None:
     assert quiet.handle(counting, "s", lambda _: [NewEvent("E")]).state == 2
     with pytest.raises(pyesdb.StreamNotFound):
         quiet.read("other").to_list()
-    assert runtime_of(quiet).ask_at_once(answers.head, 1000) == 2
+    assert runtime_of(quiet).ask_nowait(answers.head, 1000) == 2
     assert runtime_of(quiet).readers.peak == 0
 
 
@@ -86,8 +86,8 @@ def test_an_error_of_sqlite_is_typed(quiet: Any) -> None:
 def test_the_limit_of_a_quick_query_does_not_stay(quiet: Any) -> None:
     large = {"pad": "." * 5000}
     quiet.append("s", NewEvent("E", large))
-    with pytest.raises(NotAtOnceError):
-        runtime_of(quiet).ask_at_once(lambda reader: reader.all("all_forwards", 0, 9, 9), 1000)
+    with pytest.raises(WouldBlockError):
+        runtime_of(quiet).ask_nowait(lambda reader: reader.all("all_forwards", 0, 9, 9), 1000)
     assert quiet.append("s", NewEvent("E", large)).version == 2
     assert not runtime_of(quiet).failure
 

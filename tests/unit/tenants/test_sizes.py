@@ -26,12 +26,12 @@ def write(store: Any, appends: int) -> None:
 
 def test_few_stores_are_large(database: Any) -> None:
     stores = written_stores(database, 2)
-    node_of(database).duties.run("resize")
+    node_of(database).periodic_tasks.run("resize")
     assert [runtime_of(store).sizes for store in stores] == [LARGE, LARGE]
 
 
 def test_the_log_is_long_only_while_a_store_is_busy(database: Any) -> None:
-    store, opened = written_stores(database, 6)[-1], node_of(database).opened
+    store, opened = written_stores(database, 6)[-1], node_of(database).open_stores
     write(store, 150)
     assert log_of(store).stat().st_size < 1_000_000
     opened.resize()
@@ -49,7 +49,7 @@ def test_the_busiest_stores_get_the_large_caches(database: Any) -> None:
     for store, reads in zip(stores, (300, 100, 200, 0), strict=True):
         for _ in range(reads):
             store.version("s")
-    node_of(database).opened.resize()
+    node_of(database).open_stores.resize()
     assert [runtime_of(store).sizes for store in stores] == [LARGE, SMALL, LARGE, SMALL]
 
 
@@ -60,7 +60,7 @@ def test_cached_names_count_and_are_dropped(database: Any) -> None:
     store.append_many([Append(f"order-{n}", [NewEvent("E")]) for n in range(1000)])
     assert len(store.read_all().to_list()) == 1001
     assert runtime.memory > before + 500_000
-    node_of(database).opened.resize()
+    node_of(database).open_stores.resize()
     assert store.append("order-7", NewEvent("E"), expected=0).version == 1
     assert runtime.memory < before + 250_000
 
@@ -80,7 +80,10 @@ def test_a_small_store_empties_its_log_before_it_closes_unless_the_log_was_repla
 
 def test_stores_that_are_rarely_used_stay_open(database: Any) -> None:
     """Closing the large stores leaves few open. That must not make the next ones large again."""
-    stores, opened = [database.create_store(f"t{n}") for n in range(6)], node_of(database).opened
+    stores, opened = (
+        [database.create_store(f"t{n}") for n in range(6)],
+        node_of(database).open_stores,
+    )
     for store in stores * 2:
         write(store, 1)
         opened.resize()
@@ -91,7 +94,7 @@ def test_few_stores_are_large_again_after_the_others_became_idle(
     database: Any, monkeypatch: Any
 ) -> None:
     monkeypatch.setattr(open_stores, "CROWDED_S", 0.0)
-    store, opened = written_stores(database, 4)[-1], node_of(database).opened
+    store, opened = written_stores(database, 4)[-1], node_of(database).open_stores
     opened.resize()
     opened.close_idle(float("inf"))
     write(store, 1)
@@ -99,7 +102,7 @@ def test_few_stores_are_large_again_after_the_others_became_idle(
 
 
 def test_a_store_without_room_for_large_caches_opens_small(database: Any) -> None:
-    (first, second), opened = written_stores(database, 2), node_of(database).opened
+    (first, second), opened = written_stores(database, 2), node_of(database).open_stores
     runtime_of(first).names.streams.update(dict.fromkeys(range(10, 30_000), "name"))
     for _ in range(2):
         write(first, 30)
@@ -109,7 +112,7 @@ def test_a_store_without_room_for_large_caches_opens_small(database: Any) -> Non
 
 
 def test_a_visit_shrinks_no_store(database: Any) -> None:
-    stores, opened = written_stores(database, 3), node_of(database).opened
+    stores, opened = written_stores(database, 3), node_of(database).open_stores
     let_rest(stores[2])
     with opened.visit("tenant-2"):
         runtime_of(stores[2]).poll()
@@ -121,7 +124,7 @@ def test_a_log_that_is_written_and_emptied_during_its_check_is_not_damaged(
     database: Any, monkeypatch: Any
 ) -> None:
     """A reader opens while another process commits twice, and then evicts the store."""
-    store, is_damaged, frame = written_stores(database, 3)[-1], tail._damaged, tail._Log.frame
+    store, is_damaged, frame = written_stores(database, 3)[-1], tail._is_damaged, tail._Log.frame
     let_rest(store)
     unfinished = [b"the first frame is being written"]
 
@@ -131,7 +134,7 @@ def test_a_log_that_is_written_and_emptied_during_its_check_is_not_damaged(
         let_rest(store)
         return result
 
-    monkeypatch.setattr(tail, "_damaged", check_beside_writer)
+    monkeypatch.setattr(tail, "_is_damaged", check_beside_writer)
     monkeypatch.setattr(
         tail._Log, "frame", lambda *args: unfinished.pop() if unfinished else frame(*args)
     )
@@ -156,8 +159,8 @@ def test_periodic_tasks_skip_open_stores_that_are_not_used(
 ) -> None:
     stores, node = written_stores(database, 8), node_of(database)
     for _ in range(5):
-        node.opened.resize()
-    node.opened.close_idle()
+        node.open_stores.resize()
+    node.open_stores.close_idle()
     node.refresh()
     visited: set[object] = set()
 
@@ -169,11 +172,11 @@ def test_periodic_tasks_skip_open_stores_that_are_not_used(
     monkeypatch.setattr("pyesdb.engine.node.upkeep.open_stores.IDLE_CHECKS_MAX", 2)
     monkeypatch.setattr(type(busy), "__getattribute__", spy, raising=False)
     write(stores[-1], 1)
-    node.opened.resize()
+    node.open_stores.resize()
     node.refresh()
     assert visited - {node.system} == {busy}
-    node.opened.close_idle()
-    assert len(visited - {node.system, busy}) <= 2 < len(node.opened) - 1
+    node.open_stores.close_idle()
+    assert len(visited - {node.system, busy}) <= 2 < len(node.open_stores) - 1
     for _ in range(2):  # the rest of this pass, and the next pass
-        node.opened.close_idle(float("inf"))
-    assert len(node.opened) == 0
+        node.open_stores.close_idle(float("inf"))
+    assert len(node.open_stores) == 0

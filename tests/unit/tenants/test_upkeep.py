@@ -15,7 +15,7 @@ from tests.support.stress.interrupts import interrupt
 
 
 def test_the_statements_of_a_last_burst_are_counted(database: Any) -> None:
-    opened, before = node_of(database).opened, apsw.memory_used()
+    opened, before = node_of(database).open_stores, apsw.memory_used()
     for store in written_stores(database, 8):
         for count in range(30, 50):  # each count has its own statement
             store.append("s", [NewEvent("E") for _ in range(count)])
@@ -25,7 +25,7 @@ def test_the_statements_of_a_last_burst_are_counted(database: Any) -> None:
 
 
 def test_a_visited_store_is_not_evicted(database: Any) -> None:
-    opened = node_of(database).opened
+    opened = node_of(database).open_stores
     opened.budget.stores = 1
     stores = written_stores(database, 3)
     with opened.visit("tenant-0"):
@@ -36,7 +36,7 @@ def test_a_visited_store_is_not_evicted(database: Any) -> None:
 
 
 def test_a_write_during_a_backup_is_followed_by_expiry(clock: Any, database: Any) -> None:
-    [store], opened = written_stores(database, 1, max_age=60), node_of(database).opened
+    [store], opened = written_stores(database, 1, max_age=60), node_of(database).open_stores
     let_rest(store)
     opened.expire()
     clock.move(seconds=61)
@@ -49,7 +49,7 @@ def test_a_write_during_a_backup_is_followed_by_expiry(clock: Any, database: Any
 def test_a_new_max_age_applies_although_the_close_could_not_read_it(
     clock: Any, database: Any, data_dir: Path
 ) -> None:
-    store, opened = written_stores(database, 3)[-1], node_of(database).opened
+    store, opened = written_stores(database, 3)[-1], node_of(database).open_stores
     opened.expire()
     output_of(
         "import sys, pyesdb\nwith pyesdb.open(sys.argv[1]) as db: "
@@ -73,14 +73,14 @@ def test_writes_do_not_wait_while_expiry_scans_many_streams(
     store.append_many([Append(f"s{n}", [NewEvent("E")]) for n in range(streams)])
     queue: Any = runtime_of(store).queue
     monkeypatch.setattr(answers, "has_expired", lambda *_, **__: blocked.append(not queue.is_idle))
-    node_of(database).opened.expire()
+    node_of(database).open_stores.expire()
     assert blocked == [is_lent]
 
 
 def test_shutdown_needs_no_mutex_that_a_signal_may_have_interrupted(
     database: Any, monkeypatch: Any
 ) -> None:
-    stores, opened = written_stores(database, 4), node_of(database).opened
+    stores, opened = written_stores(database, 4), node_of(database).open_stores
     with monkeypatch.context() as patch:
         patch.setattr(open_stores, "LARGE_MAX", 2)
         patch.setattr(opened, "_mutex", None)

@@ -237,11 +237,11 @@ def test_an_import_that_was_killed_is_looked_up(
     store: pyesdb.Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The proof is written at the end, after the batches."""
-    from pyesdb.transfer.repeats import Repeats
+    from pyesdb.transfer.repeats import DeduplicatedFile
 
     file = lines(tmp_path / "x", *readings(*range(6)))
     with monkeypatch.context() as killed:
-        killed.setattr(Repeats, "stored", lambda *_: None)
+        killed.setattr(DeduplicatedFile, "on_stored", lambda *_: None)
         import_events(store, file, batch=4)
     with pytest.raises(SourceConflict, match=r"event 6 .+ never stored"):
         import_events(store, lines(tmp_path / "y", *readings(*range(5), 9)))

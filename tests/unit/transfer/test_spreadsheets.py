@@ -10,7 +10,7 @@ import pytest
 import pyesdb
 from pyesdb.model.events import raw_metadata
 from pyesdb.transfer import InvalidExport, copy_events, import_events
-from pyesdb.transfer.times import moment
+from pyesdb.transfer.times import parse_time
 
 NOON = datetime(2024, 1, 31, 12, tzinfo=UTC)
 HEADER = "stream_name,type,global_position,data,time"
@@ -79,11 +79,11 @@ def test_a_position_that_may_not_be_an_integer_is_refused(
     ],
 )
 def test_times_of_spreadsheets(text: str) -> None:
-    assert moment(text, "time", utc=True) == NOON
+    assert parse_time(text, "time", utc=True) == NOON
 
 
 def test_a_date_with_dots_begins_with_the_day() -> None:
-    assert moment("01.02.2024 12:00:00.5Z", "time") == NOON + timedelta(days=1, seconds=0.5)
+    assert parse_time("01.02.2024 12:00:00.5Z", "time") == NOON + timedelta(days=1, seconds=0.5)
 
 
 @pytest.mark.parametrize(
@@ -103,7 +103,7 @@ def test_a_date_with_dots_begins_with_the_day() -> None:
 )
 def test_uncertain_times_are_refused(text: str, reason: str) -> None:
     with pytest.raises(pyesdb.InvalidEvent, match=reason):
-        moment(text, "time")
+        parse_time(text, "time")
 
 
 @pytest.mark.parametrize(

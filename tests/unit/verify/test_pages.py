@@ -22,7 +22,7 @@ def with_flipped_header(data_dir: Path, place: int, bit: int) -> Path:
 @pytest.mark.parametrize(("place", "bit"), [(0, 1), (16, 1), (20, 8), (20, 1), (28, 128)])
 def test_a_damaged_header_is_found(data_dir: Path, place: int, bit: int) -> None:
     path = with_flipped_header(data_dir, place, bit)
-    assert pages.damaged(path, lambda *_: None, 1)[0][0] == 1
+    assert pages.find_damaged(path, lambda *_: None, 1)[0][0] == 1
 
 
 def test_a_damaged_header_hides_no_other_damage(data_dir: Path) -> None:
@@ -54,5 +54,5 @@ def test_a_file_that_shrinks_meanwhile_is_not_damaged(data_dir: Path) -> None:
     path = data_dir / "stores" / "default" / "store.db"
     before = path.stat().st_size
     with pyesdb.open(data_dir, durability="os") as db:
-        assert pages.damaged(path, lambda *_: db.store().scavenge(rewrite=True), 1) == []
+        assert pages.find_damaged(path, lambda *_: db.store().scavenge(rewrite=True), 1) == []
         assert path.stat().st_size < before // 4

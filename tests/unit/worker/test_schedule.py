@@ -33,20 +33,20 @@ def test_a_change_during_a_turn_causes_another_turn_after_it() -> None:
     job = take(schedule)
     report(schedule, "a")
     assert schedule.take(0) is None
-    schedule.done(job, 0, inf)
-    schedule.done(take(schedule), 0, inf)
+    schedule.end_turn(job, 0, inf)
+    schedule.end_turn(take(schedule), 0, inf)
     assert schedule.take(0) is None
 
 
 def test_a_job_gets_a_turn_when_it_is_due() -> None:
     schedule = started("a")
     for _ in range(500):
-        schedule.done(take(schedule), 0, 1.5)
+        schedule.end_turn(take(schedule), 0, 1.5)
         report(schedule, "a")
-    schedule.done(take(schedule), 0, 1.0)
+    schedule.end_turn(take(schedule), 0, 1.0)
     assert len(schedule._timers) < 200
     assert (schedule.next_time(), schedule.take(0.9)) == (1.0, None)
-    schedule.done(take(schedule, 1.0), 1.0, inf)
+    schedule.end_turn(take(schedule, 1.0), 1.0, inf)
     assert schedule.take(1.5) is None
 
 
@@ -54,7 +54,7 @@ def test_changes_do_not_shorten_the_pause_of_a_failed_job() -> None:
     schedule = started("a")
     job = take(schedule)
     report(schedule, "a")
-    schedule.done(job, 0, 1.0, paused=True)
+    schedule.end_turn(job, 0, 1.0, paused=True)
     report(schedule, "a")
     assert schedule.take(0.9) is None
     assert schedule.take(1.0) is job
@@ -70,13 +70,13 @@ def test_changed_stores_go_first_but_the_backlog_advances() -> None:
 def test_a_complete_report_drops_the_stores_that_it_lacks() -> None:
     schedule = started("a", "b")
     report(schedule, "b", complete=True)
-    assert (schedule.status(0).stores, take(schedule).tenant.gone) == (1, True)
+    assert (schedule.status(0).stores, take(schedule).tenant.is_removed) == (1, True)
 
 
 def test_few_stores_stay_open_and_none_for_long() -> None:
     schedule = started(*map(str, range(OPEN_MAX + 1)))
     for _ in range(OPEN_MAX + 1):
-        schedule.done(take(schedule), 0, inf)
+        schedule.end_turn(take(schedule), 0, inf)
     first = schedule.take(0)
     assert isinstance(first, Tenant)
     assert (first.store_id, schedule.take(0), schedule.next_time()) == ("0", None, OPEN_S)

@@ -10,7 +10,7 @@ from collections.abc import Generator, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from pyesdb.api.aio.consumer import AsyncConsumer, task_gone
+from pyesdb.api.aio.consumer import AsyncConsumer, has_task_ended
 from pyesdb.api.backend import AsyncStoreBackend
 from pyesdb.api.consuming.claims import Step
 from pyesdb.api.consuming.consumer import ConsumerSteps
@@ -77,11 +77,11 @@ class _BatchSteps(ConsumerSteps):
     def __init__(
         self, store: AsyncStoreBackend, name: str, row: q.SubscriptionRow, limit: int, wait_s: float
     ) -> None:
-        super().__init__(store, name, row, limit, task_gone, lambda: None)
+        super().__init__(store, name, row, limit, has_task_ended, lambda: None)
         self.page.events = limit
         self._eager = wait_s < _SHORT_S
 
-    def _find(self, end: float, grace_s: float | None = None) -> Generator[Step, Any, float]:
+    def _try_poll(self, end: float, grace_s: float | None = None) -> Generator[Step, Any, float]:
         """Raise every error, such as StoreFrozen. The client decides when to try again."""
         try:
             return (yield from self._poll(self.timeout_s))
@@ -90,14 +90,14 @@ class _BatchSteps(ConsumerSteps):
             self.check()
             raise
 
-    def _read_again(
+    def _read_redeliveries(
         self, redeliveries: list[Any], lease: Lease
     ) -> Generator[Step, Any, list[DeliveredEvent]]:
         """Read only the redeliveries that can fit in the batch, and release the others."""
         events: list[DeliveredEvent] = []
         size = 0
         while redeliveries and size < BATCH_BYTES:
-            page = yield from super()._read_again(redeliveries[:_READ_EVENTS], lease)
+            page = yield from super()._read_redeliveries(redeliveries[:_READ_EVENTS], lease)
             events, size, redeliveries = (
                 events + page,
                 size + _size(page),
@@ -112,7 +112,7 @@ class _BatchSteps(ConsumerSteps):
         while size < BATCH_BYTES and (event := self.take(asyncio.current_task())) is not None:
             events.append(event)
             size += _size([event])
-        self.return_ready()
+        self.release_undelivered()
         return events
 
     def detach(self) -> None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 from pyesdb.api.consuming.claims import Ask, Step, Submit
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.consuming.in_flight import Owner
-from pyesdb.api.sync.consumer import Handler, check_run, forgotten, settled
+from pyesdb.api.sync.consumer import Handler, check_run, settle_after_handler, warn_if_unclosed
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import RequestError
 from pyesdb.model.subscriptions import DeliveredEvent, check_share
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pyesdb.api.backend import AsyncStoreBackend
 
 
-def task_gone(owner: Owner) -> bool:
+def has_task_ended(owner: Owner) -> bool:
     """Return True if the task is done.
 
     A finished task is assumed to have passed its event to another task, as the task created by
@@ -47,7 +47,7 @@ class AsyncHandling:
         e: BaseException | None,
         tb: TracebackType | None,
     ) -> bool:
-        return settled(self._steps, self._event, e)
+        return settle_after_handler(self._steps, self._event, e)
 
 
 class AsyncConsumer(AsyncIterator[DeliveredEvent]):
@@ -75,7 +75,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
             return "<AsyncConsumer, not started>"
         return f"<AsyncConsumer of {steps.name!r} in {steps.store.store_id!r}>"
 
-    def _started(self) -> ConsumerSteps:
+    def _require_steps(self) -> ConsumerSteps:
         if self._steps is None:
             raise RequestError("the consumer has not started, so it has delivered no events yet")
         return self._steps
@@ -87,7 +87,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         store, steps = await self._begin()
         if self._steps is None:  # if two tasks started the consumer, the first one wins
             self._store, self._steps = store, steps
-            steps.set_share(self._share)  # it may have changed before the start
+            steps.set_window(self._share)  # it may have changed before the start
             if self._stopped:
                 steps.stop()
         return self._steps
@@ -129,7 +129,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
 
     async def _poll(self, owner: Owner, *, eager: bool) -> DeliveredEvent | float:
         """See `ConsumerSteps.poll`."""
-        steps = self._started().poll(owner, eager=eager)
+        steps = self._require_steps().poll(owner, eager=eager)
         return await self._drive(steps, AsyncWaiter(self._loop.check()))
 
     def __aiter__(self) -> Self:
@@ -147,21 +147,21 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
 
     def handling(self, event: DeliveredEvent) -> AsyncHandling:
         """See `Consumer.handling`. Use the result with `async with`."""
-        return AsyncHandling(self._started(), self._started().own(event))
+        return AsyncHandling(self._require_steps(), self._require_steps().own(event))
 
     def ack(self, event: DeliveredEvent | Iterable[DeliveredEvent]) -> None:
         """See `Consumer.ack`."""
-        self._started().ack(event)
+        self._require_steps().ack(event)
 
     def set_window(self, window: int | None) -> None:
         """See `Consumer.set_window`."""
         self._share = check_share(window)
         if self._steps is not None:
-            self._steps.set_share(self._share)
+            self._steps.set_window(self._share)
 
     def ack_until(self, event: DeliveredEvent) -> None:
         """See `Consumer.ack_until`. Events that another task holds are not acknowledged."""
-        self._started().ack_until(event)
+        self._require_steps().ack_until(event)
 
     def nack(
         self,
@@ -172,11 +172,11 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         delay: Duration | None = None,
     ) -> None:
         """See `Consumer.nack`."""
-        self._started().nack(event, action, reason, delay)
+        self._require_steps().nack(event, action, reason, delay)
 
     def defer(self, event: DeliveredEvent, *, until: datetime | timedelta) -> None:
         """See `Consumer.defer`."""
-        self._started().defer(event, until)
+        self._require_steps().defer(event, until)
 
     async def flush(self) -> None:
         """See `Consumer.flush`."""
@@ -240,4 +240,4 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         await self._close(e)
 
     def __del__(self, _warn: Any = warnings.warn) -> None:
-        forgotten(self, getattr(self, "_steps", None), _warn)
+        warn_if_unclosed(self, getattr(self, "_steps", None), _warn)

@@ -93,7 +93,7 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
 
     def _has_more(self, read: "AsyncRead") -> bool:
         """Return True if more pages remain. Most streams fit into one page."""
-        return not read.over or self._pending_fetch is not None
+        return not read.is_done or self._pending_fetch is not None
 
     async def _fetch(self, read: "AsyncRead") -> list[RecordedEvent]:
         """Fetch the next page, which may be empty.
@@ -102,7 +102,7 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         """
         fetch = self._pending_fetch
         if fetch is None:
-            fetch = self._pending_fetch = asyncio.ensure_future(read.piece())
+            fetch = self._pending_fetch = asyncio.ensure_future(read.next_piece())
         try:
             page = await shielded(fetch)
         except BaseException:

@@ -108,7 +108,9 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
                 try:
                     await self._fill(store, follow, end)
                 except PyesdbError as error:
-                    if not follow.outage.began(error) or (end is not None and loop.time() >= end):
+                    if not follow.outage.on_error(error) or (
+                        end is not None and loop.time() >= end
+                    ):
                         raise
                     continue
                 event = follow.take()
@@ -116,8 +118,8 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
                     return event
             if end is not None and loop.time() >= end:
                 if head_at_deadline is None:
-                    head_at_deadline = await store.ask(q.Head(), follow.patience(end))
-                    store.changes.head.seen(head_at_deadline)
+                    head_at_deadline = await store.ask(q.Head(), follow.query_timeout_s(end))
+                    store.changes.head.on_read(head_at_deadline)
                 if follow.scanned >= head_at_deadline:
                     return None
             elif not follow.behind:
@@ -180,4 +182,4 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
 
 async def _fetch(store: "AsyncStoreBackend", follow: Following, end: float | None) -> Part:
     query, failures = follow.next_part()
-    return await store.ask(query, follow.patience(end)), failures
+    return await store.ask(query, follow.query_timeout_s(end)), failures

@@ -9,7 +9,7 @@ from typing import Any
 from pyesdb.api.handling import DecisionCall, S
 from pyesdb.deciders.queueing import Ticket
 from pyesdb.model.events import RecordedEvent
-from pyesdb.runtime.concurrency.blocking import settled
+from pyesdb.runtime.concurrency.blocking import resolve
 
 
 class AsyncCall(DecisionCall[S]):
@@ -19,7 +19,7 @@ class AsyncCall(DecisionCall[S]):
         return answer
 
     async def _decision(self, answer: Any) -> Any:
-        return [item async for item in answer] if isasyncgen(answer) else await settled(answer)
+        return [item async for item in answer] if isasyncgen(answer) else await resolve(answer)
 
     async def _for_each(self, events: Any, add: Callable[[RecordedEvent], None]) -> None:
         async for event in events:

@@ -9,7 +9,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from pyesdb.api import appending, requests
-from pyesdb.api.aio.consumer import AsyncConsumer, task_gone
+from pyesdb.api.aio.consumer import AsyncConsumer, has_task_ended
 from pyesdb.api.aio.events import AsyncEvents, AsyncLoaded
 from pyesdb.api.aio.follower import AsyncFollower
 from pyesdb.api.binding import Binding
@@ -116,7 +116,7 @@ class AsyncStoreCalls:
             await store.catch_up(limit)
         if at_least is None:
             return
-        while not requests.reached(
+        while not requests.has_reached(
             await store.ask(q.Progress()), at_least, store.store_id, store.incarnation
         ):
             if now() >= end:
@@ -196,7 +196,7 @@ class AsyncSubscribing(AsyncStoreCalls):
             store = await self._store()
             row = await store.ask(q.SubscriptionToConsume(name))
             return store, ConsumerSteps(
-                store, name, row, share, task_gone, self._database.check, hidden=hidden_flag
+                store, name, row, share, has_task_ended, self._database.check, hidden=hidden_flag
             )
 
         return AsyncConsumer(start, self._database.loop, share)
@@ -263,9 +263,9 @@ class AsyncStore(AsyncSubscribing):
         try:
             outcome = await self._submit(command, timeout)
         except BaseException:
-            appending.failed(place, command, [events])
+            appending.release_ids(place, command, [events])
             raise
-        return appending.appended(command, outcome, self._binding.last.token())
+        return appending.to_result(command, outcome, self._binding.last.token())
 
     async def append_many(
         self,
@@ -282,16 +282,16 @@ class AsyncStore(AsyncSubscribing):
         try:
             outcome = await self._submit(command, timeout)
         except BaseException:
-            appending.failed(place, command, [part.events for part in parts])
+            appending.release_ids(place, command, [part.events for part in parts])
             raise
-        return appending.appended(command, outcome, self._binding.last.token())
+        return appending.to_result(command, outcome, self._binding.last.token())
 
     async def outcome(
         self, command_id: UUID
     ) -> AppendResult | AppendManyResult | Literal["not applied"] | None:
         """See `Store.outcome`."""
         record = await self._ask(q.CommandOutcome(check_uuid(command_id, "command_id").bytes))
-        return appending.recorded(record, self._binding.last.token(record.applied))
+        return appending.to_recorded_result(record, self._binding.last.token(record.applied))
 
     async def tracked(self, source: str) -> int | None:
         """See `Store.tracked`."""
@@ -464,7 +464,7 @@ class AsyncStore(AsyncSubscribing):
             missing_ok=missing_ok,
         )
         outcome = await self._submit(command)
-        return requests.revised(await self.stream_info(stream), outcome)
+        return requests.with_revision(await self.stream_info(stream), outcome)
 
     async def scavenge(
         self,
@@ -488,7 +488,7 @@ class AsyncStore(AsyncSubscribing):
     ) -> Snapshot:
         """See `Store.record_snapshot`."""
         command = requests.snapshot(source, stream, version, data, metadata)
-        return requests.snapshotted(command, await self._submit(command))
+        return requests.to_snapshot(command, await self._submit(command))
 
     async def read_snapshot(self, source: str, stream: str, version: int | None = None) -> Snapshot:
         """See `Store.read_snapshot`."""
@@ -563,7 +563,7 @@ class AsyncStore(AsyncSubscribing):
         """
 
         async def start() -> "tuple[AsyncStoreBackend, Following]":
-            selector, all_streams = requests.selected(select), check_bool(system, "system")
+            selector, all_streams = requests.check_select(select), check_bool(system, "system")
             hidden_flag = requests.check_hidden(hidden)
             store = await self._store()
             first = requests.position_after(after, store.store_id, store.incarnation)
@@ -608,6 +608,8 @@ class AsyncStore(AsyncSubscribing):
         """See `Store.info`."""
         await self._store()
         try:
-            return self._binding.checked(await self._database.administer(a.DescribeStore(self.id)))
+            return self._binding.check_incarnation(
+                await self._database.administer(a.DescribeStore(self.id))
+            )
         except StoreNotFound as error:
             raise self._binding.error(error) from None

@@ -29,7 +29,7 @@ RETRY_S, RETRY_MAX_S = 1.0, 10.0
 
 _POLL_S = 0.01
 
-FAR_S = 5.0
+TIMER_MAX_S = 5.0
 """The timer is never set further ahead than this.
 
 If the work has become unnecessary by then, the timer's thread can exit early.
@@ -70,7 +70,7 @@ class BackgroundSender:
         """When `leave` was called (monotonic seconds)."""
         self._must_resend_all = False
         """Whether all batches in flight must be resent."""
-        self.tried = threading.Event()
+        self.leave_attempted = threading.Event()
         """Set when everything is stored, or when an attempt after `leave` has failed."""
 
     @property
@@ -84,7 +84,7 @@ class BackgroundSender:
         when = self._next_time
         if when >= self._fires_at or self.stopped:
             return
-        when = min(when, time.monotonic() + FAR_S)
+        when = min(when, time.monotonic() + TIMER_MAX_S)
         if when >= self._fires_at:
             return
         with self._mutex:
@@ -98,7 +98,7 @@ class BackgroundSender:
             if not armed:  # the next ack or nack tries again
                 self._fires_at = inf
 
-    def send_again(self, batch: Settlements) -> None:
+    def requeue(self, batch: Settlements) -> None:
         """Schedule a batch to be resent, because no caller waits for its answer any more.
 
         Like `leave`, this neither blocks nor takes the lock of `InFlight`.
@@ -115,7 +115,7 @@ class BackgroundSender:
         """
         if self.stopped:
             return
-        self.tried.clear()
+        self.leave_attempted.clear()
         self._not_before = 0.0
         self._left_at, self._must_resend_all = time.monotonic(), True
         self.arm()
@@ -125,35 +125,35 @@ class BackgroundSender:
 
         If the timer has no thread, send the commands from the calling thread.
         """
-        while not self.tried.is_set() and (left_s := end - time.monotonic()) > 0:
+        while not self.leave_attempted.is_set() and (left_s := end - time.monotonic()) > 0:
             if timer().running:
-                self.tried.wait(left_s)
+                self.leave_attempted.wait(left_s)
             else:
                 self._on_timer()
                 self._fires_at = inf
-                self.tried.wait(min(left_s, _POLL_S))
+                self.leave_attempted.wait(min(left_s, _POLL_S))
 
     def stop(self) -> None:
         """Stop sending."""
         self.stopped = True
         timer().drop(self._on_timer)
-        self.tried.set()
+        self.leave_attempted.set()
 
     def _on_timer(self) -> float | None:
         """Send what is due, on the timer's thread. Return the time of the next call, or None."""
         with self._mutex:
             self._fires_at = inf
         if self.stopped or self._store.ended is not None:
-            self.tried.set()
+            self.leave_attempted.set()
             return None
         in_flight = self._in_flight
         now = time.monotonic()
         if self._must_resend_all:
             self._must_resend_all = False
             in_flight.close()
-            in_flight.send_all_again()
+            in_flight.requeue_all()
         while self._abandoned:
-            in_flight.send_again(self._abandoned.popleft())
+            in_flight.requeue(self._abandoned.popleft())
         in_flight.check_leases()
         has_left = self._left_at is not None
         is_due = has_left or now >= in_flight.since + in_flight.send_after_s
@@ -164,7 +164,7 @@ class BackgroundSender:
         when = max(self._next_time, self._not_before)
         if when == inf:
             return None
-        when = max(min(when, now + FAR_S), now + in_flight.send_after_s / 4)
+        when = max(min(when, now + TIMER_MAX_S), now + in_flight.send_after_s / 4)
         with self._mutex:
             if when >= self._fires_at:
                 return None
@@ -215,15 +215,15 @@ class BackgroundSender:
             self._not_before = time.monotonic() + self._retry_s
             self._retry_s = min(RETRY_MAX_S, self._retry_s * 2)
             if batch is not None:
-                self._in_flight.send_again(batch)
+                self._in_flight.requeue(batch)
         elif batch is not None:
             self._retry_s, self._error = RETRY_S, None
-            self._in_flight.stored(batch, outcome.value)
+            self._in_flight.mark_stored(batch, outcome.value)
         else:
             self.stop()
         if error is not None:
             if self._left_at is not None:
-                self.tried.set()
+                self.leave_attempted.set()
             if type(error) is not self._error:
                 self._error = type(error)
                 logger.warning("acknowledgements are not stored yet: %s", error)

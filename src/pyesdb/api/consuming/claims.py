@@ -22,7 +22,7 @@ from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.outcomes import Done
-from pyesdb.model.subscriptions import DeliveredEvent, Lease, delivered
+from pyesdb.model.subscriptions import DeliveredEvent, Lease, to_delivered
 from pyesdb.runtime.concurrency.signals import Waiter
 
 
@@ -76,7 +76,7 @@ class PageSize:
             size = sum([len(event.data) for event in events])
             self._last_claim = len(events), size, time.monotonic()
 
-    def none_free(self, taken: int) -> None:
+    def on_all_blocked(self, taken: int) -> None:
         """Double the claim size if a claim selected a full page and every event was blocked."""
         if taken >= self.events:
             self.events = min(CLAIM_EVENTS_MAX, self.events * 2)
@@ -104,13 +104,13 @@ class SentCommand(NamedTuple):
     command: c.Command
     batch: Settlements
     events: list[RecordedEvent]
-    made: float
+    created_at: float
 
 
 class Claimed(NamedTuple):
     """The outcome of a claim."""
 
-    given: bool = False
+    has_events: bool = False
     """Whether the claim returned events to deliver."""
     taken: int = 0
     """How many of the selected events the claim accepted, including blocked events."""
@@ -182,7 +182,7 @@ class Claims:
             if sent:
                 self._stop_awaiting(sent[0])
                 if sent[0].batch and sent[0] in self.unknown:  # a duplicate ack beats a late ack
-                    self.background.send_again(sent[0].batch)
+                    self.background.requeue(sent[0].batch)
 
     def _stop_awaiting(self, sent: SentCommand) -> None:
         """Record that no call is waiting for this command any more, and wake flushing callers."""
@@ -196,12 +196,13 @@ class Claims:
         try:
             outcome = yield Submit(sent.command, timeout_s)
         except OutcomeUnknown as error:
-            if again or self.store.is_away(error):  # waiting for the server has used up the time
+            # waiting for the server has used up the time
+            if again or self.store.is_unreachable(error):
                 raise
             return (yield from self._submit(sent, timeout_s, again=True))
         except PyesdbError:
-            if not again or time.monotonic() > sent.made + _EXPIRED_S:
-                self.in_flight.send_again(sent.batch)
+            if not again or time.monotonic() > sent.created_at + _EXPIRED_S:
+                self.in_flight.requeue(sent.batch)
                 self.unknown.remove(sent)
             raise
         value = outcome.value if isinstance(outcome, Done) else None
@@ -209,7 +210,7 @@ class Claims:
         if isinstance(sent.command, c.Claim):
             claim = yield from self._on_claimed(sent, value)
         else:
-            self.in_flight.stored(sent.batch, int(value or 0))
+            self.in_flight.mark_stored(sent.batch, int(value or 0))
         self.unknown.remove(sent)
         return claim
 
@@ -217,26 +218,26 @@ class Claims:
         """Put the events of a committed claim into `InFlight`."""
         epoch, cursor, counted, redeliveries, taken, waiting, alone = answer
         if epoch != self.in_flight.lease.epoch:
-            self.in_flight.stored(sent.batch, len(sent.batch))
+            self.in_flight.mark_stored(sent.batch, len(sent.batch))
             return Claimed()  # the subscription was reset meanwhile; the next poll detects that
-        self.in_flight.stored(sent.batch, counted)
+        self.in_flight.mark_stored(sent.batch, counted)
         blocked = set(waiting)
         lease = self.in_flight.lease
         deliveries = [
-            delivered(event, 1, "", lease)
+            to_delivered(event, 1, "", lease)
             for event in sent.events[:taken]
             if event.position not in blocked
         ]
         if redeliveries:
-            deliveries += yield from self._read_again(redeliveries, lease)
-        self.in_flight.receive(deliveries, sent.made)
+            deliveries += yield from self._read_redeliveries(redeliveries, lease)
+        self.in_flight.receive(deliveries, sent.created_at)
         if cursor != self.cursor:
             self.cursor = self.scanned = cursor
         self.page.received(deliveries)
         self.background.arm()
         return Claimed(bool(deliveries), taken, alone, bool(sent.batch))
 
-    def _read_again(
+    def _read_redeliveries(
         self, redeliveries: list[Any], lease: Lease
     ) -> Generator[Step, Any, list[DeliveredEvent]]:
         """Read the events to redeliver. Events that were removed are acknowledged instead."""
@@ -253,7 +254,7 @@ class Claims:
             unread = [position for position in unread if position > last]
         self.in_flight.skip_missing([position for position in positions if position not in events])
         return [
-            delivered(events[position], attempt, reason, lease)
+            to_delivered(events[position], attempt, reason, lease)
             for position, attempt, reason in redeliveries
             if position in events
         ]

@@ -95,8 +95,8 @@ class ConsumerSteps(Claims):
         super().__init__(store, row.number, in_flight, row.cursor, self._on_background)
         self.name = name
         self.hidden = hidden
-        self.own = in_flight.own
-        self.kept = row.kept
+        self.own = in_flight.check_delivered
+        self.settings = row.kept
         self._selector = restriction(row.select)
         self._share = share
         self._can_defer = False
@@ -110,7 +110,7 @@ class ConsumerSteps(Claims):
 
         Errors that ended the database or the store are kept there instead.
         """
-        self._waiting: list[Waiter] = []
+        self._waiters: list[Waiter] = []
         self._waiting_owners: list[Owner] = []
         """The owners (threads or tasks) that are waiting for more events."""
         self._wake_on_settle = False
@@ -149,7 +149,7 @@ class ConsumerSteps(Claims):
         end = inf if timeout_s is None else time.monotonic() + timeout_s
         polls = 0
         grace_s: float | None = None
-        self._waiting.append(waiter)
+        self._waiters.append(waiter)
         self._waiting_owners.append(owner)
         try:
             while not self.stopped:
@@ -160,7 +160,7 @@ class ConsumerSteps(Claims):
                 limit, outdated = inf, False
                 if self.group.enter(waiter):
                     self._listen(waiter)
-                    limit = yield from self._find(end, grace_s)
+                    limit = yield from self._try_poll(end, grace_s)
                     outdated = self._outdated
                     if not self._idle:  # only this consumer is blocked, so let others poll
                         self.group.leave(waiter)
@@ -179,7 +179,7 @@ class ConsumerSteps(Claims):
             return None
         finally:
             self.group.leave(waiter)  # first, because other waiters may need only the turn
-            self._waiting.remove(waiter)
+            self._waiters.remove(waiter)
             self._waiting_owners.remove(owner)
             for signal in self._signals:
                 signal.discard(waiter)
@@ -220,33 +220,35 @@ class ConsumerSteps(Claims):
                 "with a larger window"
             )
 
-    def set_share(self, share: int | None) -> None:
+    def set_window(self, share: int | None) -> None:
         """Change the maximum number of events to hold. Delivered events stay with the consumer."""
         self._share = share
         if self._capacity() < 0 and self.in_flight.ready:
-            self.in_flight.return_ready()
+            self.in_flight.release_undelivered()
             self.background.arm()
         self.wake()
 
     def _capacity(self) -> int:
-        share = self.kept.window if self._share is None else min(self._share, self.kept.window)
+        share = (
+            self.settings.window if self._share is None else min(self._share, self.settings.window)
+        )
         return share - len(self.in_flight.held) - len(self.in_flight.ready)
 
     # -- polling
 
-    def _find(self, end: float, grace_s: float | None = None) -> Generator[Step, Any, float]:
+    def _try_poll(self, end: float, grace_s: float | None = None) -> Generator[Step, Any, float]:
         """Poll and claim. Return 0 if events may be ready, otherwise the maximum time to wait."""
         left = max(_GRACE_S if grace_s is None else grace_s, end - time.monotonic())
         self._outdated, is_storing = False, any(self.in_flight.unstored())
         try:
             limit = yield from self._poll(min(self.timeout_s, left))
         except DeadlineExceeded as error:
-            if self._outage.began(error):
+            if self._outage.on_error(error):
                 return self._next_pause_s()
             if time.monotonic() < end:
                 raise
             if grace_s is None:  # this process may have been suspended, so try once more
-                return (yield from self._find(end, _GRACE_S / 4))
+                return (yield from self._try_poll(end, _GRACE_S / 4))
             return inf
         except StoreFrozen as error:
             if self._pause_s == _PAUSE_S:
@@ -257,7 +259,7 @@ class ConsumerSteps(Claims):
             self.check()
             raise
         except PyesdbError as error:
-            if not self._outage.began(error):
+            if not self._outage.on_error(error):
                 raise
             return self._next_pause_s()
         self._outdated = is_storing
@@ -286,10 +288,10 @@ class ConsumerSteps(Claims):
         poll: q.PollResult | None = yield Ask(
             q.Poll(self.number, consumer, self._selector, *fields), timeout_s
         )
-        self._outage.over()
+        self._outage.on_answer()
         if poll is None:
             raise SubscriptionRemoved("removed")
-        self._use(poll)
+        self._apply_poll(poll)
         if poll.late:
             yield from self._settle(timeout_s)  # store acks first, so they do not count as late
             yield Submit(c.with_digest(c.Tick, uuid7_bytes(), self.number), timeout_s)
@@ -307,10 +309,10 @@ class ConsumerSteps(Claims):
         hold_s = self._hold_until - time.monotonic() if poll.events else inf
         return max(0.001, min(_wait_s(poll), hold_s, self._cursor_due_s(poll)))
 
-    def _use(self, poll: q.PollResult) -> None:
-        if poll.kept != self.kept:
+    def _apply_poll(self, poll: q.PollResult) -> None:
+        if poll.kept != self.settings:
             self.in_flight.use(poll.kept)
-            self.kept = poll.kept
+            self.settings = poll.kept
         self._can_defer = poll.defers
         self.cursor, self.scanned = poll.cursor, poll.scanned
         if poll.events:  # they are not claimed yet
@@ -343,7 +345,7 @@ class ConsumerSteps(Claims):
         # a caller that asks for more while holding events wants a batch, even of redeliveries
         wants_batch = bool(in_flight.held) and in_flight.all_held_by(self._waiting_owners)
         consumer = in_flight.lease.consumer
-        fields = self.number, self.kept.epoch, consumer, poll.cursor, poll.scanned
+        fields = self.number, self.settings.epoch, consumer, poll.cursor, poll.scanned
 
         def claim(batch: Settlements) -> c.Command | None:
             if in_flight.closed:  # the claim would come after the consumer has left
@@ -354,15 +356,15 @@ class ConsumerSteps(Claims):
         claimed: Claimed | None = yield from self._send(claim, poll.events, timeout_s)
         if claimed is None:  # the consumer is closing
             return inf
-        if claimed.given or claimed.settled:
+        if claimed.has_events or claimed.settled:
             self._pause_s = _PAUSE_S
-        if claimed.given:
+        if claimed.has_events:
             return 0
         if claimed.alone:
             self._wake_on_settle = True
             return 0 if claimed.settled else _wait_s(poll)
         stale = self.cursor != poll.cursor and not claimed.taken
-        self.page.none_free(claimed.taken)
+        self.page.on_all_blocked(claimed.taken)
         if claimed.settled or poll.more or stale:
             return 0
         if not poll.events:
@@ -416,7 +418,7 @@ class ConsumerSteps(Claims):
         self.in_flight.defer(event, until_us)
         self._on_settled()
 
-    def give_back(self, event: object, reason: str, delay: float) -> None:
+    def retry_uncounted(self, event: object, reason: str, delay: float) -> None:
         """Retry an event after a delay, and do not count this attempt."""
         self._check_not_closed()
         self.in_flight.nack(event, "return", reason, delay_us(delay))
@@ -434,7 +436,7 @@ class ConsumerSteps(Claims):
     def _on_settled(self) -> None:
         """Schedule the sending of the ack or nack, and wake the callers that it may unblock."""
         self.background.arm()
-        if self._waiting and (self._wake_on_settle or self.in_flight.ready):
+        if self._waiters and (self._wake_on_settle or self.in_flight.ready):
             self.wake()
 
     def _warn_if_slow(self) -> None:
@@ -459,7 +461,7 @@ class ConsumerSteps(Claims):
     def flush(self, waiter: Waiter, end: float | None = None) -> Steps:
         """Wait until all acks and nacks are stored. Raises an error if storing fails."""
         end = time.monotonic() + self.timeout_s if end is None else end
-        self._waiting.append(waiter)
+        self._waiters.append(waiter)
         self.flushing.append(waiter)
         others: frozenset[int] | None = None
         try:
@@ -480,7 +482,7 @@ class ConsumerSteps(Claims):
             self.check()
             raise
         finally:
-            self._waiting.remove(waiter)
+            self._waiters.remove(waiter)
             self.flushing.remove(waiter)
 
     def _wait_until(self, end: float) -> Wait:
@@ -503,7 +505,7 @@ class ConsumerSteps(Claims):
 
     def wake(self, but: Waiter | None = None) -> None:
         """Wake the waiting callers. This takes no lock, so a signal handler may call it."""
-        for waiter in list(self._waiting):
+        for waiter in list(self._waiters):
             if waiter is not but:
                 waiter.wake()
 
@@ -596,9 +598,9 @@ class ConsumerSteps(Claims):
             return True
         return False
 
-    def return_ready(self) -> None:
+    def release_undelivered(self) -> None:
         """Return claimed but undelivered events to the subscription."""
-        self.in_flight.return_ready()
+        self.in_flight.release_undelivered()
 
     def leave(self) -> bool:
         """Start releasing the held events without blocking. Return True if there is work to do."""

@@ -185,7 +185,7 @@ class InFlight:
         """Acknowledge one or more events."""
         if isinstance(events, DeliveredEvent) or not isinstance(events, Iterable):
             events = [events]
-        deliveries = [self.own(event) for event in events]  # pyright: ignore[reportUnknownVariableType]
+        deliveries = [self.check_delivered(event) for event in events]  # pyright: ignore[reportUnknownVariableType]
         with self._mutex:
             for event in deliveries:
                 if (
@@ -241,7 +241,7 @@ class InFlight:
         includes events with an expired lease, because their acks may still be accepted. If the
         given event is no longer held, only that event is acknowledged.
         """
-        last = self.own(event)
+        last = self.check_delivered(event)
         with self._mutex:
             if not self._is_current(last):
                 return
@@ -267,7 +267,7 @@ class InFlight:
         If the event now blocks its stream, also return the stream's `ready` events to the
         subscription.
         """
-        delivery = self.own(event)
+        delivery = self.check_delivered(event)
         with self._mutex:
             if self._is_redelivered(delivery):
                 return  # too late
@@ -299,7 +299,7 @@ class InFlight:
         The next delivery has the same attempt, so the ack at the end of a `handling` block could
         otherwise settle that delivery.
         """
-        delivery = self.own(event)
+        delivery = self.check_delivered(event)
         self.nack(delivery, "defer", "", until_us)
         force_setattr(delivery, "_lease", Lease(self.lease.consumer, _NO_EPOCH))
 
@@ -315,7 +315,7 @@ class InFlight:
             self._nacks += [Nack(position, "return", "", 0) for position in positions]
             self._note_unsent()
 
-    def own(self, event: object) -> DeliveredEvent:
+    def check_delivered(self, event: object) -> DeliveredEvent:
         """Check that this consumer delivered the event; raises RequestError."""
         if not isinstance(event, DeliveredEvent):
             raise RequestError(
@@ -382,8 +382,8 @@ class InFlight:
     def send(self, take: Callable[[Settlements], bool]) -> None:
         """Pass the next batch to `take`, which returns True if it sends the batch.
 
-        The sender must later call `stored` or `send_again`. If an exception interrupts this method,
-        the batch may be sent twice, but it is never lost.
+        The sender must later call `mark_stored` or `requeue`. If an exception interrupts this
+        method, the batch may be sent twice, but it is never lost.
         """
         with self._mutex:
             acks, nacks, since = self._acks, self._nacks, self.since
@@ -403,13 +403,13 @@ class InFlight:
                 self._acks, self._nacks, self.since = acks, nacks, since
                 raise
 
-    def send_again(self, batch: Settlements) -> None:
+    def requeue(self, batch: Settlements) -> None:
         """Requeue a batch that was not stored."""
         with self._mutex:
             if self._sent.pop(batch.number, None) is not None:
                 self._requeue(batch)
 
-    def send_all_again(self) -> None:
+    def requeue_all(self) -> None:
         """Requeue all batches in flight, because no caller waits for their outcomes any more."""
         with self._mutex:
             for batch in self._sent.values():
@@ -422,7 +422,7 @@ class InFlight:
             self._nacks[:0] = batch.nacks
             self._note_unsent()
 
-    def stored(self, batch: Settlements, counted: int) -> None:
+    def mark_stored(self, batch: Settlements, counted: int) -> None:
         """Mark a batch as stored.
 
         If some of its leases had expired, also return the `ready` events to the subscription.
@@ -466,7 +466,7 @@ class InFlight:
         with self._mutex:
             return min([held.until for held in self.held.values()], default=inf)
 
-    def return_ready(self) -> None:
+    def release_undelivered(self) -> None:
         """Return undelivered events to the subscription, without counting an attempt."""
         with self._mutex:
             self._return_ready()

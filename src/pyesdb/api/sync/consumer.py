@@ -125,7 +125,7 @@ def run_threads(functions: Iterable[Callable[[], None]], stop: Callable[[], None
                 thread.join()
 
 
-def thread_gone(owner: Owner) -> bool:
+def has_thread_ended(owner: Owner) -> bool:
     """Always returns False, because a thread that ended may not have handled its events.
 
     Later events of the same streams therefore wait until the thread's events are redelivered.
@@ -133,7 +133,7 @@ def thread_gone(owner: Owner) -> bool:
     return False
 
 
-_RETRY_FIRST_S, _RETRY_MOST_S = 0.1, 30.0
+_RETRY_FIRST_S, _RETRY_MAX_S = 0.1, 30.0
 
 
 def retry_after_s(attempt: int) -> float:
@@ -142,7 +142,7 @@ def retry_after_s(attempt: int) -> float:
     The delay doubles after each attempt, so that an outage of a few minutes does not use up the
     attempts of all events that arrive during the outage.
     """
-    return min(_RETRY_MOST_S, _RETRY_FIRST_S * 2 ** min(attempt - 1, 20))
+    return min(_RETRY_MAX_S, _RETRY_FIRST_S * 2 ** min(attempt - 1, 20))
 
 
 _OUTAGE_ATTEMPT = 10
@@ -151,7 +151,7 @@ _OUTAGE_ATTEMPT = 10
 An event reaches this attempt after nearly a minute. By default, it is parked if the next attempt
 fails.
 """
-_ALONE_S = 20.0
+_NO_SUCCESS_S = 20.0
 """A failure counts as an outage only if no event was handled successfully for this long. Otherwise
 the event itself may be the cause."""
 
@@ -175,10 +175,12 @@ class Handling:
         e: BaseException | None,
         tb: TracebackType | None,
     ) -> bool:
-        return settled(self._steps, self._event, e)
+        return settle_after_handler(self._steps, self._event, e)
 
 
-def settled(steps: ConsumerSteps, event: DeliveredEvent, error: BaseException | None) -> bool:
+def settle_after_handler(
+    steps: ConsumerSteps, event: DeliveredEvent, error: BaseException | None
+) -> bool:
     """Settle an event after its handler has ended. Return True if `error` is to be suppressed."""
     if error is None:
         steps.ack([event])
@@ -196,10 +198,10 @@ def settled(steps: ConsumerSteps, event: DeliveredEvent, error: BaseException | 
         exc_info=error,
     )
     delay, reason = retry_after_s(attempt), f"{type(error).__name__}: {error}"
-    no_recent_success = time.monotonic() - steps.handled_at > _ALONE_S
-    would_park_early = is_known and event.attempt > steps.kept.max_retries
+    no_recent_success = time.monotonic() - steps.handled_at > _NO_SUCCESS_S
+    would_park_early = is_known and event.attempt > steps.settings.max_retries
     if (no_recent_success and is_outage(error)) if attempt >= _OUTAGE_ATTEMPT else would_park_early:
-        steps.give_back(event, reason, delay)
+        steps.retry_uncounted(event, reason, delay)
     else:
         steps.nack(event, "retry", reason, delay)
     return True
@@ -304,7 +306,7 @@ class Consumer(Iterator[DeliveredEvent]):
 
         If the window shrinks, the events that were already delivered stay with the consumer.
         """
-        self._steps.set_share(check_share(window))
+        self._steps.set_window(check_share(window))
 
     def ack_until(self, event: DeliveredEvent) -> None:
         """Acknowledge all events delivered up to this one, except those held by another thread."""
@@ -363,10 +365,10 @@ class Consumer(Iterator[DeliveredEvent]):
         self._drive(self._steps.close(waiter, e), waiter)
 
     def __del__(self, _warn: Any = warnings.warn) -> None:
-        forgotten(self, getattr(self, "_steps", None), _warn)
+        warn_if_unclosed(self, getattr(self, "_steps", None), _warn)
 
 
-def forgotten(consumer: object, steps: ConsumerSteps | None, warn: Any) -> None:
+def warn_if_unclosed(consumer: object, steps: ConsumerSteps | None, warn: Any) -> None:
     """Warn if a consumer is garbage collected while it is open and holds events."""
     if steps is not None and steps.abandoned:
         warn(

@@ -7,7 +7,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self, Unpack
 
 from pyesdb.api.sync.store import Store
-from pyesdb.api.typed import resolved
+from pyesdb.api.typed import resolve_types
 from pyesdb.model import administration as a
 from pyesdb.model.checks import check_bool, check_int
 from pyesdb.model.config import StoreChanges, StoreConfig, StoreSettings
@@ -40,7 +40,7 @@ class Database:
         """
         name = self._backend.default if store_id is None else check_store_id(store_id)
         self._backend.check()
-        return Store(self._backend, name, resolved(types), self)
+        return Store(self._backend, name, resolve_types(types), self)
 
     def create_store(
         self,

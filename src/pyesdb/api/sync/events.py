@@ -32,7 +32,9 @@ class Events(Iterator[RecordedEvent]):
         """`owner` is the `Database`. This reference keeps it open until the last page."""
         self._read = read
         page = read.open()
-        self._events = iter(page) if read.over else chain.from_iterable(_pages(read, page, owner))
+        self._events = (
+            iter(page) if read.is_done else chain.from_iterable(_pages(read, page, owner))
+        )
 
     @property
     def version(self) -> StreamVersion:

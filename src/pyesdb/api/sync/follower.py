@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
-from pyesdb.api.following import Following, passed
+from pyesdb.api.following import Following, has_expired
 from pyesdb.model import queries as q
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import PyesdbError
@@ -101,8 +101,8 @@ class Follower(Iterator[RecordedEvent]):
             if end is not None and time.monotonic() >= end:
                 if head_at_deadline is None:
                     # only a waiting follower is notified of events from other processes
-                    head_at_deadline = self._store.ask(q.Head(), follow.patience(end))
-                    self._store.changes.head.seen(head_at_deadline)
+                    head_at_deadline = self._store.ask(q.Head(), follow.query_timeout_s(end))
+                    self._store.changes.head.on_read(head_at_deadline)
                 if follow.scanned >= head_at_deadline:
                     return None
             elif not follow.behind:
@@ -116,9 +116,9 @@ class Follower(Iterator[RecordedEvent]):
         """
         query, failures = self._follow.next_part()
         try:
-            part = self._store.ask(query, self._follow.patience(end))
+            part = self._store.ask(query, self._follow.query_timeout_s(end))
         except PyesdbError as error:
-            if not self._follow.outage.began(error) or passed(end):
+            if not self._follow.outage.on_error(error) or has_expired(end):
                 raise
             return False
         self._follow.put(part, failures)

@@ -118,7 +118,7 @@ class StoreCalls:
             store.catch_up(limit)
         if at_least is None:
             return
-        while not requests.reached(
+        while not requests.has_reached(
             store.ask(q.Progress()), at_least, store.store_id, store.incarnation
         ):
             if time.monotonic() >= end:
@@ -201,7 +201,7 @@ class Subscribing(StoreCalls):
         skips deleted, truncated and expired events, which then count as handled.
         """
         from pyesdb.api.consuming.consumer import ConsumerSteps
-        from pyesdb.api.sync.consumer import Consumer, thread_gone
+        from pyesdb.api.sync.consumer import Consumer, has_thread_ended
 
         name, share = requests.check_subscription(name), check_share(window)
         hidden_flag = requests.check_hidden(hidden)
@@ -209,7 +209,7 @@ class Subscribing(StoreCalls):
         store = self._store()
         row = store.ask(q.SubscriptionToConsume(name))
         steps = ConsumerSteps(
-            store, name, row, share, thread_gone, self._database.check, hidden=hidden_flag
+            store, name, row, share, has_thread_ended, self._database.check, hidden=hidden_flag
         )
         return Consumer(store, steps, self._owner)
 
@@ -288,9 +288,9 @@ class Store(Subscribing):
         try:
             outcome = self._submit(command, timeout)
         except BaseException:
-            appending.failed(place, command, [events])
+            appending.release_ids(place, command, [events])
             raise
-        return appending.appended(command, outcome, self._binding.last.token())
+        return appending.to_result(command, outcome, self._binding.last.token())
 
     def append_many(
         self,
@@ -313,9 +313,9 @@ class Store(Subscribing):
         try:
             outcome = self._submit(command, timeout)
         except BaseException:
-            appending.failed(place, command, [part.events for part in parts])
+            appending.release_ids(place, command, [part.events for part in parts])
             raise
-        return appending.appended(command, outcome, self._binding.last.token())
+        return appending.to_result(command, outcome, self._binding.last.token())
 
     def outcome(
         self, command_id: UUID
@@ -328,7 +328,7 @@ class Store(Subscribing):
         name, or the append was empty and its stream did not exist.
         """
         record = self._ask(q.CommandOutcome(check_uuid(command_id, "command_id").bytes))
-        return appending.recorded(record, self._binding.last.token(record.applied))
+        return appending.to_recorded_result(record, self._binding.last.token(record.applied))
 
     def tracked(self, source: str) -> int | None:
         """Return the last position recorded by `append(tracking=(source, position))`, or None."""
@@ -502,7 +502,7 @@ class Store(Subscribing):
             missing_ok=missing_ok,
         )
         outcome = self._submit(command)
-        return requests.revised(self.stream_info(stream), outcome)
+        return requests.with_revision(self.stream_info(stream), outcome)
 
     def scavenge(
         self,
@@ -535,7 +535,7 @@ class Store(Subscribing):
     ) -> Snapshot:
         """Store the state of a stream at a version. Raises SnapshotConflict, StreamNotFound."""
         command = requests.snapshot(source, stream, version, data, metadata)
-        return requests.snapshotted(command, self._submit(command))
+        return requests.to_snapshot(command, self._submit(command))
 
     def read_snapshot(self, source: str, stream: str, version: int | None = None) -> Snapshot:
         """Return the snapshot at `version`, or the newest snapshot. Raises SnapshotNotFound."""
@@ -642,7 +642,7 @@ class Store(Subscribing):
         With `hidden=False`, events that are deleted, truncated or expired when they are fetched are
         left out.
         """
-        selector, system = requests.selected(select), check_bool(system, "system")
+        selector, system = requests.check_select(select), check_bool(system, "system")
         hidden_flag = requests.check_hidden(hidden)
         store = self._store()
         start = requests.position_after(after, store.store_id, store.incarnation)
@@ -691,6 +691,8 @@ class Store(Subscribing):
         """Return this store's status, settings and incarnation."""
         self._store()
         try:
-            return self._binding.checked(self._database.administer(a.DescribeStore(self.id)))
+            return self._binding.check_incarnation(
+                self._database.administer(a.DescribeStore(self.id))
+            )
         except StoreNotFound as error:
             raise self._binding.error(error) from None

@@ -52,7 +52,7 @@ def add(name: str, stores: tuple[str, ...], may: str, calls_per_second: int | No
         secret = operations.add_token(
             db, name, stores=stores or ("*",), may=rights, calls_per_second=calls_per_second
         )
-    show.say(secret, TokenSecret(name=name, token=secret))
+    show.print_result(secret, TokenSecret(name=name, token=secret))
 
 
 @access.command("list", cls=show.JsonCommand, prints=Token)
@@ -80,7 +80,7 @@ def rotate(name: str) -> None:
 
     with database() as db:
         secret = operations.rotate_token(db, name)
-    show.say(secret, TokenSecret(name=name, token=secret))
+    show.print_result(secret, TokenSecret(name=name, token=secret))
 
 
 @access.command(cls=show.JsonCommand, prints=TokenRemoved)
@@ -92,4 +92,4 @@ def remove(name: str) -> None:
 
     with database() as db:
         operations.remove_token(db, name)
-    show.say(f"{name} was removed", TokenRemoved(name=name, removed=True))
+    show.print_result(f"{name} was removed", TokenRemoved(name=name, removed=True))

@@ -78,7 +78,7 @@ def _is_json(content_type: str | None) -> bool:
 
 def _event_of_json(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.NewEvent:
     """Decode an event in the format that `pyesdb read --json` prints."""
-    from pyesdb.transfer.times import moment
+    from pyesdb.transfer.times import parse_time
 
     fields = json_object(line, what)
     if unknown := fields.keys() - EVENT_FIELDS - STORED_FIELDS:
@@ -102,7 +102,7 @@ def _event_of_json(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.New
             data = fields["data"].encode()  # text in another format, not a JSON string
         id_ = UUID(fields["id"]) if fields.get("id") is not None else None
         raw_time = fields.get("time")
-        time = shared["time"] if raw_time is None else moment(raw_time, "time")
+        time = shared["time"] if raw_time is None else parse_time(raw_time, "time")
     except (ValueError, TypeError, AttributeError) as error:
         raise click.UsageError(f"{what}: {error}") from None
     return pyesdb.NewEvent(
@@ -180,7 +180,7 @@ def append(
             " (already stored by an earlier, identical call)" if result.duplicate else ""
         )
         click.echo(
-            text.visible(
+            text.printable(
                 f"{result.count:,} in {result.stream}: version {result.version}, "
                 f"position {result.position}{duplicate_note}"
             )

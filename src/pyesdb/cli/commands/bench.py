@@ -85,4 +85,4 @@ def bench(seconds: float) -> None:
         f"{result.rounds} rounds at {result.directory} ({result.file_system}) on {result.cpu}, "
         f"{result.cores} cores, {result.system}, Python {result.python}, pyesdb {result.pyesdb}"
     )
-    click.echo(f"\n{text.visible(environment)}\n{text.visible(result.verdict)}")
+    click.echo(f"\n{text.printable(environment)}\n{text.printable(result.verdict)}")

@@ -68,11 +68,13 @@ def dev(nodes: int | None) -> int:
         local_cluster.start()
         for node in local_cluster.nodes:
             pid = node.process.pid
-            show.say(
+            show.print_result(
                 f"node {node.name} at {node.url}, process {pid}",
                 LocalNode(url=node.url, name=node.name, pid=pid),
             )
-        show.say(f"the cluster is at {local_cluster.url}", LocalNode(url=local_cluster.url))
+        show.print_result(
+            f"the cluster is at {local_cluster.url}", LocalNode(url=local_cluster.url)
+        )
         for node in local_cluster.ended():
             report_warning(_exit_message(node), RuntimeWarning, as_json=current().json)
     except KeyboardInterrupt:

@@ -52,4 +52,4 @@ def drain(nodes: tuple[str, ...], undo: bool) -> None:
             if undo
             else f"node {node} is empty: stop it, and start the others without it in --nodes"
         )
-        show.say(text.visible(message), DrainedNode(node=node, drained=not undo))
+        show.print_result(text.printable(message), DrainedNode(node=node, drained=not undo))

@@ -60,7 +60,7 @@ def _document(log: "NewLog", *, made: bool) -> LostLog:
 
 def _explain(plan: "LogRecovery") -> None:
     """Print the recovery plan, and the events that it would lose."""
-    click.echo(f"{text.counted(len(plan.logs), 'store')} without a log:\n")
+    click.echo(f"{text.plural(len(plan.logs), 'store')} without a log:\n")
     show.table(
         ("store", "newest copy", "entries", "differences"),
         [
@@ -118,6 +118,6 @@ def _report(recovery: "LogRecovery") -> None:
     _print_losses(recovery)
     new_logs = sum(1 for log in recovery.logs if log.node)
     click.echo(
-        f"{text.counted(new_logs, 'store')} with a new log. `pyesdb cluster status` says when all "
+        f"{text.plural(new_logs, 'store')} with a new log. `pyesdb cluster status` says when all "
         "nodes have them"
     )

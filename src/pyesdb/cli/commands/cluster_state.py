@@ -19,13 +19,13 @@ from pyesdb.cli.output.documents import (
     VerifiedCopy,
 )
 from pyesdb.cli.output.progress import progress
-from pyesdb.cluster.remedies import Remedy, replacing
+from pyesdb.cluster.remedies import Remedy, replacement_advice
 from pyesdb.model.names import SYSTEM
 
 if TYPE_CHECKING:
     from pyesdb.model.results import ClusterState
 
-SHOWN = 20
+STORES_SHOWN_MAX = 20
 """How many stores are shown without a pattern. Those with a problem come first."""
 
 
@@ -61,7 +61,7 @@ def status(pattern: str | None) -> int:
     if current().json:
         show.line(report)
     else:
-        _print(report, SHOWN if pattern is None else len(report.stores))
+        _print(report, STORES_SHOWN_MAX if pattern is None else len(report.stores))
     return exits.OK if report.ok else exits.FAILED
 
 
@@ -95,11 +95,11 @@ def _document(state: "ClusterState") -> ClusterStatus:
 
 def _print(report: ClusterStatus, limit: int) -> None:
     nodes, stores = report.nodes, report.stores
-    awake = "" if report.awake is None else f"; {text.counted(report.awake, 'store')} awake"
+    awake = "" if report.awake is None else f"; {text.plural(report.awake, 'store')} awake"
     sharing = f", {report.sharing:,} in shared Raft groups" if report.sharing else ""
     click.echo(
-        f"cluster {report.cluster}: {text.counted(len(nodes), 'node')}, "
-        f"{text.counted(len(stores), 'store')}{awake}{sharing}\n"
+        f"cluster {report.cluster}: {text.plural(len(nodes), 'node')}, "
+        f"{text.plural(len(stores), 'store')}{awake}{sharing}\n"
     )
     columns = 5 if any(node.zone for node in nodes) else 4
     show.table(
@@ -128,12 +128,12 @@ def _print(report: ClusterStatus, limit: int) -> None:
         rest = stores[limit:]
         broken = sum(not store.ok for store in rest)
         click.echo(
-            f"and {text.counted(len(rest), 'store')} more, "
+            f"and {text.plural(len(rest), 'store')} more, "
             f"{f'{broken:,} of them' if broken else 'none'} with a problem: --store PATTERN"
         )
     click.echo()
     for line in (*_upgrade_notes(report), *_notes(report), *_problems(report, limit)):
-        click.echo(text.visible(line))
+        click.echo(text.printable(line))
     click.echo(_verdict(report))
 
 
@@ -141,7 +141,7 @@ def _status(node: ClusterNode) -> str:
     if node.silent_since is not None:
         return f"silent since {text.when(node.silent_since)}"
     if node.left is not None:
-        return f"drained, has {text.counted(node.left, 'store')}" if node.left else "drained"
+        return f"drained, has {text.plural(node.left, 'store')}" if node.left else "drained"
     return "running"
 
 
@@ -206,13 +206,13 @@ def _problems(report: ClusterStatus, limit: int) -> Iterable[str]:
 
 def _remedy(store_id: str, copy: ClusterCopy) -> str:
     """Return the remedy for a replica. Nodes of earlier releases do not report one."""
-    return copy.remedy or (replacing(store_id, copy.node) if copy.equal is False else "")
+    return copy.remedy or (replacement_advice(store_id, copy.node) if copy.equal is False else "")
 
 
 def _notes(report: ClusterStatus) -> Iterable[str]:
     """Warn of stores with one replica, which are unavailable if their node is stopped."""
     if single := sum(len(store.hosts) == 1 for store in report.stores):
-        stores = text.counted(single, "store")
+        stores = text.plural(single, "store")
         yield f"note: {stores} with one copy. Such a store is unavailable while its node is down"
 
 
@@ -222,8 +222,8 @@ def _verdict(report: ClusterStatus) -> str:
     silent = sum(not node.running for node in report.nodes)
     broken = sum(not store.ok for store in report.stores)
     parts = [
-        *([text.counted(silent, "node") + " silent"] if silent else []),
-        *([text.counted(broken, "store") + " with a problem"] if broken else []),
+        *([text.plural(silent, "node") + " silent"] if silent else []),
+        *([text.plural(broken, "store") + " with a problem"] if broken else []),
     ]
     return f"NOT WELL: {', '.join(parts) or 'see above'}"
 
@@ -258,7 +258,7 @@ def verify(pattern: str | None) -> int:
     missing = [node for node in report.nodes if report.stores and node.node not in listed]
     if not current().json:
         for node in missing:
-            click.echo(text.visible(f"node {node.node} was not verified: {node.problem}"))
+            click.echo(text.printable(f"node {node.node} was not verified: {node.problem}"))
         if not report.stores:
             click.echo(f"no store matches {store_pattern!r}")
         elif all_ok and not failures.code and not missing:
@@ -276,10 +276,10 @@ def _show(result: VerifiedCopy, remedy: str) -> None:
         f"{result.streams:,} streams, {result.entries:,} entries)"
     )
     for problem in result.problems:
-        click.echo(text.visible(f"  {problem.where}: {problem.what}"))
+        click.echo(text.printable(f"  {problem.where}: {problem.what}"))
     if result.equal is False:
         click.echo("  its history differs from that of the other copies")
     if result.problems and result.store != SYSTEM:
         click.echo(f"  node {result.node} now replaces it with the copy of another node")
     elif result.problems or result.equal is False:
-        click.echo(f"  what to do: {remedy or replacing(result.store, result.node)}")
+        click.echo(f"  what to do: {remedy or replacement_advice(result.store, result.node)}")

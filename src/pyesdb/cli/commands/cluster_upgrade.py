@@ -26,4 +26,4 @@ def upgrade() -> None:
         if raised
         else f"there is nothing to raise: no node knows a machine version after {result.machine}"
     )
-    show.say(message, UpgradedCluster.of(result, raised=raised))
+    show.print_result(message, UpgradedCluster.of(result, raised=raised))

@@ -12,7 +12,7 @@ from pyesdb.cli.output import text
 from pyesdb.cli.output.documents import Setting, Settings
 from pyesdb.config.load import load, unknown_variables
 from pyesdb.config.sample import sample
-from pyesdb.config.settings import EVERY
+from pyesdb.config.settings import SETTINGS
 
 
 @click.group()
@@ -42,7 +42,7 @@ def show() -> None:
         )
     else:
         loaded = load(settings.config, os.environ)
-        rows = {name: tuple(loaded.effective(name)) for name in EVERY}
+        rows = {name: tuple(loaded.effective(name)) for name in SETTINGS}
         head = {
             "encryption": loaded.encryption is not None,
             "unknown_variables": unknown_variables(os.environ),

@@ -10,7 +10,7 @@ import click
 import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.options.completing import directories
-from pyesdb.cli.options.settings import current, directory_here, directory_options
+from pyesdb.cli.options.settings import current, directory_options, local_directory
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Serving
 from pyesdb.model.access import new_secret
@@ -42,12 +42,12 @@ def console(directory: str | None, port: int, *, write: bool) -> int:
         raise click.UsageError('pyesdb console needs more packages: pip install "pyesdb[server]"')
     if directory is not None and current().data is not None:
         raise click.UsageError("use DIR or --data, not both")
-    target = directory_here(directory)
+    target = local_directory(directory)
     with pyesdb.open(target, create=False, read_only=not write, config=current().config) as db:
 
         def on_ready(link: str) -> None:
             mode = "" if write else ", read-only (--write allows changes),"
-            show.say(f"the console of {db}{mode} is at {link}", Serving(url=link))
+            show.print_result(f"the console of {db}{mode} is at {link}", Serving(url=link))
 
         serve_console(db, port, on_ready, title=title_of(target), read_only=not write)
     return exits.OK

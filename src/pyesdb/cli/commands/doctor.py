@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 import click
 
 from pyesdb.cli import exits
-from pyesdb.cli.options.settings import current, directory_here, directory_options
+from pyesdb.cli.options.settings import current, directory_options, local_directory
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.progress import progress
 
@@ -36,9 +36,9 @@ def doctor(directory: str | None, *, rebuild: bool) -> int:
     if directory is not None and current().data is not None:
         raise click.UsageError("use DIR or --data, not both")
     if rebuild:
-        return _show(_rebuild(directory_here(directory)))
+        return _show(_rebuild(local_directory(directory)))
     with progress("checking") as bar:
-        diagnosis = examine(directory_here(directory), config=current().config, on_progress=bar.at)
+        diagnosis = examine(local_directory(directory), config=current().config, on_progress=bar.at)
     return _show(diagnosis.findings)
 
 
@@ -49,7 +49,7 @@ def _show(findings: "Sequence[Finding]") -> int:
         else:
             click.echo(f"{text.coloured(finding.level, 8)} {finding.area:<12} {finding.what}")
             if finding.advice:
-                click.echo(text.visible(f"{'':<22}{finding.advice}"))
+                click.echo(text.printable(f"{'':<22}{finding.advice}"))
     return exits.FAILED if any(f.level == "problem" for f in findings) else exits.OK
 
 

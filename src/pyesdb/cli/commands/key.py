@@ -38,4 +38,4 @@ def rekey(store_id: str) -> None:
     with database(local=True) as db:
         rekeyed = encryption.rekey_store(db, store_id)
     text = "is encrypted with its new key" if rekeyed else "has this key already"
-    show.say(f"{store_id} {text}", Rekeyed(store=store_id, rekeyed=rekeyed))
+    show.print_result(f"{store_id} {text}", Rekeyed(store=store_id, rekeyed=rekeyed))

@@ -7,7 +7,7 @@ import click
 
 import pyesdb
 from pyesdb.cli.options.completing import stream_names
-from pyesdb.cli.options.selection import selected, selection, selection_options
+from pyesdb.cli.options.selection import filter_values, selection, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import AsOf, warn_of_position
 from pyesdb.cli.output import show, text
@@ -67,7 +67,7 @@ def read(
     """
     selector = selection()
     stream_options: Options = {"--from": first, "--to": last}
-    all_options: Options = {**selected(), "--after": after, "--before": before}
+    all_options: Options = {**filter_values(), "--after": after, "--before": before}
     all_options["--no-hidden"] = no_hidden or None
     _check(name, everything, stream_options, all_options)
     common: Options = {"limit": limit, "backwards": backwards, "as_of": as_of}
@@ -110,4 +110,4 @@ def streams(prefix: str | None, after: str | None, limit: int | None, system: bo
             if settings.json:
                 show.line(StreamName(stream=name))
             else:
-                click.echo(text.visible(name))
+                click.echo(text.printable(name))

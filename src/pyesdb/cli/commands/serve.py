@@ -16,12 +16,12 @@ from click.core import ParameterSource
 import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.commands.console import title_of
-from pyesdb.cli.options.cluster import cluster_given, cluster_options
-from pyesdb.cli.options.settings import current, directory_here, directory_options
+from pyesdb.cli.options.cluster import cluster_from_options, cluster_options
+from pyesdb.cli.options.settings import current, directory_options, local_directory
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Serving
-from pyesdb.config.load import Loaded, load
-from pyesdb.config.paths import from_home
+from pyesdb.config.load import LoadedConfig, load
+from pyesdb.config.paths import expand_home
 from pyesdb.opening import target_of
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.wire.local import is_loopback, local_token
@@ -109,7 +109,7 @@ def serve(
     settings = load(current().config, os.environ)
     kurrent = _wants_kurrent(settings, flag=kurrent)
     allowed_origins = checked_origins(origins)
-    cluster = cluster_given(tls_cert, tls_key)
+    cluster = cluster_from_options(tls_cert, tls_key)
     host, port = _listen_address(cluster, host, port)
     on_loopback = is_loopback(host)
     certificate = _certificate(cluster, host, tls_cert, tls_key, insecure)
@@ -142,7 +142,7 @@ def serve(
             max_transfer_bytes=settings.process("max_transfer_bytes"),
             keep_free_bytes=settings.process("keep_free_bytes"),
             backups=None if schedule is None else schedule.newest,
-            title=title_of(directory_here()) if cluster is None else cluster.name,
+            title=title_of(local_directory()) if cluster is None else cluster.name,
             login_link=link,
         )
         server = Server(db, listener, options, certificate, joined, kurrent=kurrent)
@@ -180,7 +180,7 @@ def _announce(
     else:
         # scripts append a store or options to the address, so print it bare and last
         hint = " with TLS (add ?tls=on to the address)" if tls else ""
-        show.say(f"serving {db}{hint} at {url}", Serving(url=url))
+        show.print_result(f"serving {db}{hint} at {url}", Serving(url=url))
     if kurrent_url is not None:
         logger.info("clients of KurrentDB connect to %s", kurrent_url.format(host_port))
     if link is not None:
@@ -188,7 +188,7 @@ def _announce(
         click.echo(f"console (one login, within 5 minutes): {link.issue(page)}")
 
 
-def _wants_kurrent(settings: Loaded, *, flag: bool) -> bool:
+def _wants_kurrent(settings: LoadedConfig, *, flag: bool) -> bool:
     """True if the option or the setting asks for KurrentDB's protocol, and it is installed."""
     is_enabled = flag or settings.process("kurrent") == "on"
     if is_enabled and not all(map(_is_installed, ("h2", "google.protobuf", "re2"))):
@@ -305,7 +305,7 @@ def _open_database(cluster: "Cluster | None") -> Generator[tuple[pyesdb.Database
         with _join_cluster(cluster) as joined:
             yield joined.database, joined
     else:
-        with pyesdb.open(directory_here(), config=current().config) as db:
+        with pyesdb.open(local_directory(), config=current().config) as db:
             yield db, None
 
 
@@ -320,7 +320,7 @@ def _join_cluster(cluster: "Cluster") -> Generator["Joined"]:
         )
     from pyesdb.cluster.join import join
 
-    directory = target_of(directory_here())
+    directory = target_of(local_directory())
     if directory is None:
         raise click.UsageError(
             "--data is missing: specify the directory for this node's copies of the stores"
@@ -328,7 +328,7 @@ def _join_cluster(cluster: "Cluster") -> Generator["Joined"]:
     # joining blocks until other nodes answer; SIGTERM must interrupt it and stop the log server
     previous_handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        with join(cluster, from_home(directory), config=current().config) as joined:
+        with join(cluster, expand_home(directory), config=current().config) as joined:
             signal.signal(signal.SIGTERM, previous_handler)
             yield joined
     finally:
@@ -336,7 +336,7 @@ def _join_cluster(cluster: "Cluster") -> Generator["Joined"]:
 
 
 def _scavenging(
-    db: pyesdb.Database, settings: Loaded, joined: "Joined | None"
+    db: pyesdb.Database, settings: LoadedConfig, joined: "Joined | None"
 ) -> AbstractContextManager[None]:
     """Scavenge on a schedule for the duration of a block, if the settings have an interval."""
     from pyesdb.operations.scavenge_schedule import ScavengeSchedule
@@ -349,7 +349,7 @@ def _scavenging(
     return ScavengeSchedule(db, every_s, joined.is_first_host).running()
 
 
-def _backup_schedule(db: pyesdb.Database, settings: Loaded) -> "BackupSchedule | None":
+def _backup_schedule(db: pyesdb.Database, settings: LoadedConfig) -> "BackupSchedule | None":
     """The schedule for backups of all stores, if the settings name a directory for that."""
     from pyesdb.operations.backup_schedule import BackupSchedule
 
@@ -357,4 +357,4 @@ def _backup_schedule(db: pyesdb.Database, settings: Loaded) -> "BackupSchedule |
     if directory is None:
         return None
     every, keep = settings.process("backup_every"), settings.process("backup_keep")
-    return BackupSchedule(db, from_home(directory), every_s=every, keep=keep)
+    return BackupSchedule(db, expand_home(directory), every_s=every, keep=keep)

@@ -36,7 +36,7 @@ def record(source: str, stream: str, version: int, payload: str, metadata: str) 
         store = db.store(current().store)
         stored_snapshot = store.record_snapshot(source, stream, version, data, metadata_fields)
     text = f"{source} of {stream} at version {version}"
-    show.say(text, show.snapshot(stored_snapshot))
+    show.print_result(text, show.snapshot(stored_snapshot))
 
 
 @snapshot.command("show", cls=show.JsonCommand, prints=Snapshot)
@@ -92,7 +92,7 @@ def delete(source: str, stream: str, version: int | None) -> None:
     """Delete a snapshot of a SOURCE and STREAM, or all of them."""
     with database() as db:
         db.store(current().store).delete_snapshot(source, stream, version)
-    show.say(
+    show.print_result(
         f"{source} of {stream} is deleted",
         SnapshotDeleted(source=source, stream=stream, version=version, deleted=True),
     )

@@ -49,11 +49,11 @@ def sql(statement: str, pairs: tuple[str, ...], as_csv: bool) -> None:
     if as_csv:
         _print_csv(result)
     else:
-        headers = [text.visible(name) for name in result.columns]
+        headers = [text.printable(name) for name in result.columns]
         show.table(headers, ([_cell(value) for value in row] for row in result.rows))
     if result.truncated:
         warnings.warn(
-            f"only the first {text.counted(len(result.rows), 'row')} fit in a result: aggregate, "
+            f"only the first {text.plural(len(result.rows), 'row')} fit in a result: aggregate, "
             "or run it again with `ORDER BY position`, and then continue after the last position "
             "with `WHERE position > N`",
             stacklevel=1,
@@ -72,10 +72,10 @@ def _parameter(pair: str) -> tuple[str, Any]:
 
 
 def _cell(value: object) -> object:
-    return f"<{text.counted(len(value), 'byte')}>" if isinstance(value, bytes) else value
+    return f"<{text.plural(len(value), 'byte')}>" if isinstance(value, bytes) else value
 
 
 def _print_csv(result: pyesdb.SqlResult) -> None:
     """Print CSV. A file or a pipe gets the text unchanged, and a terminal gets it escaped."""
     for line in csv_lines(result.columns, result.rows):
-        click.echo(text.visible(line) if sys.stdout.isatty() else line.encode())
+        click.echo(text.printable(line) if sys.stdout.isatty() else line.encode())

@@ -25,7 +25,7 @@ def stream() -> None:
 
 def _print(info: pyesdb.StreamInfo) -> None:
     age = None if info.max_age is None else info.max_age.total_seconds()
-    document = StreamInfo.of(info, max_age=age, custom=show.spaced(stored_metadata(info)))
+    document = StreamInfo.of(info, max_age=age, custom=show.format_metadata(stored_metadata(info)))
     if current().json:
         show.line(document)
     else:

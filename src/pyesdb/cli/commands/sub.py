@@ -237,7 +237,7 @@ def remove(name: str, yes: bool) -> None:
     show.confirm(f"Remove subscription {name}?", yes=yes)
     with database() as db:
         db.store(current().store).remove_subscription(name)
-    show.say(f"{name} is removed", SubscriptionRemoved(subscription=name, removed=True))
+    show.print_result(f"{name} is removed", SubscriptionRemoved(subscription=name, removed=True))
 
 
 @sub.command(cls=show.JsonCommand, prints=Parked)
@@ -290,7 +290,9 @@ def replay(name: str, positions: Sequence[int], everything: bool) -> None:
     selected_positions = _selected_positions(positions, everything)
     with database() as db:
         count = db.store(current().store).replay_parked(name, selected_positions)
-    show.say(f"{count} of {name} are tried again", Unparked(subscription=name, events=count))
+    show.print_result(
+        f"{count} of {name} are tried again", Unparked(subscription=name, events=count)
+    )
 
 
 @sub.command(cls=show.JsonCommand, prints=Unparked)
@@ -308,7 +310,7 @@ def discard(name: str, positions: Sequence[int], everything: bool, yes: bool) ->
     show.confirm(f"Never deliver the parked events of {name}?", yes=yes)
     with database() as db:
         count = db.store(current().store).discard_parked(name, selected_positions)
-    show.say(f"{count} of {name} are discarded", Unparked(subscription=name, events=count))
+    show.print_result(f"{count} of {name} are discarded", Unparked(subscription=name, events=count))
 
 
 def _selected_positions(positions: Sequence[int], everything: bool) -> list[int] | None:
@@ -323,4 +325,4 @@ def _document(info: pyesdb.SubscriptionInfo) -> Subscription:
 
 def _print_summary(info: pyesdb.SubscriptionInfo) -> None:
     text = f"{info.name} is at {info.position}, lag {info.lag}"
-    show.say(text, _document(info))
+    show.print_result(text, _document(info))

@@ -72,7 +72,9 @@ def push(
         pusher = Pusher(store, name, endpoint, hidden=not no_hidden, stop_on_gone=stop_on_gone)
         with _stop_on_signals(pusher.stop), _print_warnings():
             started = Pushing(store=store.id, subscription=name, host=endpoint.name)
-            show.say(f"posting the events of {name} to {endpoint.name}; Ctrl-C ends it", started)
+            show.print_result(
+                f"posting the events of {name} to {endpoint.name}; Ctrl-C ends it", started
+            )
             pusher.run(workers)
 
 

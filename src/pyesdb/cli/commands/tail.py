@@ -60,7 +60,7 @@ def _note_missing_stream(store: pyesdb.Store, name: str) -> None:
     try:
         store.stream_info(name)
     except pyesdb.StreamNotFound:
-        click.echo(text.visible(f"stream {name!r} has no events yet; waiting for one"), err=True)
+        click.echo(text.printable(f"stream {name!r} has no events yet; waiting for one"), err=True)
 
 
 def _print(

@@ -109,12 +109,12 @@ def _print(activity: Activity) -> None:
     if current().json:
         show.line(activity)
         return
-    clients = f", {text.counted(len(activity.clients), 'client')}" if activity.clients else ""
+    clients = f", {text.plural(len(activity.clients), 'client')}" if activity.clients else ""
     rate = sum(store.events_per_second or 0 for store in activity.stores)
     events = sum(store.events for store in activity.stores)
     click.echo(
-        f"{text.when(activity.time)}  {text.counted(len(activity.stores), 'store')}, "
-        f"{text.counted(events, 'event')}, {rate:,.0f} per second{clients}\n"
+        f"{text.when(activity.time)}  {text.plural(len(activity.stores), 'store')}, "
+        f"{text.plural(events, 'event')}, {rate:,.0f} per second{clients}\n"
     )
     if activity.clients:
         show.table(

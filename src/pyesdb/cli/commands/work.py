@@ -30,7 +30,7 @@ def work(name: str, rebuild: str | None) -> None:
     """
     from pyesdb.engine.node.upkeep.resources import raise_descriptor_limit
     from pyesdb.worker.aio import run_in_loop
-    from pyesdb.worker.running import stopped_by
+    from pyesdb.worker.running import stop_on_signal
 
     raise_descriptor_limit()  # first: the application may open a database when it is imported
     worker, settings = _import_worker(name), current()
@@ -38,7 +38,7 @@ def work(name: str, rebuild: str | None) -> None:
     # this has no effect if the application has configured logging
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     if rebuild is None:
-        with stopped_by(signal.SIGINT, worker.stop):
+        with stop_on_signal(signal.SIGINT, worker.stop):
             run_in_loop(worker.run(target))
         return
     with progress(f"rebuilding {rebuild}") as bar:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pyesdb
 from pyesdb.cli.demo.report import Step
-from pyesdb.cli.demo.shared import Run, Watch
+from pyesdb.cli.demo.shared import Run, Stopwatch
 from pyesdb.cli.demo.source import store_id
 from pyesdb.projections import Projection
 
@@ -88,7 +88,7 @@ def _file(run: Run) -> Path:
 
 
 @contextmanager
-def updated(run: Run) -> Generator[None]:
+def project_in_background(run: Run) -> Generator[None]:
     """Project and rebuild the read model while the block loads flights."""
     updater = Updater(run)
     thread = threading.Thread(target=updater.run_until_stopped, name="demo-delays")
@@ -102,7 +102,7 @@ def updated(run: Run) -> Generator[None]:
 
 def delays_per_airline(run: Run) -> Step:
     """Bring the read model up to date and compare it with the csv."""
-    watch = Watch()
+    watch = Stopwatch()
     for carrier in run.flying:
         projection.catch_up(run.store(carrier), _file(run))
     with closing(sqlite3.connect(_file(run))) as connection:

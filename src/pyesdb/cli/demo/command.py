@@ -48,8 +48,8 @@ def demo(
         raise click.UsageError("--port needs --live")
     if cluster and (find_spec("uvicorn") is None or find_spec("nats") is None):
         raise click.UsageError('--cluster needs more packages: pip install "pyesdb[cluster]"')
-    from pyesdb.cli.demo.story import tell
+    from pyesdb.cli.demo.story import run_demo
 
-    return tell(
+    return run_demo(
         path, year=year, keep=keep, cluster=cluster, live_port=(port or 0) if live else None
     )

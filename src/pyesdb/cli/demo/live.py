@@ -120,12 +120,14 @@ def tidy(db: pyesdb.Database, store_ids: list[str]) -> None:
 
 
 def _print_link(link: str) -> None:
-    show.say(f"Open the console (the link works once, for five minutes): {link}", Serving(url=link))
+    show.print_result(
+        f"Open the console (the link works once, for five minutes): {link}", Serving(url=link)
+    )
 
 
 def run(path: Path | None, *, year: bool, keep: bool, port: int) -> int:
     """Run until Ctrl-C. Returns the exit code."""
-    dataset, settings = source.chosen(path, year=year), current()
+    dataset, settings = source.choose(path, year=year), current()
     reporter = Reporter(as_json=settings.json)
     planned, names = flights.read(dataset.path), source.airlines()
     carriers = sorted(planned, key=lambda carrier: (-len(planned[carrier]), carrier))

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from pyesdb.cli.demo import airline_delays
 from pyesdb.cli.demo import loaders as load
 from pyesdb.cli.demo.report import Step
-from pyesdb.cli.demo.shared import DAY, OPERATIONS, Counted, Run, Watch, start_of_day
+from pyesdb.cli.demo.shared import DAY, OPERATIONS, Run, Stopwatch, StoreCounts, start_of_day
 from pyesdb.cli.demo.source import store_id
 
 TYPES = (
@@ -16,7 +16,7 @@ TYPES = (
 
 def create_stores(run: Run) -> Step:
     """Create one event store per airline, and one for the airport."""
-    watch = Watch()
+    watch = Stopwatch()
     before = set(run.db.list_stores()) if run.again else set[str]()
     for carrier, name in run.airlines.items():
         run.db.create_store(store_id(carrier), exist_ok=True, description=name)
@@ -38,11 +38,11 @@ def load_flights(run: Run) -> Step:
     """Kill the loaders half-way and start them again. Every event must be stored exactly once."""
     total, before = run.expected.events, run.stored()
     todo = total - before
-    watch = Watch()
+    watch = Stopwatch()
     with run.reporter.progress(todo) as bar:
         loaders = load.until_killed(run.data, run.source.path, todo // 2, bar.at)
         killed = run.stored()
-        with airline_delays.updated(run):
+        with airline_delays.project_in_background(run):
             resumed = load.to_the_end(
                 run.data, run.source.path, lambda n: bar.at(killed - before + n)
             )
@@ -77,7 +77,7 @@ def load_flights(run: Run) -> Step:
 
 def count_everything(run: Run) -> Step:
     """Read all stores and compare them with the independent count of the csv."""
-    watch = Watch()
+    watch = Stopwatch()
     for carrier in run.flying:
         run.counted[carrier] = _read(run, carrier)
     total = sum(counts.types.total() for counts in run.counted.values())
@@ -106,8 +106,8 @@ def count_everything(run: Run) -> Step:
     )
 
 
-def _read(run: Run, carrier: str) -> Counted:
-    counts = Counted()
+def _read(run: Run, carrier: str) -> StoreCounts:
+    counts = StoreCounts()
     types: Counter[str] = counts.types
     latest: dict[str, datetime] = {}
     today = datetime.fromtimestamp(0, UTC)

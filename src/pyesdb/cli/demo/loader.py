@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import pyesdb
 from pyesdb.cli.demo import flights
-from pyesdb.cli.demo.source import given, store_id
+from pyesdb.cli.demo.source import from_file, store_id
 
 EVENTS_MAX = 2_000
 """The maximum events per append: about 0.6 MiB, far below the limits (10,000 events, 4 MiB)."""
@@ -86,7 +86,7 @@ def main() -> None:
     parser.add_argument("--parts", type=int, default=1, help="how many loaders share the airlines")
     parser.add_argument("--days", type=int, default=1, help="how many days make one append")
     options = parser.parse_args()
-    source = given(options.source)
+    source = from_file(options.source)
     planned = flights.read(source.path)
     codes = part_of(planned, options.part, options.parts)
     with pyesdb.open(options.data, create=False) as db:

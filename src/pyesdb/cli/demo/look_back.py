@@ -8,7 +8,7 @@ from pyesdb import Selector, Store, select
 from pyesdb.cli.demo import independent_count
 from pyesdb.cli.demo.flights import UNASSIGNED
 from pyesdb.cli.demo.report import Step
-from pyesdb.cli.demo.shared import DAY, Run, Watch, start_of_day
+from pyesdb.cli.demo.shared import DAY, Run, Stopwatch, start_of_day
 
 
 @dataclass
@@ -26,7 +26,7 @@ class Log:
 def follow_an_aircraft(run: Run) -> Step:
     """Print the route log of the busiest aircraft, read from its stream."""
     carrier, stream = _busiest(run)
-    watch = Watch()
+    watch = Stopwatch()
     log = _route_log(run.store(carrier), stream)
     seconds = watch.seconds
     rows = run.expected.legs[carrier, stream.removeprefix("aircraft-")]
@@ -92,7 +92,7 @@ def delays_by_tag(run: Run) -> Step:
         destinations[destination] += arrivals
     destination = max(destinations, key=lambda name: (destinations[name], name))
     selector = select.tags(f"destination:{destination}") & select.event_type("FlightArrived")
-    watch = Watch()
+    watch = Stopwatch()
     delays = {carrier: _delays(run.store(carrier), selector) for carrier in run.flying}
     count = sum(number for number, _ in delays.values())
     figure = watch.rate(count, "arrivals")
@@ -128,7 +128,7 @@ def _delays(store: Store, selector: Selector) -> tuple[int, int]:
 def world_as_of(run: Run) -> Step:
     """All stores as of the start of a day. Bisection finds the position of that date."""
     moment = _middle(run)
-    watch = Watch()
+    watch = Stopwatch()
     counts: Counter[str] = Counter()
     departed: Counter[str] = Counter()
     for carrier in run.flying:

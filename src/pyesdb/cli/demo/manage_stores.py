@@ -7,7 +7,7 @@ from threading import Barrier
 import pyesdb
 from pyesdb import AppendCondition, ConditionFailed, NewEvent, select
 from pyesdb.cli.demo.report import Step
-from pyesdb.cli.demo.shared import OPERATIONS, Run, Watch
+from pyesdb.cli.demo.shared import OPERATIONS, Run, Stopwatch
 from pyesdb.cli.demo.source import store_id
 
 GATES = [f"gate:C{number}" for number in range(70, 90)]
@@ -19,7 +19,7 @@ MERGED = "US"
 def race_for_gates(run: Run) -> Step:
     """Two dispatchers see the same free gate and take it at the same time, twenty times."""
     store = run.db.store(OPERATIONS)
-    watch = Watch()
+    watch = Stopwatch()
     with ThreadPoolExecutor(len(FLIGHTS)) as dispatchers:
         outcomes = [_race(store, gate, dispatchers) for gate in GATES]
     seconds = watch.seconds
@@ -76,7 +76,7 @@ def remove_an_airline(run: Run) -> Step:
     before = {name: _head(run.db, name) for name in others}
     handle = run.db.store(removed)
     aircraft = len(list(handle.streams()))
-    watch = Watch()
+    watch = Stopwatch()
     run.db.remove_store(removed)
     seconds = watch.seconds
     mismatches = [

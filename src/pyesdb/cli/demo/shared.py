@@ -33,7 +33,7 @@ def start_of_day(moment: datetime) -> datetime:
 
 
 @dataclass
-class Counted:
+class StoreCounts:
     """The result of a complete read of one airline's store."""
 
     types: Counter[str] = field(default_factory=Counter[str])
@@ -57,7 +57,7 @@ class Run:
     scratch: Path
     """A temporary directory for files that are not part of the database."""
     again: bool = False
-    counted: dict[str, Counted] = field(default_factory=dict[str, Counted])
+    counted: dict[str, StoreCounts] = field(default_factory=dict[str, StoreCounts])
     removed: str = ""
     rebuilt: set[str] = field(default_factory=set[str])
     """The airlines whose projection was rebuilt during the load."""
@@ -78,7 +78,7 @@ class Run:
         return sum(self.store(c).tracked(self.source.name) or 0 for c in self.flying)
 
 
-class Watch:
+class Stopwatch:
     """A stopwatch that also gives rates."""
 
     def __init__(self) -> None:
@@ -154,14 +154,14 @@ def count_source(path: Path) -> independent_count.Expected:
 
 
 @contextmanager
-def directory(given: str | None, *, keep: bool) -> Generator[Path]:
+def directory(path: str | None, *, keep: bool) -> Generator[Path]:
     """The directory that the user names, else a temporary one. Raises UsageError for a server."""
-    if given == ":memory:" or "://" in (given or ""):
+    if path == ":memory:" or "://" in (path or ""):
         raise click.UsageError(
             "the demo needs a directory: its loaders are processes that share it"
         )
-    if given is not None:
-        yield Path(given)
+    if path is not None:
+        yield Path(path)
     elif keep:
         yield Path(tempfile.mkdtemp(prefix="pyesdb-demo-"))
     else:

@@ -31,14 +31,14 @@ def january() -> Source:
     return Source(JANUARY, "flights out of New York, January 2013")
 
 
-def given(path: Path) -> Source:
+def from_file(path: Path) -> Source:
     """A file named by the user: .csv, .csv.gz or .zip with the columns of flights.csv."""
     return Source(path, f"flights of {path.name}")
 
 
-def chosen(path: Path | None, *, year: bool) -> Source:
+def choose(path: Path | None, *, year: bool) -> Source:
     """The file that the user names, else the year or the month."""
-    return given(path) if path else whole_year() if year else january()
+    return from_file(path) if path else whole_year() if year else january()
 
 
 def whole_year() -> Source:

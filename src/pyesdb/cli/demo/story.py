@@ -16,7 +16,7 @@ from pyesdb.cli.demo import (
     source,
 )
 from pyesdb.cli.demo.report import Reporter, Step
-from pyesdb.cli.demo.shared import Run, Watch, claim, count_source, directory
+from pyesdb.cli.demo.shared import Run, Stopwatch, claim, count_source, directory
 from pyesdb.cli.options.settings import current
 
 STEPS: tuple[Callable[[Run], Step], ...] = (
@@ -33,7 +33,9 @@ STEPS: tuple[Callable[[Run], Step], ...] = (
 )
 
 
-def tell(path: Path | None, *, year: bool, keep: bool, cluster: bool, live_port: int | None) -> int:
+def run_demo(
+    path: Path | None, *, year: bool, keep: bool, cluster: bool, live_port: int | None
+) -> int:
     """Run the demo: live if it has a port, in a cluster, or as a tour. Returns the exit code."""
     if live_port is not None:
         from pyesdb.cli.demo import live
@@ -42,11 +44,11 @@ def tell(path: Path | None, *, year: bool, keep: bool, cluster: bool, live_port:
     if cluster:
         from pyesdb.cli.demo import three_nodes  # it needs more packages
 
-        return three_nodes.tell(path, year=year, keep=keep)
-    dataset = source.chosen(path, year=year)
+        return three_nodes.run_demo(path, year=year, keep=keep)
+    dataset = source.choose(path, year=year)
     settings = current()
     reporter = Reporter(as_json=settings.json)
-    watch = Watch()
+    watch = Stopwatch()
     expected = count_source(dataset.path)
     with (
         directory(settings.data, keep=keep) as data,

@@ -14,7 +14,7 @@ import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.demo import loaders, source
 from pyesdb.cli.demo.report import Reporter, Step
-from pyesdb.cli.demo.shared import Run, Watch, claim, count_source, directory
+from pyesdb.cli.demo.shared import Run, Stopwatch, claim, count_source, directory
 from pyesdb.cli.demo.source import store_id
 from pyesdb.cli.options.settings import current
 from pyesdb.cluster.dev import LocalCluster, LocalNode
@@ -27,7 +27,7 @@ of them, all on one machine.
 """
 TIMEOUT_S = 60.0
 """Appends wait for new leaders, which takes longer on a busy machine."""
-PATIENCE_S = 120.0
+CATCH_UP_TIMEOUT_S = 120.0
 """How long the restarted node may take to catch up."""
 
 
@@ -67,20 +67,20 @@ class Outage:
         self.cluster.start_again(self.node)
 
 
-def tell(path: Path | None, *, year: bool, keep: bool) -> int:
+def run_demo(path: Path | None, *, year: bool, keep: bool) -> int:
     """Run the demo of a cluster. Returns the exit code."""
     find_program()  # before any file is made
-    dataset = source.chosen(path, year=year)
+    dataset = source.choose(path, year=year)
     settings = current()
     reporter = Reporter(as_json=settings.json)
-    watch = Watch()
+    watch = Stopwatch()
     expected = count_source(dataset.path)
     with directory(settings.data, keep=keep) as data:
         cluster = LocalCluster(data)
         reporter.say(f"PyESDB demo: {expected.flights:,} {dataset.title}, in three nodes", "bold")
         reporter.say(f"in {data}")
         try:
-            starting = Watch()
+            starting = Stopwatch()
             cluster.start()
             seconds = starting.seconds
             # otherwise the restarted node might answer while it still lags
@@ -104,7 +104,7 @@ def _steps(run: Run, cluster: LocalCluster, seconds: float) -> Iterator[Step]:
 
 
 def _create_stores(run: Run, cluster: LocalCluster, seconds: float) -> Step:
-    watch = Watch()
+    watch = Stopwatch()
     for carrier, name in run.airlines.items():
         run.db.create_store(store_id(carrier), exist_ok=True, description=name, timeout=TIMEOUT_S)
     stores = len(run.airlines)
@@ -123,7 +123,7 @@ def _load(run: Run, cluster: LocalCluster) -> Step:
     todo = run.expected.events - before
     outage = Outage(cluster, todo // 2)
     name = outage.node.name
-    watch = Watch()
+    watch = Stopwatch()
     with run.reporter.progress(todo) as bar:
 
         def report(stored: int) -> None:
@@ -164,11 +164,11 @@ def _load(run: Run, cluster: LocalCluster) -> Step:
 
 def _compare(run: Run, cluster: LocalCluster) -> Step:
     """Wait until all nodes have all entries, and compare their chains."""
-    watch = Watch()
+    watch = Stopwatch()
     while True:
         by_node = {node.name: _chains(node) for node in cluster.nodes}
         equal = len({tuple(sorted(chains.items())) for chains in by_node.values()}) == 1
-        if equal or watch.seconds > PATIENCE_S:
+        if equal or watch.seconds > CATCH_UP_TIMEOUT_S:
             break
         time.sleep(0.1)
     sample = [store_id(carrier) for carrier in run.flying][:5]
@@ -198,7 +198,7 @@ def _chains(node: LocalNode) -> dict[str, tuple[int, str]]:
 
 def _count(run: Run, cluster: LocalCluster) -> Step:
     """Read everything back from the node that was killed."""
-    watch = Watch()
+    watch = Stopwatch()
     node = cluster.nodes[0]
     types: dict[str, Counter[str]] = {}
     with pyesdb.open(node.url, read_only=True) as db:

@@ -80,13 +80,13 @@ _OPTIONS = (
 
 
 def cluster_options(command: F) -> F:
-    """Add --cluster and the options that go with it, for `cluster_given`."""
+    """Add --cluster and the options that go with it, for `cluster_from_options`."""
     for option in reversed(_OPTIONS):
         command = option(command)
     return command
 
 
-def cluster_given(tls_cert: str | None, tls_key: str | None) -> "Cluster | None":
+def cluster_from_options(tls_cert: str | None, tls_key: str | None) -> "Cluster | None":
     """The cluster that this node joins; None without --cluster. Raises RequestError, UsageError.
 
     With a certificate, the nodes use TLS between each other.

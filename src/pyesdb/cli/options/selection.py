@@ -46,7 +46,7 @@ def _store_option(
         context.meta.setdefault(_META_KEY, {})[parameter.name] = value
 
 
-def selected() -> dict[str, Sequence[str]]:
+def filter_values() -> dict[str, Sequence[str]]:
     """The options of this command line that select events, with their values."""
     filters: dict[str, Sequence[str]] = click.get_current_context().meta.get(_META_KEY, {})
     return {f"--{name}": values for name, values in filters.items()}

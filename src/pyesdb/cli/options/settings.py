@@ -17,7 +17,7 @@ import pyesdb
 from pyesdb.cli.options.completing import directories, files, one_of, store_ids
 from pyesdb.config import text
 from pyesdb.config.mistyped_addresses import check_not_an_address
-from pyesdb.config.settings import TABLE, Setting, checked
+from pyesdb.config.settings import TABLE, Setting, check_settings
 from pyesdb.opening import is_address, target_of
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -175,9 +175,9 @@ def is_remote() -> bool:
     return is_address(target_of(settings.url or settings.data))
 
 
-def directory_here(given: str | None = None) -> str | None:
+def local_directory(path: str | None = None) -> str | None:
     """Return the directory for a command that needs local files, or None for the environment's."""
-    directory = given or current().data
+    directory = path or current().data
     target = target_of(directory)
     if directory is None and is_address(target):
         raise click.UsageError(f"PYESDB_URL names a server, but {ON_ITS_MACHINE} DIRECTORY")
@@ -196,7 +196,7 @@ def database(
     """
     settings = current()
     if local:
-        directory_here()
+        local_directory()
     if settings.config is not None and is_remote():
         raise click.UsageError("--config is for directories: a server has its own settings")
     with pyesdb.open(
@@ -216,7 +216,7 @@ _METAVAR: dict[text.Kind, str] = {
 def setting_options(command: F) -> F:
     """Add an option for every setting of a store, and --set.
 
-    `given_settings` returns their values; the command gets no parameter.
+    `settings_from_options` returns their values; the command gets no parameter.
     """
     command = click.option(
         "--set",
@@ -232,14 +232,14 @@ def setting_options(command: F) -> F:
     return command
 
 
-def given_settings(*, clearing: bool = False) -> Any:
+def settings_from_options(*, clearing: bool = False) -> Any:
     """Return the settings on this command line, as keyword arguments for `create_store` etc.
 
     `clearing`: include settings that are None, which resets them to their inherited values. A new
     store has nothing to reset. Raises InvalidConfig, before a database is opened or created.
     """
     settings: dict[str, Any] = dict(click.get_current_context().meta.get(_META_KEY, {}))
-    checked(settings, clearing=True)
+    check_settings(settings, clearing=True)
     return settings if clearing else {k: v for k, v in settings.items() if v is not None}
 
 

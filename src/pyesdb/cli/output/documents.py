@@ -14,7 +14,7 @@ import pyesdb
 
 T = TypeVar("T")
 Status = pyesdb.StoreStatus
-Sometimes = T | UnsetType | None
+OptionalField = T | UnsetType | None
 """A field that only some documents of a command have."""
 
 
@@ -22,10 +22,12 @@ class Document(msgspec.Struct, forbid_unknown_fields=True):
     """One JSON object. A field that is UNSET is not printed."""
 
     @classmethod
-    def of(cls, found: object, **more: Any) -> Self:
-        """Take the fields that `found` has under the same names. `more` has the others."""
-        names = [name for name in cls.__struct_fields__ if name not in more]
-        return cls(**{name: getattr(found, name) for name in names if hasattr(found, name)}, **more)
+    def of(cls, result: object, **fields: Any) -> Self:
+        """Take the fields that `result` has under the same names. `fields` has the others."""
+        names = [name for name in cls.__struct_fields__ if name not in fields]
+        return cls(
+            **{name: getattr(result, name) for name in names if hasattr(result, name)}, **fields
+        )
 
 
 class Event(Document):
@@ -42,7 +44,7 @@ class Event(Document):
     metadata: Mapping[str, Any]
     content_type: str
     data: Any = UNSET
-    data_base64: Sometimes[str] = UNSET
+    data_base64: OptionalField[str] = UNSET
 
 
 class Appended(Document):
@@ -123,8 +125,8 @@ class LocalNode(Document):
     """A node of a cluster on this machine. The last one has the address of the whole cluster."""
 
     url: str
-    name: Sometimes[str] = UNSET
-    pid: Sometimes[int] = UNSET
+    name: OptionalField[str] = UNSET
+    pid: OptionalField[int] = UNSET
 
 
 class ClusterNode(Document):
@@ -245,7 +247,7 @@ class Snapshot(Document):
     created: datetime
     metadata: Mapping[str, Any]
     data: Any = UNSET
-    data_base64: Sometimes[str] = UNSET
+    data_base64: OptionalField[str] = UNSET
 
 
 class SnapshotDeleted(Document):
@@ -263,7 +265,7 @@ class Store(Document):
     store: str
     status: Status
     created: datetime
-    written: Sometimes[datetime] = UNSET
+    written: OptionalField[datetime] = UNSET
 
 
 class StoreState(Document):
@@ -321,18 +323,18 @@ class StoreSettings(Document, kw_only=True):
     """Settings of a store by name."""
 
     store: str
-    data_dir: Sometimes[str] = UNSET
+    data_dir: OptionalField[str] = UNSET
     settings: dict[str, Setting]
-    template: Sometimes[str] = UNSET
+    template: OptionalField[str] = UNSET
 
 
 class Settings(Document, kw_only=True):
     """Every setting by name, of new stores or of one store."""
 
-    store: Sometimes[str] = UNSET
-    data_dir: Sometimes[str] = UNSET
-    encryption: Sometimes[bool] = UNSET
-    unknown_variables: Sometimes[dict[str, str]] = UNSET
+    store: OptionalField[str] = UNSET
+    data_dir: OptionalField[str] = UNSET
+    encryption: OptionalField[bool] = UNSET
+    unknown_variables: OptionalField[dict[str, str]] = UNSET
     settings: dict[str, Setting]
 
 
@@ -370,10 +372,10 @@ class Backup(Document, kw_only=True):
 
     store: str
     path: str | None
-    incarnation: Sometimes[int] = UNSET
+    incarnation: OptionalField[int] = UNSET
     position: int | None
-    bytes: Sometimes[int] = UNSET
-    sha256: Sometimes[str] = UNSET
+    bytes: OptionalField[int] = UNSET
+    sha256: OptionalField[str] = UNSET
     deleted: tuple[str, ...] | UnsetType = UNSET
     error: str | UnsetType = UNSET
     unchanged: bool | UnsetType = UNSET

@@ -34,10 +34,10 @@ _NOT_ASCII = re.compile(r"[^\x00-\x7f]+")
 
 def line(document: object) -> None:
     """Print one JSON document on one line: a struct, or a dict."""
-    click.echo(encoded(document))
+    click.echo(to_json(document))
 
 
-def encoded(document: object) -> str:
+def to_json(document: object) -> str:
     """Encode a document for any terminal and parser. Raises ValueError, RecursionError.
 
     A field of a struct that is `msgspec.Raw` is stored JSON, and is printed unchanged.
@@ -54,7 +54,7 @@ def encoded(document: object) -> str:
         json_text = _dumps(document)
     if (sys.stdout.encoding or "").lower() not in ("utf-8", "utf8"):
         json_text = _NOT_ASCII.sub(lambda match: json.dumps(match[0])[1:-1], json_text)
-    return text.visible(json_text)  # \u009b means the same in JSON, and a terminal ignores it
+    return text.printable(json_text)  # \u009b means the same in JSON, and a terminal ignores it
 
 
 def _is_stored(field: tuple[str, Any]) -> bool:
@@ -74,19 +74,19 @@ class JsonCommand(click.Command):
         self.prints = prints
 
 
-def say(words: str, document: Document) -> None:
+def print_result(words: str, document: Document) -> None:
     """Print the only answer of a command: a sentence for people, a document for programs."""
     if current().json:
         line(document)
     else:
-        click.echo(text.visible(words))
+        click.echo(text.printable(words))
 
 
 def confirm(question: str, *, yes: bool) -> None:
     """Ask before an action that cannot be undone, if stdin and stdout are a terminal."""
     if yes or current().json or not (sys.stdin.isatty() and sys.stdout.isatty()):
         return
-    if not click.confirm(text.visible(question)):
+    if not click.confirm(text.printable(question)):
         click.echo("nothing was changed", err=True)
         click.get_current_context().exit(exits.INTERRUPTED)
 
@@ -111,14 +111,14 @@ def table(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
         _draw(console, headers, texts, right_aligned)
 
 
-def documents(found: Iterable[Document], *columns: str) -> None:
+def documents(items: Iterable[Document], *columns: str) -> None:
     """Print a list: JSON Lines, or a table that has these fields as columns."""
     if current().json:
-        for document in found:
+        for document in items:
             line(document)
         return
     headers = [_HEADERS.get(column, column.replace("_", " ")) for column in columns]
-    table(headers, ([getattr(document, column) for column in columns] for document in found))
+    table(headers, ([getattr(document, column) for column in columns] for document in items))
 
 
 def _draw(
@@ -188,7 +188,7 @@ def event(recorded: pyesdb.RecordedEvent) -> None:
         created=recorded.created,
         time=recorded.time,
         tags=recorded.tags,
-        metadata=spaced(raw_metadata(recorded) or b"{}"),
+        metadata=format_metadata(raw_metadata(recorded) or b"{}"),
         content_type=recorded.content_type,
     )
     if is_json(recorded.content_type) and _is_valid_json(recorded):
@@ -198,15 +198,15 @@ def event(recorded: pyesdb.RecordedEvent) -> None:
     line(document)
 
 
-def snapshot(found: pyesdb.Snapshot) -> Snapshot:
+def snapshot(stored: pyesdb.Snapshot) -> Snapshot:
     """Return the document of a snapshot: `data` when it is JSON, else `data_base64`."""
-    metadata = spaced(stored_metadata(found))
-    if _is_valid_json(found):
-        return Snapshot.of(found, metadata=metadata, data=msgspec.Raw(found.data))
-    return Snapshot.of(found, metadata=metadata, data=UNSET, data_base64=base64_of(found.data))
+    metadata = format_metadata(stored_metadata(stored))
+    if _is_valid_json(stored):
+        return Snapshot.of(stored, metadata=metadata, data=msgspec.Raw(stored.data))
+    return Snapshot.of(stored, metadata=metadata, data=UNSET, data_base64=base64_of(stored.data))
 
 
-def spaced(metadata: bytes) -> Any:
+def format_metadata(metadata: bytes) -> Any:
     """Format stored metadata with the spacing of other fields. Numbers keep their digits."""
     return msgspec.Raw(msgspec.json.format(metadata, indent=0))
 
@@ -223,13 +223,13 @@ def _is_valid_json(record: pyesdb.RecordedEvent | pyesdb.Snapshot) -> bool:
 def event_line(recorded: pyesdb.RecordedEvent, console: Any) -> None:
     """Print an event for people, on one line."""
     moment = text.when(recorded.time)
-    stream = text.visible(recorded.stream)
+    stream = text.printable(recorded.stream)
     place = f"{recorded.position:>8}  {moment}  {stream}@{recorded.version}"
     data = f"<{len(recorded.data):,} bytes of {recorded.content_type}>"
     if is_json(recorded.content_type) and _is_valid_json(recorded):
         data = text.readable(recorded.data)
-    tags = text.visible("".join(f" #{tag}" for tag in recorded.tags))
-    kind = text.visible(recorded.type)
+    tags = text.printable("".join(f" #{tag}" for tag in recorded.tags))
+    kind = text.printable(recorded.type)
     if console is None:
         click.echo(f"{place}  {kind}  {data}{tags}")
         return

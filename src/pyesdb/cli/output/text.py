@@ -12,10 +12,10 @@ import click
 import msgspec
 
 from pyesdb.config import text
-from pyesdb.config.sample import spelled
+from pyesdb.config.sample import format_duration
 from pyesdb.model.encoding import decode_exactly
-from pyesdb.model.wording import counted as counted  # noqa: PLC0414
-from pyesdb.model.wording import visible as visible  # noqa: PLC0414
+from pyesdb.model.wording import plural as plural  # noqa: PLC0414
+from pyesdb.model.wording import printable as printable  # noqa: PLC0414
 
 _STYLES = {
     "ok": "green", "running": "green", "yes": "green", "active": "green",
@@ -45,7 +45,7 @@ def readable(stored: bytes) -> str:
     """Format stored JSON for people. Numbers keep their digits; Unicode escapes are decoded."""
     if b"\\u" in stored:
         stored = msgspec.json.encode(decode_exactly(stored, "data"))
-    return visible(msgspec.json.format(stored, indent=0).decode())
+    return printable(msgspec.json.format(stored, indent=0).decode())
 
 
 def when(moment: datetime) -> str:
@@ -58,7 +58,7 @@ def setting(name: str, value: Any) -> str:
     if value is None:
         return "none"
     if text.KINDS.get(name) == "duration":
-        return spelled(value)
+        return format_duration(value)
     return json.dumps(value, ensure_ascii=False)
 
 
@@ -74,9 +74,9 @@ def cell(value: object) -> str:
         case msgspec.Raw():
             return readable(bytes(value))
         case dict() | list():
-            return visible(json.dumps(value, ensure_ascii=False))
+            return printable(json.dumps(value, ensure_ascii=False))
         case _:
-            return visible(str(value))
+            return printable(str(value))
 
 
 def coloured(word: str, width: int = 0) -> str:

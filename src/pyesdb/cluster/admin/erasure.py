@@ -76,7 +76,7 @@ class Erasure:
 
     def running(self) -> AbstractContextManager[None]:
         """Finish erasures that no caller waits for, for the duration of a block."""
-        return self._node.duties.running("erasure", self._continue, EVERY_S)
+        return self._node.periodic_tasks.running("erasure", self._continue, EVERY_S)
 
     def _continue(self) -> None:
         clean_copies(self._node)

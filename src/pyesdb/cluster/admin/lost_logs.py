@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from pyesdb.cluster.logs.catalog_log import DATABASE
-from pyesdb.cluster.logs.comparison import chosen
+from pyesdb.cluster.logs.comparison import choose_history
 from pyesdb.cluster.logs.presence import others_with_stores
 from pyesdb.cluster.logs.record_changes import retire_streams, write_records
 from pyesdb.cluster.peers import ask_each
@@ -78,7 +78,7 @@ FORMING_S = 120.0
 _ANSWER_S = 10.0
 _COPIES_S = 60.0
 """Timeout for a node to list its replicas. The node must open and sync each file."""
-_AGAIN_S = 0.5
+_RETRY_S = 0.5
 _RECORDED_MAX = 200
 """How many records are sent to the catalog together."""
 _LEAVING_S = 60.0
@@ -169,7 +169,7 @@ class Recovery:
             generation = self._server.data.generation
             plan, lost = self._plan()
             if plan.logs and plan.all_anew:
-                self._server.begin_again(generation + 1)  # a no-op if another operator was first
+                self._server.begin_generation(generation + 1)  # a no-op for a second operator
                 self._server.wait_until_formed(FORMING_S)
                 records, existing = self._records(), self._existing_logs()
                 if existing is None:
@@ -184,7 +184,7 @@ class Recovery:
             if self._has_periods:
                 return self._recover_periods(logs, lost, plan)
             for log in sorted(logs, key=_catalog_last):
-                self._begin(log)
+                self._create_log(log)
             return plan
 
     def _unusable_streams(self) -> set[str]:
@@ -218,7 +218,7 @@ class Recovery:
                 result = self._peers.database(member).administer(RecoverLogs())
                 return replace(result, all_anew=plan.all_anew)
             old_streams = set(filter(is_shared, self._replication.written_streams()))
-            self._begin(log)
+            self._create_log(log)
         periods = node_of(self._database).periods
         assert periods is not None
         records = periods.records
@@ -250,7 +250,7 @@ class Recovery:
                     "follow the advice of `pyesdb cluster status`."
                 )
             if old_streams:
-                time.sleep(_AGAIN_S)
+                time.sleep(_RETRY_S)
 
     def _wait_for_catalog(self) -> None:
         """Wait until this node has found the catalog's new log."""
@@ -261,7 +261,7 @@ class Recovery:
             except Unavailable:
                 if time.monotonic() >= deadline:
                     raise
-                time.sleep(_AGAIN_S)
+                time.sleep(_RETRY_S)
 
     def _set_aside(self, log: NewLog) -> None:
         for name in log.differing:
@@ -272,7 +272,7 @@ class Recovery:
                 log.store_id,
             )
 
-    def _begin(self, log: NewLog) -> None:
+    def _create_log(self, log: NewLog) -> None:
         self._set_aside(log)
         facts = {DATABASE: node_of(self._database).database} if log.store_id == SYSTEM else {}
         period = self._replication.record_of(log.incarnation).current or FIRST
@@ -311,7 +311,7 @@ class Recovery:
                     return {log.incarnation for log in logs}
             if time.monotonic() >= began + patience_s:
                 return None
-            time.sleep(_AGAIN_S)
+            time.sleep(_RETRY_S)
 
     def _is_lost(
         self, log: NewLog, chain: bytes, record: LogRecord | None, *, all_anew: bool
@@ -340,7 +340,7 @@ class Recovery:
             if log.current and log.current.stream in unusable
         }
         copies: dict[tuple[str, int], dict[str, CopyState]] = {}
-        by_node = self._copies()
+        by_node = self._sync_replicas()
         for node, replicas in by_node.items():
             for copy in replicas:
                 if copy.incarnation not in existing:
@@ -354,7 +354,7 @@ class Recovery:
         logs: list[NewLog] = []
         lost: dict[int, _Records] = {}
         for key in sorted(copies):
-            log, record = chosen(*key, copies[key]), records.get(key[1])
+            log, record = choose_history(*key, copies[key]), records.get(key[1])
             chain = bytes.fromhex(copies[key][log.node].chain) if log.node else b""
             if self._is_lost(log, chain, record, all_anew=all_anew):
                 logs.append(replace(log, lost=max(0, record.closed - log.entry) if record else 0))
@@ -362,7 +362,7 @@ class Recovery:
                     lost[log.incarnation] = record, LogRecord(record.version, (), log.entry, chain)
         return LogRecovery(tuple(logs), tuple(sorted(empty)), all_anew), lost
 
-    def _copies(self) -> dict[str, list[CopyState]]:
+    def _sync_replicas(self) -> dict[str, list[CopyState]]:
         """Return each node's store replicas, after the node has synced them to disk."""
         request = ListCopies(durable=True, marks=True, removed=True)
         nodes_with_stores = others_with_stores(self._connection, self._cluster, _ANSWER_S)

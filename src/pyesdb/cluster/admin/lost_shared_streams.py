@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from msgspec.structs import replace
 
-from pyesdb.cluster.logs.comparison import chosen, ended_record
+from pyesdb.cluster.logs.comparison import choose_history, ended_record
 from pyesdb.cluster.logs.record_changes import retire_streams, write_records
 from pyesdb.cluster.peers import answers_of
 from pyesdb.engine.log.contract import State
@@ -61,7 +61,7 @@ def without_stream(
     index = max(index for index, period in enumerate(record.periods) if period.stream == key)
     if record.periods[index] == record.current:
         return ended_record(record, copies)
-    rest, best = replace(record, periods=record.periods[index + 1 :]), chosen("", 0, copies)
+    rest, best = replace(record, periods=record.periods[index + 1 :]), choose_history("", 0, copies)
     return rest if best.node and best.entry >= rest.first else None
 
 
@@ -122,7 +122,7 @@ class LostSharedStreams:
             for key in self._records.shared_streams()
             if key in abandoned
             or logs.shared.is_unusable(key)
-            or logs.shared.standing(key).state is not State.OPEN
+            or logs.shared.status(key).state is not State.OPEN
         }
         existing = logs.stream_names() if suspects else []
         return set(filter(logs.has_vanished, suspects.difference(existing)))
@@ -130,7 +130,7 @@ class LostSharedStreams:
     def _long_leaderless(self) -> list[str]:
         """Select the listed streams whose servers are down, although the catalog's log works."""
         listed = self._records.listed.streams if self._node.system.log_state is State.OPEN else ()
-        standing = self._replication.shared.standing
+        standing = self._replication.shared.status
         keys = [key for key in listed if standing(key).state is State.NO_LEADER]
         self._leaderless = Counter({key: self._leaderless[key] + 1 for key in keys})
         return [key for key in keys if self._leaderless[key] >= LEADERLESS_ROUNDS]

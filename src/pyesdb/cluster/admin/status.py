@@ -16,14 +16,14 @@ from pyesdb.cluster.admin.drain import drain, stores_left
 from pyesdb.cluster.admin.sharing_warnings import differing_defaults, held_streams, stream_problems
 from pyesdb.cluster.admin.upgrade import upgrade
 from pyesdb.cluster.certificates import certificate_problem, certificate_warnings
-from pyesdb.cluster.logs.comparison import compared
+from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import LogSize
 from pyesdb.cluster.members import in_url
 from pyesdb.cluster.peers import SILENT, answers_of, ask_each
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upkeep.checks import CLOCK_S
 from pyesdb.cluster.upkeep.duplicates import find_duplicates
-from pyesdb.cluster.upkeep.trash import lacking
+from pyesdb.cluster.upkeep.trash import missing_replicas
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
@@ -69,12 +69,12 @@ COPIES_S = 15.0
 """Timeout for a node to list its replicas. The node may have to open a thousand files."""
 WATCH_S = 5.0
 """How often to poll the other nodes."""
-AGAIN_S = 1.0
+RETRY_S = 1.0
 """How long a lagging replica may take to catch up before it is reported as late."""
 _WITH_MARKS = ListCopies(marks=True)
 
 
-class _Seen(NamedTuple):
+class _NodeReport(NamedTuple):
     """What another node has reported about itself."""
 
     version: str
@@ -97,14 +97,14 @@ class Overview:
         self._peers = peers
         self._database = database
         self._began = now_us()
-        self._seen: dict[str, _Seen] = {}
+        self._reports: dict[str, _NodeReport] = {}
         self.own_certificate: Callable[[], CertificateState | None] = lambda: None
         """Returns the state of the certificate that this node's server uses."""
 
     @contextmanager
     def running(self) -> Generator[None]:
         """Poll the other nodes, for the duration of a block."""
-        tasks, others = node_of(self._database).duties, self._cluster.others
+        tasks, others = node_of(self._database).periodic_tasks, self._cluster.others
         with tasks.running("overview", lambda: ask_each(others, self._poll, ASK_S), WATCH_S):
             tasks.run_soon("overview")
             yield
@@ -131,7 +131,7 @@ class Overview:
     def _verify_copy(self, context: RequestContext, request: VerifyCopy) -> VerifyResult:
         return self.verify(request.node, request.store_id, context.on_progress)
 
-    def figures(
+    def statistics(
         self, own: list[StoreFigures], visible: Callable[[str], bool]
     ) -> list[StoreFigures]:
         """Merge the statistics of visible stores from this node (`own`) and the other nodes."""
@@ -173,7 +173,9 @@ class Overview:
     def describe(self, pattern: str) -> ClusterState:
         """Return the state of the nodes, and of the stores whose ids match a pattern."""
         reports = ask_each(self._cluster.others, self._poll, ASK_S)
-        running = [peer for peer in self._cluster.others if isinstance(reports[peer.name], _Seen)]
+        running = [
+            peer for peer in self._cluster.others if isinstance(reports[peer.name], _NodeReport)
+        ]
         logs: dict[int, LogSize] = {}
         remedy = Remedy.RECOVER if len(running) == len(reports) else Remedy.START_ALL
         problem, missing = "", f"it has no log. If that lasts, {remedy}"
@@ -194,7 +196,7 @@ class Overview:
         stores = self._stores(pattern, copies, logs, missing)
         trash = self._lacking_in_trash(running)
         if any(trash.values()) or any(copy.problem for store in stores for copy in store.copies):
-            time.sleep(AGAIN_S)  # give lagging replicas time to catch up
+            time.sleep(RETRY_S)  # give lagging replicas time to catch up
             copies = self._copies(running)
             logs |= self._sleeping_logs(periods, logs)
             stores = self._stores(pattern, copies, logs, missing)
@@ -244,13 +246,13 @@ class Overview:
 
     def _sharing_warnings(
         self,
-        reports: Mapping[str, _Seen | PyesdbError],
+        reports: Mapping[str, _NodeReport | PyesdbError],
         copies: Mapping[str, list[CopyState] | PyesdbError],
     ) -> list[str]:
         periods = node_of(self._database).periods
         assert periods is not None
         defaults = {
-            name: node.raft_group for name, node in reports.items() if isinstance(node, _Seen)
+            name: node.raft_group for name, node in reports.items() if isinstance(node, _NodeReport)
         }
         answers = [answer for answer in copies.values() if isinstance(answer, list)]
         return [
@@ -273,13 +275,13 @@ class Overview:
         return sizes
 
     def _certificates(
-        self, reports: Mapping[str, _Seen | PyesdbError]
+        self, reports: Mapping[str, _NodeReport | PyesdbError]
     ) -> dict[str, CertificateState]:
         """Return the certificate of each node that has reported a certificate, by node name."""
         states = {
             name: report.certificate
             for name, report in reports.items()
-            if isinstance(report, _Seen)
+            if isinstance(report, _NodeReport)
         }
         states[self._cluster.node] = self.own_certificate()
         return {name: state for name, state in sorted(states.items()) if state is not None}
@@ -314,7 +316,7 @@ class Overview:
             if isinstance(answer, list)
         }
         ends = {store: self._replication.record_of(store).closed for store in removed}
-        return lacking(self._replication.placement, copies, ends)
+        return missing_replicas(self._replication.placement, copies, ends)
 
     def _copies(
         self, others: Sequence[Member], request: ListCopies = _WITH_MARKS
@@ -355,10 +357,12 @@ class Overview:
                 nodes = [node for node in sorted(by_node) if node in hosts or node in replicas]
                 if log := logs.get(key[1]):  # a silent node is reported once, not for each store
                     log = log._replace(late=log.late.difference(silent))
-                stores.append(compared(key, replicas, nodes, log, missing, tuple(sorted(hosts))))
+                stores.append(
+                    compare_replicas(key, replicas, nodes, log, missing, tuple(sorted(hosts)))
+                )
         return tuple(stores)
 
-    def _poll(self, member: Member) -> _Seen:
+    def _poll(self, member: Member) -> _NodeReport:
         """Ask a node for its version and its clock."""
         began = now_us()
         state = self._peers.ask(member, DescribeServer(), ASK_S)
@@ -367,19 +371,19 @@ class Overview:
         offset = (state.time - to_datetime(0)).total_seconds() * 1e6 - middle
         min_offset = max(0.0, abs(offset) - uncertainty) / 1e6
         ahead = min_offset if offset > 0 else -min_offset
-        report = _Seen(
+        report = _NodeReport(
             state.version, ahead, ended, state.machine, state.certificate, state.raft_group
         )
-        self._seen[member.name] = report
+        self._reports[member.name] = report
         return report
 
-    def _node(self, member: Member, answer: _Seen | PyesdbError | None) -> NodeState:
+    def _node(self, member: Member, answer: _NodeReport | PyesdbError | None) -> NodeState:
         address = f"{in_url(member.host)}:{member.port}"
         if answer is None:  # the member is this node
             own = self._backend(member.name).administer(DescribeServer())
             return NodeState(member.name, address, None, own.version, 0.0, "", machine=own.machine)
         if isinstance(answer, PyesdbError):
-            report = self._seen.get(member.name)
+            report = self._reports.get(member.name)
             since = to_datetime(report.answered if report else self._began)
             version, machine = (report.version, report.machine) if report else ("", None)
             reason = SILENT if isinstance(answer, Unavailable) else str(answer)

@@ -10,7 +10,7 @@ and the stores' incarnations are positions in it. Each log begins after its stor
    The stores of a large directory get no streams: the catalog records that they sleep.
 
 After a crash, the next start resumes the take-over, or starts over if step 2 was not complete. A
-take-over can be undone until the catalog's log is created (`give_back`).
+take-over can be undone until the catalog's log is created (`undo_take_over`).
 
 Invariant: a log begins after an entry that is synced to disk.
 """
@@ -28,17 +28,17 @@ from pyesdb.cluster.logs.catalog_log import (
     DATABASE,
     delete_logs,
     find_catalog,
-    left_logs,
+    leftover_logs,
 )
 from pyesdb.cluster.logs.presence import others_with_stores
-from pyesdb.cluster.nats.supervisor import end_left_server
+from pyesdb.cluster.nats.supervisor import stop_orphaned_server
 from pyesdb.cluster.private_files import write_private
-from pyesdb.config.settings import EVERY
+from pyesdb.config.settings import SETTINGS
 from pyesdb.embedded.database import open_directory
 from pyesdb.engine.log.periods import LogRecord
 from pyesdb.engine.machine.periods import LOG_RECORDS, PERIODS_SINCE
 from pyesdb.engine.node import directory, reconcile
-from pyesdb.engine.node.log_records import recording
+from pyesdb.engine.node.log_records import record_command
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import read_check
 from pyesdb.engine.sqlite.errors import typed_errors
@@ -66,11 +66,11 @@ Its list is emptied once all store logs exist, and the file exists until no log 
 _ANSWER_S = 60.0
 """How long the other nodes may take to answer once their log servers are connected."""
 _NAMED_MAX = 5
-STREAMS_MAX: int = EVERY["max_awake_stores"].default
+STREAMS_MAX: int = SETTINGS["max_awake_stores"].default
 """The stores of a larger directory begin asleep."""
 
 
-class Taken(msgspec.Struct):
+class PlannedLog(msgspec.Struct):
     """A store whose log must be created."""
 
     store_id: str
@@ -127,10 +127,10 @@ class TakeOver:
         directory.set_format(self._base, self._database.identity, directory.CLUSTERED)
         self.close()
 
-    def _find(self) -> list[Taken]:
+    def _find(self) -> list[PlannedLog]:
         """List all stores, including removed stores in the trash. Raises InvalidTarget."""
         node = self._database.node
-        stores: list[Taken] = []
+        stores: list[PlannedLog] = []
         encrypted: list[str] = []
         broken: list[str] = []
         if read_check(node.layout.file(SYSTEM)):
@@ -147,7 +147,7 @@ class TakeOver:
             elif (record.exists and node.failure(record)) or not _can_be_read(path):
                 broken.append(record.store_id)
             file = str(path.relative_to(self._base))
-            stores.append(Taken(record.store_id, record.incarnation, file))
+            stores.append(PlannedLog(record.store_id, record.incarnation, file))
         if encrypted:
             raise InvalidTarget(
                 f"{self._base} has encrypted stores, and a cluster does not support them yet: "
@@ -188,7 +188,7 @@ class TakeOver:
 def _forget_server(folder: Path) -> None:
     """Delete the log server of an earlier attempt, because its peers may never return."""
     if folder.exists():
-        end_left_server(folder)
+        stop_orphaned_server(folder)
         shutil.rmtree(folder)
 
 
@@ -203,7 +203,7 @@ def make_logs(base: Path, replication: Replication) -> None:
     If the cluster has acquired a different database in the meantime, restores the directory to its
     former state and raises InvalidConfig.
     """
-    plan, marker = base / PLAN, directory.known(base)
+    plan, marker = base / PLAN, directory.read_marker(base)
     assert marker is not None
     database = marker.database
     stores = _read_plan(base)
@@ -232,7 +232,7 @@ def make_logs(base: Path, replication: Replication) -> None:
     logger.info("the stores of %s belong to the cluster now", base)
 
 
-def _record_as_asleep(base: Path, stores: list[Taken]) -> bool:
+def _record_as_asleep(base: Path, stores: list[PlannedLog]) -> bool:
     """Record in the catalog that all stores sleep, if they are many; returns whether it did.
 
     The records of a take-over that was undone are outdated, so they are always replaced.
@@ -248,19 +248,19 @@ def _record_as_asleep(base: Path, stores: list[Taken]) -> bool:
     for store in stores:
         last = _last_state(base / store.file)
         asleep = LogRecord(versions.get(store.incarnation, 0), (), last.seq, last.chain)
-        commands.append(recording(store.incarnation, asleep))
+        commands.append(record_command(store.incarnation, asleep))
     if commands:
         commit.commit_into(path, commands, None)
     return True
 
 
-def give_back(base: Path) -> None:
+def undo_take_over(base: Path) -> None:
     """Undo an unfinished take-over and raise InvalidTarget. Programs can then open the directory.
 
     Does nothing if no take-over is in progress, or if other nodes may have copied the stores. The
     caller must hold the `LogServer` lock.
     """
-    marker = directory.known(base)
+    marker = directory.read_marker(base)
     if marker is None or not is_unfinished(base) or not _read_plan(base):
         return
     _give_back(base, marker.database)
@@ -276,10 +276,10 @@ def _give_back(base: Path, database: str) -> None:
     (base / PLAN).unlink()
 
 
-def _read_plan(base: Path) -> list[Taken]:
+def _read_plan(base: Path) -> list[PlannedLog]:
     """Read the list of stores whose logs must be created."""
     with typed_errors(base / PLAN):
-        return msgspec.json.decode((base / PLAN).read_bytes(), type=list[Taken])
+        return msgspec.json.decode((base / PLAN).read_bytes(), type=list[PlannedLog])
 
 
 def check_new(
@@ -293,7 +293,7 @@ def check_new(
             f"there are stores on {' and '.join(others)}, too, and a cluster can take over the "
             "stores of only one directory: start the other nodes with empty directories"
         )
-    delete_logs(replication, left_logs(replication))
+    delete_logs(replication, leftover_logs(replication))
 
 
 def _has_stores_error(base: Path) -> InvalidConfig:

@@ -1,7 +1,7 @@
 """Raises the machine version of a cluster, once every node supports the new version.
 
 The cluster's version is the catalog's version. Each store is upgraded with its next command,
-through its own log (`Applier.due`), so all its replicas switch rules at the same entry.
+through its own log (`Applier.required_commands`), so its replicas switch rules at the same entry.
 
 Invariant: a node raises the catalog's version only at an operator's request, or to the version that
 all nodes supported when they formed a new cluster.
@@ -16,7 +16,7 @@ from pyesdb.cluster.logs.catalog_log import MACHINE, find_catalog
 from pyesdb.cluster.peers import answers_of
 from pyesdb.embedded.database import node_of
 from pyesdb.model.administration import DescribeServer
-from pyesdb.model.commands import RaiseMachine, required
+from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import ConflictError, PyesdbError, Unavailable
 from pyesdb.model.results import ClusterUpgrade, ServerState
 from pyesdb.runtime.telemetry.log import logger
@@ -67,7 +67,9 @@ def begin_at_first_version(node: Node, replication: Replication) -> None:
 
 
 def _raise_version(node: Node, version: int) -> None:
-    node.system.submit(required(RaiseMachine, (node.database, 0), version, version), _TIMEOUT_S)
+    node.system.submit(
+        catalog_command(RaiseMachine, (node.database, 0), version, version), _TIMEOUT_S
+    )
     logger.info("the cluster follows machine version %d now", version)
 
 

@@ -59,7 +59,7 @@ class VanishedStreams:
 
     def running(self) -> AbstractContextManager[None]:
         """Do the work periodically, for the duration of a block."""
-        return self._node.duties.running("vanished", self.run, EVERY_S)
+        return self._node.periodic_tasks.running("vanished", self.run, EVERY_S)
 
     def run(self) -> None:
         """End the periods whose streams are missing in two rounds in a row. Raises Unavailable.

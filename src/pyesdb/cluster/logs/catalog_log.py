@@ -32,7 +32,7 @@ DATABASE = "database"
 """The key of the database identity in the log's metadata."""
 MACHINE = "machine"
 """The key of the machine version that all nodes supported when they formed the cluster."""
-_AGAIN_S = 0.5
+_RETRY_S = 0.5
 _PATIENCE_S = 10.0
 """After this time, a waiting node logs what it is waiting for."""
 
@@ -59,7 +59,7 @@ def find_catalog(replication: Replication) -> dict[str, str] | None:
     return None
 
 
-def left_logs(replication: Replication) -> list[LogSize]:
+def leftover_logs(replication: Replication) -> list[LogSize]:
     """Return the logs left by an abandoned take-over: store logs that exist without a catalog log.
 
     Raises Unavailable if a log does not answer.
@@ -81,7 +81,7 @@ def delete_logs(replication: Replication, logs: Iterable[LogSize]) -> None:
 
 def _make_catalog(replication: Replication, cluster: Cluster, others: list[Presence]) -> str:
     """Create the catalog's log for an empty database, and return the database identity."""
-    if leftovers := left_logs(replication):
+    if leftovers := leftover_logs(replication):
         first = cluster.members[0].name
         if cluster.node != first:  # with two nodes, one could delete the other's new logs
             raise Unavailable(
@@ -128,4 +128,4 @@ def find_or_make_catalog(
                 f"there are stores on {' and '.join(owners)}, but their logs are missing: `pyesdb "
                 "cluster recover` makes new ones"
             )
-        time.sleep(_AGAIN_S)
+        time.sleep(_RETRY_S)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from pyesdb.cluster.remedies import Remedy, replacing, without_advice
+from pyesdb.cluster.remedies import Remedy, replacement_advice, without_advice
 from pyesdb.engine.log.periods import LogRecord
 from pyesdb.model.errors import Corrupt, NewerFormat, StoreFailed
 from pyesdb.model.names import SYSTEM
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pyesdb.cluster.logs.replication import LogSize
 
 
-def compared(
+def compare_replicas(
     store: tuple[str, int],
     copies: Mapping[str, CopyState],
     nodes: Iterable[str],
@@ -149,20 +149,20 @@ def _remedy_for_history(node: str, copies: Mapping[str, CopyState], silent: int)
     nodes that do not answer. Their replicas may have the history of this one.
     """
     own = copies[node]
-    choice = chosen(own.store_id, own.incarnation, copies)
+    choice = choose_history(own.store_id, own.incarnation, copies)
     best = copies.get(choice.node, own)
     if silent and _votes(own, copies) + silent > _votes(best, copies):
         return Remedy.KEEP_COPY.value
     if best.cause != CopyState.MISFIT:
         is_kept = own.cause != CopyState.MISFIT and node not in choice.differing
-        return "" if is_kept else replacing(own.store_id, node)
+        return "" if is_kept else replacement_advice(own.store_id, node)
     if not choice.differing or own.store_id == SYSTEM:  # a node cannot start without its catalog
         return Remedy.NEW_LOGS.value
     nodes = " and ".join([f"node {name}" for name in sorted(choice.differing)])
     return Remedy.KEEP_MAJORITY.format(node=nodes, store=own.store_id)
 
 
-def chosen(store_id: str, incarnation: int, copies: Mapping[str, CopyState]) -> NewLog:
+def choose_history(store_id: str, incarnation: int, copies: Mapping[str, CopyState]) -> NewLog:
     """Choose where a store's new log begins. `copies` contains the store's replicas, by node.
 
     A replica that does not fit its log counts like any other, because the log may be wrong.
@@ -194,7 +194,7 @@ def ended_record(record: LogRecord, copies: Mapping[str, CopyState]) -> LogRecor
 
     Returns None if a replica may have an entry that the chosen one lacks.
     """
-    best = chosen("", 0, copies)
+    best = choose_history("", 0, copies)
     entries = [record.periods[-1].after, *[copy.entry for copy in copies.values()]]
     if not best.node or best.differing or best.entry < max(entries):
         return None

@@ -33,7 +33,7 @@ class FullServers:
 
     def __init__(self, connection: NatsConnection) -> None:
         self._connection = connection
-        self._heard: dict[str, float] = {}
+        self._announced_at: dict[str, float] = {}
         """When each node last announced that it is full (monotonic seconds)."""
 
     def start(self, node: str, is_full: Callable[[], bool]) -> None:
@@ -44,10 +44,10 @@ class FullServers:
     def nodes(self) -> frozenset[str]:
         """The nodes whose servers are full now."""
         since = time.monotonic() - VALID_S
-        return frozenset([node for node, at in self._heard.copy().items() if at > since])
+        return frozenset([node for node, at in self._announced_at.copy().items() if at > since])
 
     async def _receive(self, message: Msg) -> None:
-        self._heard[message.data.decode(errors="replace")] = time.monotonic()
+        self._announced_at[message.data.decode(errors="replace")] = time.monotonic()
 
     async def _announce(self, node: str, is_full: Callable[[], bool]) -> None:
         while True:

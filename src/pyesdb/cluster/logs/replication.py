@@ -19,7 +19,7 @@ from nats.aio.msg import Msg
 from pyesdb.cluster.logs.full_servers import FullServers
 from pyesdb.cluster.logs.new_streams import NewStreams
 from pyesdb.cluster.logs.roll_call import Question, RollCall
-from pyesdb.cluster.logs.shared_stream import Surroundings
+from pyesdb.cluster.logs.shared_stream import StreamContext
 from pyesdb.cluster.logs.shared_streams import SharedStreams
 from pyesdb.cluster.logs.stream_check import StreamCheck
 from pyesdb.cluster.logs.stream_info import (
@@ -42,7 +42,7 @@ from pyesdb.cluster.nats.connection import (
     NatsConnection,
     StreamError,
     microseconds,
-    stored,
+    to_stream_message,
 )
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.catalog_periods import SUCCESSOR, made_after
@@ -177,7 +177,7 @@ class Replication:
         """Waking stores wait for the catalog, so its entries do not queue with theirs."""
         self._logs: dict[str, StreamLink[Any]] = {}
         """The streams that this node follows, by name."""
-        node = Surroundings(
+        node = StreamContext(
             connection, self._roll_call, prefix, self._pool.submit_all, self._report_entry
         )
         self.shared = SharedStreams(node, self._logs)
@@ -222,7 +222,7 @@ class Replication:
     @property
     def replicas_max(self) -> int:
         """See `node.replication.Replication`."""
-        return len(self.placement.taking)
+        return len(self.placement.active_nodes)
 
     def create(
         self,
@@ -344,7 +344,7 @@ class Replication:
     def short_logs(self) -> list[StreamCheck]:
         """Return the checks of the streams that lack entries which this node has applied."""
         logs = [log for log in list(self._logs.values()) if isinstance(log, StreamLog)]
-        return [log.check for log in logs if log.standing.state is State.SHORT]
+        return [log.check for log in logs if log.status.state is State.SHORT]
 
     def catalog_closes(self, after: int) -> list[int]:
         """See `node.replication.Replication`.
@@ -738,10 +738,12 @@ class Replication:
         """
         try:
             key = message.subject.rpartition(".")[2]
-            name, entry = f"{self._prefix}-{key}", stored(message)
+            name, entry = f"{self._prefix}-{key}", to_stream_message(message)
             log = self._logs.get(name)
             if log is not None:
-                log.arrived(entry._replace(number=log.after + entry.number) if log.after else entry)
+                log.on_message(
+                    entry._replace(number=log.after + entry.number) if log.after else entry
+                )
             if not is_shared(key):
                 self._heard_of(name, entry.number)
         except Exception:  # noqa: BLE001
@@ -791,13 +793,13 @@ class Replication:
                 self._compare_last_entry(stream)
                 log = unchecked.pop(name, None)
                 if log is not None:
-                    log.listed(stream)
-                    if log.standing.state is State.UNCONFIRMED:
+                    log.on_info(stream)
+                    if log.status.state is State.UNCONFIRMED:
                         without_majority.add(name)
                     if self._is_full(stream):
                         log.out_of_space()
                     elif "cluster" not in stream or stream["cluster"].get("leader"):
-                        log.works()
+                        log.mark_available()
         finally:
             self._note(without_majority, outage)
             self._last_check = began

@@ -70,7 +70,7 @@ class RollCall:
 
     def voters(self, incarnation: int) -> Sequence[str]:
         """The nodes of which a majority must confirm a log. Drained nodes may be switched off."""
-        return self._placement.hosts(incarnation) if incarnation else self._placement.taking
+        return self._placement.hosts(incarnation) if incarnation else self._placement.active_nodes
 
     async def listen(self) -> None:
         """Start answering."""

@@ -121,7 +121,7 @@ class SharedCheck:
             replicas = {
                 node: answer[period] for node, answer in answers.items() if period in answer
             }
-            needed = check.note(replicas, progress)
+            needed = check.record_answers(replicas, progress)
             is_outdated |= bool(check.missing) or needed > self._logs.index.last_entry(period)
         if is_outdated:
             info = await catch_up()

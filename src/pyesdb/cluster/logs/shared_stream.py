@@ -21,8 +21,8 @@ import msgspec
 from pyesdb.cluster.logs.shared_check import Info, SharedCheck
 from pyesdb.cluster.logs.stream_info import has_majority, leadership_of
 from pyesdb.cluster.logs.stream_log import StreamLink, is_lasting, start_task
-from pyesdb.cluster.nats.connection import NO_MESSAGE, NatsConnection, Stored, StreamError
-from pyesdb.engine.log.contract import Standing, State
+from pyesdb.cluster.nats.connection import NO_MESSAGE, NatsConnection, StreamError, StreamMessage
+from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.part_log import PartLog, PartLogs
 from pyesdb.engine.log.part_sender import Flight, Job
 from pyesdb.engine.log.parts import prefix_in
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from pyesdb.cluster.logs.roll_call import RollCall
     from pyesdb.engine.log.parts import Location, PartIndex, PeriodKey
 
-_AGAIN_S, _AGAIN_MAX_S = 0.05, 0.5
+_RETRY_S, _RETRY_MAX_S = 0.05, 0.5
 _READ_S = 1.0
 _FETCHES_MAX = 8
 """How many late stores read from the stream at once."""
@@ -44,7 +44,7 @@ _SPAN_MAX = 32
 """Messages that are this close together are read with one request."""
 
 
-class Surroundings(NamedTuple):
+class StreamContext(NamedTuple):
     """What the shared streams of a node have in common."""
 
     connection: NatsConnection
@@ -60,7 +60,7 @@ class SharedStream(StreamLink[Flight]):
     """A `log.part_log.Carrier`. See `SharedCheck` for `recorded_end`."""
 
     def __init__(
-        self, node: Surroundings, key: str, recorded_end: Callable[[PeriodKey], int | None]
+        self, node: StreamContext, key: str, recorded_end: Callable[[PeriodKey], int | None]
     ) -> None:
         super().__init__(node.connection, f"{node.prefix}-{key}", f"{node.prefix}.log.{key}", 0)
         self._node = node
@@ -125,7 +125,7 @@ class SharedStream(StreamLink[Flight]):
         for task in self._fetches:
             task.cancel()
         self.logs.reset()
-        self.logs.set_standing(Standing(State.NO_LEADER, time.monotonic()))
+        self.logs.set_status(LogStatus(State.NO_LEADER, time.monotonic()))
 
     def _is_started(self) -> bool:
         return not self._closed
@@ -136,12 +136,12 @@ class SharedStream(StreamLink[Flight]):
 
     def withdraw(self, flight: Flight) -> None:
         """See `log.part_sender.Transport`."""
-        self._settled(flight)
+        self._settle(flight)
 
     def _encode(self, batch: Flight) -> bytes:
         return self.logs.sender.encode(batch, self.logs.index.prefix())
 
-    async def _reread_from_leader(self, messages: list[Stored]) -> list[Stored]:
+    async def _reread_from_leader(self, messages: list[StreamMessage]) -> list[StreamMessage]:
         """Skip the messages that a sender had indexed, if the leader has the last of them."""
         if not messages:
             return []
@@ -153,7 +153,7 @@ class SharedStream(StreamLink[Flight]):
                     return indexed + await super()._reread_from_leader(messages[len(indexed) :])
         return await super()._reread_from_leader(messages)
 
-    def _call(self) -> None:
+    def _dispatch(self) -> None:
         """Index the ready messages."""
         messages, self._ready = self._ready, []
         periods: list[PeriodKey] = []
@@ -169,16 +169,16 @@ class SharedStream(StreamLink[Flight]):
         for incarnation, _ in periods:  # last, so that a failing listener skips no message
             self._node.on_entry(incarnation)
 
-    def _add(self, message: Stored) -> list[PeriodKey]:
+    def _add(self, message: StreamMessage) -> list[PeriodKey]:
         if self.logs.index.contradicts(prefix_in(message.body)):
             raise msgspec.ValidationError("its sender has read different messages before it")
         return self.logs.add(message.time, message.body)
 
     def _notify(self) -> None:
         if self._is_stuck():
-            self.logs.set_standing(Standing(State.UNCONFIRMED, time.monotonic()))
+            self.logs.set_status(LogStatus(State.UNCONFIRMED, time.monotonic()))
         elif not self._closed:
-            self.logs.set_standing(self.standing)
+            self.logs.set_status(self.status)
 
     def _on_gap(self) -> None:
         if self._gap != self._next:
@@ -235,7 +235,7 @@ class SharedStream(StreamLink[Flight]):
         message = await self._read_from_leader(index.messages)
         return message is not None and message.time == index.time_of(index.messages)
 
-    async def _read_from_leader(self, number: int) -> Stored | None:
+    async def _read_from_leader(self, number: int) -> StreamMessage | None:
         """Return None if the leader lacks the message. Raises Unavailable."""
         try:
             return await self._read_one(number)
@@ -248,7 +248,7 @@ class SharedStream(StreamLink[Flight]):
         """Judge the held logs, and those that start later, for as long as the leader stays."""
         await self._wait_for_index(info)
         self.indexed_since = time.monotonic()
-        pause = _AGAIN_S
+        pause = _RETRY_S
         while True:
             self._has_new_log.clear()
             before = len(self.logs.unconfirmed)
@@ -259,7 +259,7 @@ class SharedStream(StreamLink[Flight]):
                 return
             self._may_send.set()
             remaining = len(self.logs.unconfirmed)
-            pause = min(_AGAIN_MAX_S, 2 * pause) if 0 < before <= remaining else _AGAIN_S
+            pause = min(_RETRY_MAX_S, 2 * pause) if 0 < before <= remaining else _RETRY_S
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause if before or remaining else None):
                     await self._has_new_log.wait()
@@ -272,7 +272,7 @@ class SharedStream(StreamLink[Flight]):
         return info
 
     async def _wait_for_index(self, info: Info) -> None:
-        self.seen(last := info["state"]["last_seq"])
+        self.on_last_entry(last := info["state"]["last_seq"])
         while self.logs.index.messages < last:
             self._has_grown.clear()
             await self._has_grown.wait()
@@ -300,7 +300,7 @@ class SharedStream(StreamLink[Flight]):
                 if size >= _FETCHED_BYTES:
                     break
         if not batches:
-            await asyncio.sleep(_AGAIN_MAX_S)
+            await asyncio.sleep(_RETRY_MAX_S)
         log.on_fetched(index, batches)
 
     async def _restore(self, index: PartIndex, location: Location, last: int) -> None:

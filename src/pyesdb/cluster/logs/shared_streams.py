@@ -12,8 +12,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from pyesdb.cluster.logs.shared_check import TOPIC, Answer, SharedQuestion
-from pyesdb.cluster.logs.shared_stream import SharedStream, Surroundings
-from pyesdb.engine.log.contract import Standing, State
+from pyesdb.cluster.logs.shared_stream import SharedStream, StreamContext
+from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.part_log import PartLog
 from pyesdb.model.errors import PyesdbError, Unavailable
 
@@ -33,7 +33,7 @@ class SharedStreams:
     The streams are entered in `links`, by name, on the connection's thread.
     """
 
-    def __init__(self, node: Surroundings, links: dict[str, StreamLink[Any]]) -> None:
+    def __init__(self, node: StreamContext, links: dict[str, StreamLink[Any]]) -> None:
         self._node = node
         self._links = links
         self._mutex = threading.Lock()
@@ -70,10 +70,10 @@ class SharedStreams:
         stream = self._streams.get(key)
         return (stream.logs.index.messages, stream.logs.index.bytes) if stream else (0, 0)
 
-    def standing(self, key: str) -> Standing:
+    def status(self, key: str) -> LogStatus:
         """The state of a stream; GONE if the catalog does not name it."""
         stream = self._streams.get(key)
-        return stream.logs.standing if stream else Standing(State.GONE)
+        return stream.logs.status if stream else LogStatus(State.GONE)
 
     def is_unusable(self, key: str) -> bool:
         """Whether a stream has lost or cannot supply a message, so that its periods must end.

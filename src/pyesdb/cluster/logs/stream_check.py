@@ -64,16 +64,18 @@ class PeriodCheck:
             return State.BEHIND  # the period has ended, and another node has all of it
         return State.SHORT if self.lacks_own_entries else State.UNCONFIRMED
 
-    def note(self, answers: dict[str, Progress], own: Progress) -> int:
+    def record_answers(self, answers: dict[str, Progress], own: Progress) -> int:
         """Record the answers to a roll call, and return the last entry that the stream needs."""
         self._end = self._recorded_end()
         self.replicas = {
             node: within(progress, self.after, self._end)
             for node, progress in (answers | {self._roll_call.own: own}).items()
         }
-        return max(self._end or 0, *[progress.entry for progress in self._known().values()])
+        return max(
+            self._end or 0, *[progress.entry for progress in self._known_replicas().values()]
+        )
 
-    def _known(self) -> dict[str, Progress]:
+    def _known_replicas(self) -> dict[str, Progress]:
         return {**self.missing, **self.replicas}  # a node that stops still has its entries
 
     async def judge(self, extent: Extent, info: Mapping[str, Any]) -> Verdict:
@@ -85,7 +87,9 @@ class PeriodCheck:
                 self._times[entry] = await extent.time_of(entry)
             return self._times[entry]
 
-        missing = await find_missing(Extent(extent.first, extent.last, time_of), self._known())
+        missing = await find_missing(
+            Extent(extent.first, extent.last, time_of), self._known_replicas()
+        )
         voters = self._roll_call.voters(self._incarnation)
         verdict = judge(name, voters, self.replicas, missing)
         if verdict is Verdict.CONFIRMED and (end or 0) > extent.last:
@@ -132,7 +136,7 @@ class StreamCheck(PeriodCheck):
         if is_trusted and not await find_missing(extent, {self._roll_call.own: own}):
             return Verdict.CONFIRMED
         answers = await self._roll_call.ask(replace(self.question, missing=self.warning()))
-        if self.note(answers, own) > extent.last:
+        if self.record_answers(answers, own) > extent.last:
             newer = await ask_leader(self._connection, self.question.stream)
             if leadership_of(newer) != leadership_of(info):
                 raise LeaderUnavailable("the leader of the log has changed")

@@ -33,7 +33,7 @@ from pyesdb.cluster.logs.stream_info import (
     leadership_of,
 )
 from pyesdb.cluster.nats import connection as c
-from pyesdb.engine.log.contract import Batch, Deliver, NotYetError, Standing, State
+from pyesdb.engine.log.contract import Batch, Deliver, LogStatus, NotYetError, State
 from pyesdb.engine.log.periods import Progress
 from pyesdb.model.commands import Entry, decode_entry, encode_entry
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, StoreFailed, Unavailable
@@ -49,7 +49,7 @@ _ACK_TIMEOUT_S = 1.0
 """How long to wait for an acknowledgement before a batch is sent again."""
 _READ_S = 1.0
 """How long to wait for a replica before reading again. It may be on a server that is cut off."""
-_AGAIN_S, _AGAIN_MAX_S = 0.05, 0.5
+_RETRY_S, _RETRY_MAX_S = 0.05, 0.5
 """The first and the maximum delay before a batch is resent. The delay doubles each time."""
 _LATE_S = 0.05
 """How long an acknowledged entry may take to arrive before it is read from the stream."""
@@ -94,8 +94,8 @@ class StreamLink(ABC, Generic[_Sent]):
         """The number of the first entry that is neither delivered nor in `_ready`."""
         self._last = 0
         """The highest entry number known to this node."""
-        self._ready: list[c.Stored] = []
-        self._early: dict[int, c.Stored] = {}
+        self._ready: list[c.StreamMessage] = []
+        self._early: dict[int, c.StreamMessage] = {}
         """Entries that arrived out of order and wait for an earlier entry."""
         self._times: dict[int, int] = {}
         """The timestamps of recent entries, by number.
@@ -120,7 +120,7 @@ class StreamLink(ABC, Generic[_Sent]):
         """False once the stream is known to have all its replicas: see `_check_replicas`."""
         self._full_refusals = 0
         """How many times a leader has refused a batch for lack of space since the last entry."""
-        self.standing = Standing(State.OPEN)
+        self.status = LogStatus(State.OPEN)
         """See `log.contract.Log`. Any thread may read it."""
 
     @abstractmethod
@@ -136,7 +136,7 @@ class StreamLink(ABC, Generic[_Sent]):
         """Return the body of a message, for one attempt to send it."""
 
     @abstractmethod
-    def _call(self) -> None:
+    def _dispatch(self) -> None:
         """Take the entries in `_ready`, now or later."""
 
     @abstractmethod
@@ -163,10 +163,10 @@ class StreamLink(ABC, Generic[_Sent]):
 
     async def _confirm(self) -> None:
         """Check the stream until it is confirmed, then read the entries that follow."""
-        pause, self._short_since = _AGAIN_S, None
+        pause, self._short_since = _RETRY_S, None
         while not await self._check_once():
             await asyncio.sleep(pause)
-            pause = min(_AGAIN_MAX_S, 2 * pause)
+            pause = min(_RETRY_MAX_S, 2 * pause)
         await self._read()
 
     def _on_unavailable(self, error: Unavailable) -> None:
@@ -181,19 +181,19 @@ class StreamLink(ABC, Generic[_Sent]):
         self._leadership, self._has_first_leader = leadership_of(info), has_first_leader(info)
         self._oldest_time = c.microseconds(info["created"]) - _SKEW_US if "created" in info else 0
         self._last = max(self._last, self.after + info["state"]["last_seq"])
-        if self.standing.state in (State.NO_LEADER, State.FULL) and not self.standing.error:
-            self.works()
+        if self.status.state in (State.NO_LEADER, State.FULL) and not self.status.error:
+            self.mark_available()
         else:
             self._set_state(State.OPEN)
         self._advance()
 
-    def listed(self, info: Mapping[str, Any]) -> None:
+    def on_info(self, info: Mapping[str, Any]) -> None:
         """Use a periodic report of the stream, in case an election or an entry was missed."""
         if not self._confirmed.is_set():
             return
         leadership, last = leadership_of(info), self.after + info["state"]["last_seq"]
         if leadership == self._leadership:
-            self.seen(last)
+            self.on_last_entry(last)
         elif leadership is not None or last >= self._next:
             self.resend()
 
@@ -206,11 +206,11 @@ class StreamLink(ABC, Generic[_Sent]):
         self._may_be_alone = is_changing or info.get("config", {}).get("num_replicas") == _PAIR
         return info
 
-    async def _read_one(self, number: int) -> c.Stored:
+    async def _read_one(self, number: int) -> c.StreamMessage:
         message = await self._connection.read_one(self.stream, number - self.after)
         return message._replace(number=number)
 
-    def arrived(self, message: c.Stored) -> None:
+    def on_message(self, message: c.StreamMessage) -> None:
         """Accept a message that a server has republished."""
         self._last = max(self._last, message.number)
         if not self._is_started():
@@ -223,7 +223,7 @@ class StreamLink(ABC, Generic[_Sent]):
             self._early[message.number] = message
         self._advance()
 
-    def _is_conflicting(self, message: c.Stored) -> bool:
+    def _is_conflicting(self, message: c.StreamMessage) -> bool:
         """True if this node applied a different entry with this number.
 
         That means that the log has lost entries.
@@ -232,7 +232,7 @@ class StreamLink(ABC, Generic[_Sent]):
             return message.time > self._clock
         return self._times.get(message.number, message.time) != message.time
 
-    def seen(self, last: int) -> None:
+    def on_last_entry(self, last: int) -> None:
         """Record the stream's last entry number, and read any entries that did not arrive."""
         self._last = max(self._last, last)
         self._read_missing()
@@ -250,7 +250,7 @@ class StreamLink(ABC, Generic[_Sent]):
             self._full_refusals = 0
         if self._early:
             self._read_missing()
-        self._call()
+        self._dispatch()
 
     def _read_missing(self) -> None:
         is_behind = self._confirmed.is_set() and self._is_started() and self._next <= self._last
@@ -259,7 +259,7 @@ class StreamLink(ABC, Generic[_Sent]):
 
     async def _read(self) -> None:
         """Read entries from the stream until none is missing."""
-        pause = _AGAIN_S
+        pause = _RETRY_S
         while self._confirmed.is_set() and self._is_started() and self._next <= self._last:
             if len(self._ready) >= _WAITING_MAX:
                 return  # `_on_delivered` resumes reading
@@ -274,26 +274,26 @@ class StreamLink(ABC, Generic[_Sent]):
             self._early = {n: early for n, early in self._early.items() if n >= self._next}
             self._advance()
             if self._next == before:  # the replica that answered may be behind, or damaged
-                if pause >= _AGAIN_MAX_S and not await self._ask_leader():
+                if pause >= _RETRY_MAX_S and not await self._ask_leader():
                     return
                 await asyncio.sleep(pause)
-                pause = min(_AGAIN_MAX_S, 2 * pause)
+                pause = min(_RETRY_MAX_S, 2 * pause)
 
-    async def _reread_from_leader(self, messages: list[c.Stored]) -> list[c.Stored]:
+    async def _reread_from_leader(self, messages: list[c.StreamMessage]) -> list[c.StreamMessage]:
         """Return the leader's version of these messages, as far as it answers.
 
         A log replica keeps the entries that a later leader had lost, although their numbers were
         used again. Its version is used only where the leader has a gap.
         """
 
-        async def reread(message: c.Stored) -> c.Stored | None:
+        async def reread(message: c.StreamMessage) -> c.StreamMessage | None:
             try:
                 return await self._connection.read_one(self.stream, message.number)
             except Unavailable as error:
                 is_gap = isinstance(error, c.StreamError) and error.number == c.NO_MESSAGE
                 return message if is_gap and self.after + message.number <= self._last else None
 
-        versions: list[c.Stored] = []
+        versions: list[c.StreamMessage] = []
         for start in range(0, len(messages), _REREAD_MAX):
             for version in await asyncio.gather(*map(reread, messages[start:][:_REREAD_MAX])):
                 if version is None:
@@ -322,19 +322,19 @@ class StreamLink(ABC, Generic[_Sent]):
         if self._is_started() and batch not in self._sending:
             self._sending[batch] = start_task(self._send(batch))
 
-    def _settled(self, batch: _Sent) -> None:
+    def _settle(self, batch: _Sent) -> None:
         task = self._sending.pop(batch, None)
         if task is not None:
             task.cancel()
-        self.works()
+        self.mark_available()
 
-    def works(self) -> None:
+    def mark_available(self) -> None:
         """Record that the stream has a leader, so that the store resumes sending batches.
 
         During a long outage all batches expire, so no batch is left whose resend would detect the
         new leader.
         """
-        is_refusing = self.standing.state in (State.NO_LEADER, State.FULL)
+        is_refusing = self.status.state in (State.NO_LEADER, State.FULL)
         if (
             is_refusing
             and self._confirmed.is_set()
@@ -366,11 +366,11 @@ class StreamLink(ABC, Generic[_Sent]):
 
     async def _send(self, batch: _Sent) -> None:
         """Send a batch until it is acknowledged or has expired."""
-        pause = _AGAIN_S
+        pause = _RETRY_S
         while now_us() <= batch.expires:
             if not self._may_send.is_set():
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(_AGAIN_MAX_S):
+                    async with asyncio.timeout(_RETRY_MAX_S):
                         await self._may_send.wait()
                 continue
             try:
@@ -388,11 +388,11 @@ class StreamLink(ABC, Generic[_Sent]):
                 if "error" not in ack:
                     self._set_state(State.OPEN)
                     await asyncio.sleep(_LATE_S)
-                    self.seen(self.after + ack["seq"])
+                    self.on_last_entry(self.after + ack["seq"])
                     return
                 self._on_refusal(ack["error"])
             await asyncio.sleep(pause)
-            pause = min(_AGAIN_MAX_S, 2 * pause)
+            pause = min(_RETRY_MAX_S, 2 * pause)
         self._sending.pop(batch, None)
         self._notify()
 
@@ -431,11 +431,11 @@ class StreamLink(ABC, Generic[_Sent]):
         An error or a mismatch with the log (`_MISFITS`) persists until the stream is confirmed.
         """
         if not self._confirmed.is_set():
-            error, current = error or self.standing.error, self.standing.state
+            error, current = error or self.status.error, self.status.state
             if current is State.BEHIND or (current in _MISFITS and state not in _MISFITS):
                 state = current
-        if (state, error) != (self.standing.state, self.standing.error):
-            self.standing = Standing(state, time.monotonic(), error)
+        if (state, error) != (self.status.state, self.status.error):
+            self.status = LogStatus(state, time.monotonic(), error)
             self._notify()
 
     def _close(self) -> None:
@@ -483,9 +483,9 @@ class StreamLog(StreamLink[Batch]):
         """See `log.contract.Log`."""
         self._connection.soon(self._propose, batch)
 
-    def settled(self, batch: Batch) -> None:
+    def settle(self, batch: Batch) -> None:
         """See `log.contract.Log`."""
-        self._connection.soon(self._settled, batch)
+        self._connection.soon(self._settle, batch)
 
     def remind(self, delay_s: float) -> None:
         """See `log.contract.Log`."""
@@ -549,13 +549,13 @@ class StreamLog(StreamLink[Batch]):
         else:
             self._set_state(State.UNCONFIRMED)
         is_final = verdict in (Verdict.CONFIRMED, Verdict.DIVERGED)
-        return is_final or self.standing.state is State.BEHIND
+        return is_final or self.status.state is State.BEHIND
 
     def _on_short(self, since: float) -> None:
         state = self.check.short_state(self._next - 1) if is_lasting(since) else State.UNCONFIRMED
         if state is not State.SHORT:
             self._set_state(state)
-        elif self.standing.state is not State.SHORT:
+        elif self.status.state is not State.SHORT:
             self._set_state(State.SHORT, short_error(self.stream, self._next - 1))
 
     def answer(self, question: Question) -> Progress | None:
@@ -566,7 +566,7 @@ class StreamLog(StreamLink[Batch]):
         return Progress(self._next - 1, self._newest_time) if self._deliver else None
 
     def _on_gap(self) -> None:
-        if self.standing.state is not State.BEHIND:
+        if self.status.state is not State.BEHIND:
             logger.error("the log %s has lost entry %d", self.stream, self._next)
         self._set_state(State.BEHIND)  # another node may have applied it
 
@@ -580,7 +580,7 @@ class StreamLog(StreamLink[Batch]):
 
     # -- deliveries
 
-    def _call(self) -> None:
+    def _dispatch(self) -> None:
         """Deliver the ready entries on a pool thread, unless a delivery is in progress."""
         deliver = self._deliver
         if self._delivering or deliver is None or not (self._ready or self._must_notify):
@@ -591,7 +591,7 @@ class StreamLog(StreamLink[Batch]):
         self._delivering = True
         self._idle.clear()
         try:
-            self._pool.submit(self._hand_over, deliver, messages)
+            self._pool.submit(self._run_delivery, deliver, messages)
         except RuntimeError:  # the node is closing
             self._delivering = False
             self._idle.set()
@@ -599,14 +599,14 @@ class StreamLog(StreamLink[Batch]):
     def _notify(self) -> None:
         """Call `deliver` even if there is no new entry."""
         self._must_notify = True
-        self._call()
+        self._dispatch()
 
     def _remind(self, delay_s: float) -> None:
         if self._reminder is not None:
             self._reminder.cancel()
         self._reminder = asyncio.get_running_loop().call_later(delay_s, self._notify)
 
-    def _hand_over(self, deliver: Deliver, messages: list[c.Stored]) -> None:
+    def _run_delivery(self, deliver: Deliver, messages: list[c.StreamMessage]) -> None:
         """Call `deliver`. Runs on a pool thread."""
         self._deliverer = threading.get_ident()
         delay_s = None
@@ -620,7 +620,7 @@ class StreamLog(StreamLink[Batch]):
             self._connection.soon(self._fail, error)
         except Exception:  # noqa: BLE001  (no entry may be left out)
             logger.exception("applying entries of %s", self.stream)
-            delay_s = _AGAIN_S
+            delay_s = _RETRY_S
         finally:
             self._deliverer = 0
             self._idle.set()
@@ -630,11 +630,11 @@ class StreamLog(StreamLink[Batch]):
                 self._connection.soon(self._redeliver_later, delay_s, deliver, messages)
 
     def _redeliver_later(
-        self, delay_s: float, deliver: Deliver, undelivered: list[c.Stored]
+        self, delay_s: float, deliver: Deliver, undelivered: list[c.StreamMessage]
     ) -> None:
         asyncio.get_running_loop().call_later(delay_s, self._on_delivered, deliver, undelivered)
 
-    def _on_delivered(self, deliver: Deliver, undelivered: list[c.Stored]) -> None:
+    def _on_delivered(self, deliver: Deliver, undelivered: list[c.StreamMessage]) -> None:
         """Finish a delivery and start the next.
 
         After an error, `undelivered` holds the entries to deliver again.
@@ -642,7 +642,7 @@ class StreamLog(StreamLink[Batch]):
         self._delivering = False
         if self._deliver is deliver:
             self._ready[:0] = undelivered
-        self._call()
+        self._dispatch()
         self._read_missing()
 
 
@@ -663,7 +663,7 @@ def _report(task: asyncio.Task[None]) -> None:
         logger.error("following a log: %r", error, exc_info=error)
 
 
-def _entry(message: c.Stored) -> Entry:
+def _entry(message: c.StreamMessage) -> Entry:
     return msgspec.structs.replace(
         decode_entry(message.body), seq=message.number, time=message.time
     )

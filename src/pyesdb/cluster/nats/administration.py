@@ -7,7 +7,7 @@ from typing import Any
 import nats
 from nats.errors import Error
 
-from pyesdb.cluster.nats.configuration import SYSTEM_USER, Kept
+from pyesdb.cluster.nats.configuration import SYSTEM_USER, NatsSettings
 from pyesdb.cluster.nats.connection import microseconds
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
@@ -15,7 +15,7 @@ from pyesdb.runtime.telemetry.log import logger
 TIMEOUT_S = 5.0
 
 
-def remove_server(kept: Kept, peer: str) -> str:
+def remove_server(kept: NatsSettings, peer: str) -> str:
     """Remove a server permanently. JetStream then replaces its replicas.
 
     Returns "" on success, or else the reason for the failure.
@@ -23,12 +23,12 @@ def remove_server(kept: Kept, peer: str) -> str:
     return _change(kept, "SERVER.REMOVE", {"peer_id": peer})
 
 
-def step_down(kept: Kept, successor: str) -> str:
+def step_down(kept: NatsSettings, successor: str) -> str:
     """Make a server the leader of the group of all servers. Returns as `remove_server` does."""
     return _change(kept, "META.LEADER.STEPDOWN", {"placement": {"preferred": successor}})
 
 
-def _change(settings: Kept, endpoint: str, body: dict[str, Any]) -> str:
+def _change(settings: NatsSettings, endpoint: str, body: dict[str, Any]) -> str:
     try:
         answer = asyncio.run(_ask(settings, endpoint, body))
     except (OSError, Error, ValueError) as error:
@@ -36,7 +36,7 @@ def _change(settings: Kept, endpoint: str, body: dict[str, Any]) -> str:
     return "" if answer.get("success") else str(answer.get("error"))
 
 
-def clocks(kept: Kept, count: int) -> dict[str, float]:
+def clocks(kept: NatsSettings, count: int) -> dict[str, float]:
     """Return how many seconds each server's clock is ahead, by name. Waits for `count` answers.
 
     A difference that the round-trip time could explain counts as 0.
@@ -47,7 +47,7 @@ def clocks(kept: Kept, count: int) -> dict[str, float]:
         return {}
 
 
-async def _clocks(settings: Kept, count: int) -> dict[str, float]:
+async def _clocks(settings: NatsSettings, count: int) -> dict[str, float]:
     client = await _connect(settings)
     offsets: dict[str, float] = {}
     try:
@@ -66,7 +66,7 @@ async def _clocks(settings: Kept, count: int) -> dict[str, float]:
     return offsets
 
 
-async def _connect(settings: Kept) -> Any:
+async def _connect(settings: NatsSettings) -> Any:
     async def on_error(error: Exception) -> None:
         """Replace the library's default, which logs a traceback for each attempt."""
         logger.debug("the system user's connection to the log's server: %r", error)
@@ -81,7 +81,7 @@ async def _connect(settings: Kept) -> Any:
     )
 
 
-async def _ask(settings: Kept, endpoint: str, body: dict[str, Any]) -> dict[str, Any]:
+async def _ask(settings: NatsSettings, endpoint: str, body: dict[str, Any]) -> dict[str, Any]:
     client = await _connect(settings)
     try:
         answer = await client.request(f"$JS.API.{endpoint}", json.dumps(body).encode(), TIMEOUT_S)

@@ -28,7 +28,7 @@ _ROUNDS = 200_000
 guessing the cluster secret from the password must be slow."""
 
 
-class Kept(msgspec.Struct):
+class NatsSettings(msgspec.Struct):
     """The content of server.json, which lets a node find its nats-server again after a restart."""
 
     server_name: str
@@ -95,15 +95,16 @@ def route_password(name: str, secret: str) -> str:
     return pbkdf2_hmac("sha256", secret.encode("utf-8"), salt, _ROUNDS).hex()
 
 
-def configuration(cluster: Cluster, kept: Kept, folder: Path, streams: Path) -> str:
+def configuration(cluster: Cluster, settings: NatsSettings, folder: Path, streams: Path) -> str:
     """Return the text of the configuration file, which contains passwords."""
+    password = _quote(settings.password)
     text = f"""\
 # Written by pyesdb at each start: changes are lost.
-server_name: {_quote(kept.server_name)}
-listen: "{LOOPBACK}:{kept.port}"
-http: "{LOOPBACK}:{kept.monitor_port}"
+server_name: {_quote(settings.server_name)}
+listen: "{LOOPBACK}:{settings.port}"
+http: "{LOOPBACK}:{settings.monitor_port}"
 # the monitoring port has no password, and it shows the ids of stores
-http_base_path: "{kept.monitor.base_path}"
+http_base_path: "{settings.monitor.base_path}"
 pid_file: {_quote(folder / PID)}
 
 # three files of this size at most
@@ -117,20 +118,20 @@ ping_max: 2
 
 system_account: SYSTEM
 accounts {{
-  SYSTEM {{ users: [{{user: "{SYSTEM_USER}", password: {_quote(kept.system_password)}}}] }}
-  PYESDB {{ jetstream: enabled, users: [{{user: "{USER}", password: {_quote(kept.password)}}}] }}
+  SYSTEM {{ users: [{{user: "{SYSTEM_USER}", password: {_quote(settings.system_password)}}}] }}
+  PYESDB {{ jetstream: enabled, users: [{{user: "{USER}", password: {password}}}] }}
 }}
 
 jetstream {{
   store_dir: {_quote(streams)}
   # an entry is on the disk before it is acknowledged
   sync_interval: always
-  max_file: {kept.max_file}
+  max_file: {settings.max_file}
 }}
 """
-    tags = [_tag_of(cluster.node), *([NO_STREAMS] if kept.takes_no_logs else [])]
+    tags = [_tag_of(cluster.node), *([NO_STREAMS] if settings.takes_no_logs else [])]
     text += f"\nserver_tags: {json.dumps(tags)}\n"
-    return text if len(cluster.members) == 1 else text + _routes(cluster, kept.generation)
+    return text if len(cluster.members) == 1 else text + _routes(cluster, settings.generation)
 
 
 def _routes(cluster: Cluster, generation: int) -> str:

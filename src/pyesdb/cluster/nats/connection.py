@@ -52,7 +52,7 @@ StreamError.code = Unavailable.code  # users see it as Unavailable
 del PyesdbError.by_code["stream_error"]
 
 
-class Stored(NamedTuple):
+class StreamMessage(NamedTuple):
     """A message of a stream."""
 
     number: int
@@ -243,7 +243,7 @@ class NatsConnection:
 
     async def read(
         self, stream: str, first: int, count: int = 256, size: int = 1 << 20, wait_s: float = API_S
-    ) -> list[Stored]:
+    ) -> list[StreamMessage]:
         """Read messages from any one replica of the stream, starting at number `first`.
 
         Returns at most `count` messages, and about `size` bytes at most. `wait_s` is the timeout
@@ -251,7 +251,7 @@ class NatsConnection:
         """
         inbox = self._client.new_inbox()
         answers = await self._client.subscribe(inbox)
-        messages: list[Stored] = []
+        messages: list[StreamMessage] = []
         try:
             body = {"seq": first, "batch": count, "max_bytes": size}
             subject = f"$JS.API.DIRECT.GET.{stream}"
@@ -260,13 +260,13 @@ class NatsConnection:
                 message = await answers.next_msg(timeout=wait_s)
                 if "Status" in (message.headers or {}):
                     return messages
-                messages.append(stored(message))
+                messages.append(to_stream_message(message))
         except (nats.errors.Error, TimeoutError, OSError):
             return messages
         finally:
             await answers.unsubscribe()
 
-    async def read_one(self, stream: str, number: int) -> Stored:
+    async def read_one(self, stream: str, number: int) -> StreamMessage:
         """Read one message from the stream's leader; raises StreamError.
 
         A server whose replica has failed refuses the request, and may always be first.
@@ -283,7 +283,9 @@ class NatsConnection:
                 raise
             answer = _decode_answer(answers[0])
         message = answer["message"]
-        return Stored(number, microseconds(message["time"]), b64decode(message.get("data", "")))
+        return StreamMessage(
+            number, microseconds(message["time"]), b64decode(message.get("data", ""))
+        )
 
 
 def _decode_answer(data: bytes) -> dict[str, Any]:
@@ -302,11 +304,11 @@ def _is_from_leader(data: bytes) -> bool:
         return error.number == NO_MESSAGE
 
 
-def stored(message: Msg) -> Stored:
-    """Convert a republished or directly read message to a `Stored`."""
+def to_stream_message(message: Msg) -> StreamMessage:
+    """Convert a republished or directly read message to a `StreamMessage`."""
     headers = message.headers or {}
     time = microseconds(headers["Nats-Time-Stamp"])
-    return Stored(int(headers["Nats-Sequence"]), time, message.data)
+    return StreamMessage(int(headers["Nats-Sequence"]), time, message.data)
 
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

@@ -21,7 +21,7 @@ import msgspec
 
 from pyesdb.cluster.certificates import CheckedCopy
 from pyesdb.cluster.members import Cluster
-from pyesdb.cluster.nats.configuration import Kept, configuration, new_server_name
+from pyesdb.cluster.nats.configuration import NatsSettings, configuration, new_server_name
 from pyesdb.cluster.nats.process import CONFIGURATION
 from pyesdb.cluster.private_files import write_private
 from pyesdb.engine.sqlite.files import size_of
@@ -81,13 +81,15 @@ class ServerData:
             self._lock.close()
             self._lock = None
 
-    def load(self) -> Kept:
+    def load(self) -> NatsSettings:
         """Read or create server.json. If the server has lost its streams, assign it a new name."""
         path = self._folder / "server.json"
         try:
-            settings = msgspec.json.decode(path.read_bytes(), type=Kept)
+            settings = msgspec.json.decode(path.read_bytes(), type=NatsSettings)
         except FileNotFoundError:
-            settings = Kept("", 0, 0, secrets.token_urlsafe(32), secrets.token_urlsafe(32), 0)
+            settings = NatsSettings(
+                "", 0, 0, secrets.token_urlsafe(32), secrets.token_urlsafe(32), 0
+            )
             matches = map(_GENERATION.fullmatch, os.listdir(self._folder))
             settings.generation = max([1, *(int(name[1]) for name in matches if name)])
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
@@ -128,7 +130,7 @@ class ServerData:
             self._save(settings)
         return settings
 
-    def _save(self, settings: Kept) -> None:
+    def _save(self, settings: NatsSettings) -> None:
         write_private(self._folder / "server.json", msgspec.json.encode(settings).decode())
 
     @property
@@ -150,7 +152,7 @@ class ServerData:
         """Discard all streams atomically. The server must have stopped; `load` then renames it."""
         (self.streams / "jetstream").rename(self.streams / _DISCARDED)
 
-    def make_room(self, kept: Kept) -> None:
+    def make_room(self, kept: NatsSettings) -> None:
         """Delete the discarded streams, and raise the size limit if space allows."""
         for folder in *map(self._streams, range(1, self.generation)), self.streams / _DISCARDED:
             # delete only these folders: an operator's copies may be beside them
@@ -160,7 +162,7 @@ class ServerData:
         used = sum(map(size_of, self.streams.rglob("*")))
         kept.max_file = max(kept.max_file, MAX_FILE_MIN, used + free // 4 * 3)
 
-    def configure(self, program: Path, kept: Kept, *, save: bool = True) -> str:
+    def configure(self, program: Path, kept: NatsSettings, *, save: bool = True) -> str:
         """Write and validate the configuration, and return its digest.
 
         If `save` is true, also writes server.json.

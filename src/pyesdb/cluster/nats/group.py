@@ -7,7 +7,7 @@ from typing import Any
 
 from pyesdb.cluster.members import Cluster, Member, in_url
 from pyesdb.cluster.nats.administration import clocks, remove_server, step_down
-from pyesdb.cluster.nats.configuration import Kept, node_of
+from pyesdb.cluster.nats.configuration import NatsSettings, node_of
 from pyesdb.cluster.nats.data import ServerData
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.model.results import RemoteLogServer
@@ -25,7 +25,7 @@ Incoming routes use other ports.
 class ServerGroup:
     """The nats-servers of all nodes. `kept` and `data` describe this node's running server."""
 
-    def __init__(self, cluster: Cluster, kept: Kept, data: ServerData) -> None:
+    def __init__(self, cluster: Cluster, kept: NatsSettings, data: ServerData) -> None:
         self._cluster, self._kept, self._data = cluster, kept, data
         self.emptied: frozenset[str] = frozenset()
         """The drained nodes whose servers no longer hold any logs."""
@@ -58,7 +58,7 @@ class ServerGroup:
             return True
         return False
 
-    def tidy(self) -> bool:
+    def remove_departed_servers(self) -> bool:
         """Remove former servers from the group. Returns True if there were none."""
         if not self._cluster.others:
             return True
@@ -125,7 +125,7 @@ class ServerGroup:
         offsets = clocks(self._kept, len(self.connected()) + 1)
         return {node_of(name): seconds for name, seconds in offsets.items()}
 
-    def has_met_its_name(self) -> bool:
+    def has_duplicate_name(self) -> bool:
         """True if a second server with this server's name has connected since the node started."""
         return "Remote server has a duplicate name" in self._data.logged(self._data.began)
 

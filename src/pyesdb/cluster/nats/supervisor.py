@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from pyesdb.cluster.members import Cluster, Member
-from pyesdb.cluster.nats.configuration import USER, Kept
+from pyesdb.cluster.nats.configuration import USER, NatsSettings
 from pyesdb.cluster.nats.data import ServerData
 from pyesdb.cluster.nats.group import ServerGroup, no_connection
 from pyesdb.cluster.nats.monitoring import Monitor
@@ -93,7 +93,7 @@ class LogServer:
         self._process: subprocess.Popen[bytes] | None = None
         self._stopping = threading.Event()
         self._watcher: threading.Thread | None = None
-        self._changing = threading.Lock()
+        self._process_lock = threading.Lock()
         """Held while the process is replaced."""
         self.is_full = False
         """True if the logs have reached the server's size limit, so that it accepts no entries."""
@@ -131,7 +131,9 @@ class LogServer:
         self._watcher = threading.Thread(target=self._watch, name="pyesdb-log-server", daemon=True)
         self._watcher.start()
 
-    def _adopt_or_launch(self, program: Path, version: str, check: Callable[[], None]) -> Kept:
+    def _adopt_or_launch(
+        self, program: Path, version: str, check: Callable[[], None]
+    ) -> NatsSettings:
         settings = self.data.load()
         self._launch_offset = self.data.began = size_of(self.data.log)
         if self.data.certificate is not None:
@@ -153,19 +155,19 @@ class LogServer:
 
     def take_no_logs(self, *, yes: bool) -> None:
         """Stop (`yes`) or resume placing new logs on this server. Used to drain a node."""
-        with self._changing:
+        with self._process_lock:
             settings = self.data.load()
             if settings.takes_no_logs != yes and self._pid() is not None:
                 settings.takes_no_logs = yes
                 self.data.configure(find_program(self._program)[0], settings)
                 self._reload()
 
-    def begin_again(self, generation: int) -> bool:
+    def begin_generation(self, generation: int) -> bool:
         """Delete this node's logs if they are older than `generation`. Return True if deleted.
 
         New logs can be created once the other nodes have also deleted their logs.
         """
-        with self._changing:
+        with self._process_lock:
             if generation <= self.data.generation:
                 return False
             self.data.generation = generation
@@ -176,7 +178,7 @@ class LogServer:
             )
             self._stop_process()
             self.data.began = size_of(self.data.log)
-            self._start_again()
+            self._restart()
             return True
 
     def wait_until_started(self) -> None:
@@ -227,7 +229,7 @@ class LogServer:
             if state is not None and self.group.is_formed(state):
                 self.check_sync()
                 return
-            with self._changing:
+            with self._process_lock:
                 if self._pid() is None:
                     raise Fault(f"nats-server has stopped: {self.data.reason()}")
             if time.monotonic() >= began + timeout_s:
@@ -255,7 +257,9 @@ class LogServer:
             return self._process.pid  # it may not have written its pid yet
         return process_of(self.folder)
 
-    def _launch(self, program: Path, version: str, settings: Kept, *, move: bool = True) -> None:
+    def _launch(
+        self, program: Path, version: str, settings: NatsSettings, *, move: bool = True
+    ) -> None:
         """Start nats-server on its previous ports if they are free, or else on other ports.
 
         If `move` is false, raises Fault instead of changing a port.
@@ -318,16 +322,18 @@ class LogServer:
                     self._stopping.wait(REPAIR_S)
                 if self._stopping.is_set():
                     return
-                with self._changing:
+                with self._process_lock:
                     if self._pid() is None:
                         code = self._process.returncode if self._process else None
                         reason = f": {self.data.reason()}" if code and code > 0 else ""
                         logger.warning("nats-server has ended, and is started again%s", reason)
-                        self._start_again()
+                        self._restart()
                         tidied_at = -inf
                         continue
                 self._renew_certificate()
-                if (now := time.monotonic()) > tidied_at + TIDY_S and self.group.tidy():
+                if (
+                    now := time.monotonic()
+                ) > tidied_at + TIDY_S and self.group.remove_departed_servers():
                     tidied_at = now
             except (PyesdbError, OSError) as error:
                 logger.warning("watching nats-server: %s", error)
@@ -336,11 +342,11 @@ class LogServer:
 
     def _restart_replicas(self) -> None:
         """Restart the server. If a restart cannot help, only stop it, and leave it to `_repair`."""
-        with self._changing:
+        with self._process_lock:
             if self.data.find_damage(self._launch_offset):
                 self._stop_process()
             else:
-                self._start_again()
+                self._restart()
 
     def _repair(self) -> bool:
         """Discard the data of a damaged server that has ended. Return False if that is not safe.
@@ -349,15 +355,15 @@ class LogServer:
         its old name, without entries that it has acknowledged. The data is not set aside, because
         no erasure would reach it there.
         """
-        with self._changing:
+        with self._process_lock:
             process = self._process
             damage = self.data.find_damage(self._launch_offset) if self._pid() is None else ""
         if not damage or self.check_replaceable is None:
             return not damage
         if self._had_others and self._stopping.wait(SETTLE_S):  # leaders may have depended on it
             return False
-        with self._changing:
-            if process is not self._process:  # `begin_again` has replaced the data
+        with self._process_lock:
+            if process is not self._process:  # `begin_generation` has replaced the data
                 return True
             try:
                 self.check_replaceable()
@@ -416,7 +422,7 @@ class LogServer:
         if shutil.disk_usage(self.folder).free >= ROOM_BYTES:
             reason = self.data.reason(self.data.began)
             logger.warning("nats-server takes no entries, and is started again: %s", reason)
-            with self._changing:
+            with self._process_lock:
                 self._stop_process()
             self._disabled = 0
         elif self._disabled == _DISABLED_CHECKS:
@@ -435,15 +441,16 @@ class LogServer:
         """
         process = self._process
         routes = self.monitor.ask("/routez") if self.cluster.others else None
-        with self._changing:
-            if routes is None or process is not self._process:  # `begin_again` replaced the process
+        with self._process_lock:
+            # `begin_generation` replaced the process
+            if routes is None or process is not self._process:
                 return
             had_others, self._had_others = self._had_others, bool(routes.get("routes"))
             if had_others and not self._had_others:
                 logger.warning("nats-server has lost all others, and starts again to wait for them")
-                self._start_again()
+                self._restart()
 
-    def _start_again(self) -> None:
+    def _restart(self) -> None:
         """Restart the server on the same ports, because the node's connections use them."""
         self._stop_process()
         settings = self.data.load()
@@ -458,20 +465,20 @@ class LogServer:
     def _renew_certificate(self) -> None:
         """Make the server reload its certificate if the files have changed."""
         copy = self.data.certificate
-        with self._changing:
+        with self._process_lock:
             if copy and copy.renew(lambda: self.data.validate(find_program(self._program)[0])):
                 self._reload()
                 logger.info("nats-server reads its certificate again")
 
 
-def end_left_server(folder: Path) -> None:
+def stop_orphaned_server(folder: Path) -> None:
     """Stop the server that a killed node left running, unless a new node has locked its folder."""
     with closing(LockFile(folder / "lock")) as lock:
         if lock.try_acquire(lock) and (pid := process_of(folder)) is not None:
             end_process(folder, pid)
 
 
-def _is_answering(settings: Kept, digest: str, version: str) -> bool:
+def _is_answering(settings: NatsSettings, digest: str, version: str) -> bool:
     """True if a server with this name, configuration and release answers."""
     state = settings.monitor.ask("/varz") or {}
     expected = {"server_name": settings.server_name, "config_digest": digest, "version": version}

@@ -61,14 +61,14 @@ class Checks:
             if not silent:
                 break
             if time.monotonic() - probed_at > _PROBE_S:
-                if not any(map(_is_reached, silent)):
+                if not any(map(_is_reachable, silent)):
                     break
                 probed_at = time.monotonic()
             time.sleep(_POLL_S)
         self.check()
         self.check_clock()
         # a clone gets this far if `duplicates` could not query the other nodes
-        if self.server.group.has_met_its_name():
+        if self.server.group.has_duplicate_name():
             raise second_node(self.server.cluster.node)
 
     def check(self) -> None:
@@ -133,7 +133,7 @@ def is_outvoted(ahead: list[float]) -> bool:
     return 2 * max(agreeing, default=0) > len(ahead) + 1
 
 
-def _is_reached(member: Member) -> bool:
+def _is_reachable(member: Member) -> bool:
     try:
         socket.create_connection((member.host, member.log_port), _PROBE_S).close()
     except OSError:

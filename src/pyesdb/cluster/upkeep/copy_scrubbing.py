@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from pyesdb.engine.store.runtime import StoreRuntime
 
 EVERY_S = 24 * 3600.0
-AGAIN_S = 600.0
+RETRY_S = 600.0
 """The delay before an unfinished check is retried."""
-LOOK_S = 5.0
+POLL_S = 5.0
 """How often to check for replicas that are due."""
 PAUSE_S = 0.05
 """The pause after each MiB, which leaves disk and interpreter time for client calls."""
@@ -49,14 +49,14 @@ class Scrubbing:
 
     def running(self) -> AbstractContextManager[None]:
         """Check the replicas for the duration of a block."""
-        return self._node.duties.running("scrubbing", self.scrub, LOOK_S, self._stopped)
+        return self._node.periodic_tasks.running("scrubbing", self.scrub, POLL_S, self._stopped)
 
     def scrub(self) -> None:
         """Check all replicas that are due."""
         node, now = self._node, time.monotonic()
         self._scrub([node.system, *node.unsettled()])
         if now >= self._sleeping_due:
-            self._sleeping_due = now + AGAIN_S
+            self._sleeping_due = now + RETRY_S
             self._due = {incarnation: due for incarnation, due in self._due.items() if due > now}
             for record in node.catalog.records().values():
                 if runtime := node.running(record.store_id):
@@ -71,7 +71,7 @@ class Scrubbing:
         if self._stopped.wait(PAUSE_S):
             raise DatabaseClosed
         with suppress(PyesdbError):
-            if path.exists() and not pages.damaged(path, self._pause, 1):
+            if path.exists() and not pages.find_damaged(path, self._pause, 1):
                 return
         node.file_states.forget(record.incarnation)  # damage does not change a file's stamp
         if node.reconciler is not None:  # it replaces a replica that is missing or unreadable
@@ -90,7 +90,7 @@ class Scrubbing:
             is_due = self._due.get(replica.incarnation, 0.0) <= time.monotonic()
             if replica.ended is not None or replica.needs_copy or not is_due:
                 continue
-            self._due[replica.incarnation] = time.monotonic() + AGAIN_S
+            self._due[replica.incarnation] = time.monotonic() + RETRY_S
             try:
                 self._check(replica)
                 self._due[replica.incarnation] = time.monotonic() + EVERY_S
@@ -111,7 +111,7 @@ class Scrubbing:
             self._stopped.wait(PAUSE_S)
             check_active()
 
-        suspects = pages.damaged(copy.path, pause, _SUSPECTS)
+        suspects = pages.find_damaged(copy.path, pause, _SUSPECTS)
         if not suspects:
             return
         damage = "page {}: {}".format(*suspects[0])
@@ -129,4 +129,4 @@ class Scrubbing:
         elif self._placement.replicas_of(copy.incarnation) == 1:
             logger.error("%s is damaged: %s: restore a backup", copy.path, damage)
         else:
-            copy.give_up_copy(damage)
+            copy.mark_replica_damaged(damage)

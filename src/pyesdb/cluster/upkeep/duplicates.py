@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 GONE_S = 15.0
 """How long to wait for other nodes to drop a dead machine's log server. They take 6 to 8 s."""
 _ASK_S = 3.0
-_AGAIN_S = 0.25
+_RETRY_S = 0.25
 
 
 def check_only_one(cluster: Cluster, peers: Peers) -> None:
@@ -48,7 +48,7 @@ def check_only_one(cluster: Cluster, peers: Peers) -> None:
                 cluster.node,
             )
             is_logged = True
-        time.sleep(_AGAIN_S)
+        time.sleep(_RETRY_S)
 
 
 def second_node(node: str, hosts: Iterable[str] = ()) -> InvalidConfig:

@@ -68,7 +68,7 @@ class Heartbeats:
     def start(self) -> None:
         """Start sending heartbeats. They stop when the connection is closed."""
         for subject, handler in (
-            (_SUBJECT, self._heard),
+            (_SUBJECT, self._on_heartbeat),
             (_HEARS_ALL, self._on_hears_all),
             (_SLOW_DISK, self._on_slow_disk),
         ):
@@ -109,7 +109,7 @@ class Heartbeats:
             if name != self._own
         )
 
-    async def _heard(self, message: Msg) -> None:
+    async def _on_heartbeat(self, message: Msg) -> None:
         """Record a heartbeat, and answer at once if its sender was unreachable.
 
         A node that returns would otherwise count fewer unreachable nodes than the others until its

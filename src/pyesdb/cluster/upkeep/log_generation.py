@@ -40,11 +40,11 @@ class LogGeneration:
 
         Return True if deleted.
         """
-        marker = directory.known(self._base)
+        marker = directory.read_marker(self._base)
         has_joined = marker is not None and marker.format == directory.CLUSTERED
         request = DescribeLogs(marker.database if marker and has_joined else "")
         generations = answers_of(self._peers, self._server.cluster.others, request, _ASK_S)
-        return self._server.begin_again(max(generations.values(), default=0))
+        return self._server.begin_generation(max(generations.values(), default=0))
 
     def following(self) -> AbstractContextManager[None]:
         """Call `follow` periodically, for the duration of a block."""

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 EVERY_S = 24 * 3600.0
 CHECK_S = 30.0
 """The delay before the first check, and between retries."""
-REPAIR_AGAIN_S = 600.0
+REPAIR_RETRY_S = 600.0
 """The delay between repair attempts. It is long because each attempt makes all nodes examine all
 their replicas, and a node may be down for days."""
 READS = 4
@@ -66,7 +66,7 @@ class LogScrubbing:
             self._due = time.monotonic() + EVERY_S
         if self._gaps and time.monotonic() >= self._repair_due:
             self.repair()
-            self._repair_due = time.monotonic() + REPAIR_AGAIN_S
+            self._repair_due = time.monotonic() + REPAIR_RETRY_S
 
     def scrub(self) -> None:
         """Read all streams, and report their gaps."""

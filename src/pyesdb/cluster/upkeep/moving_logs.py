@@ -146,7 +146,7 @@ def possible_replicas(
     stream: dict[str, Any], placement: Placement, running: Collection[str]
 ) -> int:
     """Return how many replicas a log should have now. Only running nodes can add a replica."""
-    nodes = nodes_of(stream).union(set(running).intersection(placement.taking))
+    nodes = nodes_of(stream).union(set(running).intersection(placement.active_nodes))
     limit = max(stream["config"]["num_replicas"], len(nodes))
     return min(wanted_replicas(stream, placement), limit)
 

@@ -64,7 +64,7 @@ SHARED_WAITING_MAX = 16
 """How many waiting streams may be shared. Each has a cache on every node, and slows a round."""
 CLOSED_MAX = 24
 """How many unfit periods all nodes together close in a round, so that few stores wait to wake."""
-CLOSE_AGAIN_S = 5.0
+CLOSE_RETRY_S = 5.0
 """The pause before another attempt to close the same period, because its store may be stuck."""
 WAKING_S = 5.0
 """While many periods close, their ends are recorded this much later. A busy store wakes sooner,
@@ -85,7 +85,7 @@ _SYNCED_MAX = 64
 _DELETED_MAX = 16
 """How many of those stores may have their own streams, whose deletion takes far longer."""
 _ASK_S = 5.0
-_AGAIN_MAX_S = 10.0
+_RETRY_MAX_S = 10.0
 _ERASED = LogRecord(last=-1)
 """No replica ends with this entry, so no replica can begin a period."""
 
@@ -108,7 +108,7 @@ def is_safe(
     return max(agreeing, default=0) >= (len(hosts) if needs_all else len(hosts) // 2 + 1)
 
 
-def corrected(
+def correct_chains(
     record: LogRecord, hosts: Collection[str], copies: Mapping[str, CopyState]
 ) -> LogRecord:
     """Return a record with the chains that most of a store's `hosts` have at its periods' ends.
@@ -152,12 +152,12 @@ class Sleeping:
         self._replication = replication
         self._peers = peers
         self._others = others
-        self._written: dict[int, tuple[int, float]] = {}
+        self._last_writes: dict[int, tuple[int, float]] = {}
         """The last entry of each awake store, and when it was first seen (monotonic seconds)."""
         self._since: dict[_Step, float] = {}
         self._due: dict[_Step, float] = {}
         """Since when each step has been due: in the previous round, and in this round."""
-        self._again: dict[int, float] = {}
+        self._retry_at: dict[int, float] = {}
         """When to ask again for the replicas of a store whose streams are still needed."""
         self._closed_at: dict[tuple[int, Period, bool], float] = {}
         """When a period last had its turn to be closed, with or without a runtime."""
@@ -180,7 +180,7 @@ class Sleeping:
 
     def running(self) -> AbstractContextManager[None]:
         """Do the work periodically, for the duration of a block."""
-        return self._node.duties.running("sleeping", self._run_if_due, EVERY_S)
+        return self._node.periodic_tasks.running("sleeping", self._run_if_due, EVERY_S)
 
     def _run_if_due(self) -> None:
         now = time.monotonic()
@@ -262,7 +262,7 @@ class Sleeping:
                 if self._must_leave(incarnation, period, entry):
                     unfit[incarnation] = entry - period.after
             elif not is_shared(period.stream) and self._may_sleep(incarnation):
-                previous = self._written.get(incarnation)
+                previous = self._last_writes.get(incarnation)
                 awake[incarnation] = previous if previous and previous[0] == entry else (entry, now)
         busy_first = sorted(unfit, key=unfit.__getitem__, reverse=True)  # they fill the stream
         self._close({store: periods[store] for store in busy_first})
@@ -270,12 +270,12 @@ class Sleeping:
         for runtime, waited_s in closed.items():
             if not self._closes_many or waited_s >= WAKING_S:
                 self._record_end(runtime)
-        self._written = awake
+        self._last_writes = awake
         self._close_idle(periods)
 
     def _close_idle(self, periods: Mapping[int, Period]) -> None:
         """If too many stores have their own streams, put the least recently written to sleep."""
-        now, awake, limit = time.monotonic(), self._written, self._periods.awake_max
+        now, awake, limit = time.monotonic(), self._last_writes, self._periods.awake_max
         idle_first = (
             sorted(awake, key=lambda store: (awake[store][1], store)) if len(awake) > limit else []
         )
@@ -309,7 +309,7 @@ class Sleeping:
         """Close some of these periods. A store without a runtime gets one for the next round."""
         now, turns = time.monotonic(), {True: self._closed_max, False: self._closed_max}
         recent = self._closed_at = {
-            key: at for key, at in self._closed_at.items() if now - at < CLOSE_AGAIN_S
+            key: at for key, at in self._closed_at.items() if now - at < CLOSE_RETRY_S
         }
         for incarnation in sorted(periods, key=self._rank):
             runtime = self._runtime(incarnation)
@@ -364,21 +364,21 @@ class Sleeping:
         waiting = _waiting_for_all(list(dict.fromkeys(streams.values())))
         needing_all = {key for key in waited if streams[key] in waiting and waited[key] < AWAY_S}
         now = time.monotonic()
-        self._again = {store: at for store, at in self._again.items() if at > now}
+        self._retry_at = {store: at for store, at in self._retry_at.items() if at > now}
         due = [
             store
             for store, period in reversed(newest_first)
             if store not in self._writing
-            and store not in self._again
+            and store not in self._retry_at
             and (not self._closes_many or waited[store, period] >= CLOSING_S)
             and self._is_my_turn(("delete", store, period.after))
         ]
         selected = self._choose({store: logs[store].periods[0] for store in due}, needing_all)
-        copies = self._copies(selected) if selected else {}
+        copies = self._sync_replicas(selected) if selected else {}
         unneeded: dict[int, list[Period]] = {}
         for store in selected:
             hosts, ends = self._replication.placement.hosts(store), ended[store]
-            if (record := corrected(logs[store], hosts, copies[store])) != logs[store]:
+            if (record := correct_chains(logs[store], hosts, copies[store])) != logs[store]:
                 self._write(store, record)
                 continue
             safe = {
@@ -389,7 +389,7 @@ class Sleeping:
             if ended_periods := list(takewhile(safe.__contains__, ends)):
                 unneeded[store] = ended_periods
             else:
-                self._again[store] = now + min(waited[store, next(iter(ends))], _AGAIN_MAX_S)
+                self._retry_at[store] = now + min(waited[store, next(iter(ends))], _RETRY_MAX_S)
         for store in self._delete_own(unneeded):
             record = self._records.of(store)  # a new period may have begun meanwhile
             remaining = tuple(
@@ -421,7 +421,7 @@ class Sleeping:
         }
         return self._replication.delete_periods(own)
 
-    def _copies(self, incarnations: Collection[int]) -> dict[int, dict[str, CopyState]]:
+    def _sync_replicas(self, incarnations: Collection[int]) -> dict[int, dict[str, CopyState]]:
         """Make the nodes sync their replicas of some stores; returns them by store and node."""
         ids = tuple({self._node.catalog.id_of(store) for store in incarnations})
         request = ListCopies(durable=True, marks=True, removed=True, store_ids=ids)

@@ -39,10 +39,10 @@ if TYPE_CHECKING:
 
 EVERY_S = 2.0
 """How often to check for replicas that are due. It is also the first pause after a failure."""
-_AGAIN_MAX_S = 60.0
+_RETRY_MAX_S = 60.0
 
 
-def lacking(
+def missing_replicas(
     placement: Placement, copies: Mapping[str, list[CopyState]], ends: Mapping[int, int]
 ) -> dict[str, set[int]]:
     """Return the incarnations that each node has yet to copy. `copies` are the nodes' trashes.
@@ -87,7 +87,9 @@ class Trash:
 
     def running(self) -> AbstractContextManager[None]:
         """Check the replicas for the duration of a block."""
-        return self._node.duties.running("trash replicas", self.check, EVERY_S, self._stopped)
+        return self._node.periodic_tasks.running(
+            "trash replicas", self.check, EVERY_S, self._stopped
+        )
 
     def check(self) -> None:
         """Check the replicas that are due. Nodes of an earlier machine version cannot send any."""
@@ -116,11 +118,11 @@ class Trash:
             except DatabaseClosed:
                 raise
             except PyesdbError as error:
-                is_lasting = pause_s < _AGAIN_MAX_S <= 2 * pause_s
+                is_lasting = pause_s < _RETRY_MAX_S <= 2 * pause_s
                 (logger.warning if is_lasting else logger.debug)(
                     "store %s in the trash has no complete copy here: %s", record.store_id, error
                 )
-                schedule = time.monotonic() + pause_s, min(_AGAIN_MAX_S, 2 * pause_s)
+                schedule = time.monotonic() + pause_s, min(_RETRY_MAX_S, 2 * pause_s)
             else:
                 schedule = time.monotonic() + copy_scrubbing.EVERY_S, EVERY_S
             self._due[key] = schedule
@@ -139,7 +141,7 @@ class Trash:
             raise Unavailable("its removal is in progress")
         min_entry = last if path.exists() else 0  # any replica is better than none
         with suppress(Corrupt):
-            if path.exists() and not pages.damaged(path, self._pause, 1):
+            if path.exists() and not pages.find_damaged(path, self._pause, 1):
                 entry = commit.last_entry(path, None)
                 min_entry = entry + 1
         if entry < last and self._fetch(record, min_entry) < last:

@@ -18,7 +18,7 @@ import secrets
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Protocol
 
-from pyesdb.engine.log.contract import Standing, State
+from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.periods import FIRST, End, LogRecord, OnDone, Period, PeriodLog
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ def record_of(end: End) -> LogRecord:
     return LogRecord(periods=(period_of(end),), last=None)
 
 
-def former_streams(names: Iterable[str], end: End) -> list[str]:
+def previous_streams(names: Iterable[str], end: End) -> list[str]:
     """Return the streams of the periods before `end`, and the successors that lost a race."""
     current = period_of(end).stream
     return [name for name in names if name != current and made_after(name) < end.entry]
@@ -100,7 +100,7 @@ class CatalogLog(PeriodLog):
         `is_synced(entry)` says whether enough nodes have that entry on their disks.
         """
         end = self.end
-        old_streams = former_streams(streams.names(), end)
+        old_streams = previous_streams(streams.names(), end)
         if old_streams and not is_synced(end.entry):
             return False
         for stream in old_streams:
@@ -111,7 +111,7 @@ class CatalogLog(PeriodLog):
 class _OwnSource:
     """A `log.periods.PeriodSource` that learns of the next period from the log itself."""
 
-    standing = Standing(State.OPEN)
+    status = LogStatus(State.OPEN)
 
     def __init__(
         self,

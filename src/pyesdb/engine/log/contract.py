@@ -58,7 +58,7 @@ class State(StrEnum):
     """Its entries differ from those that this node has applied under the same numbers."""
 
 
-class Standing(NamedTuple):
+class LogStatus(NamedTuple):
     """The state of a log, as far as this node knows."""
 
     state: State
@@ -87,7 +87,7 @@ class Log(Protocol):
         """Send a batch, and return at once. It is sent again until it is settled or has expired."""
         ...
 
-    def settled(self, batch: Batch) -> None:
+    def settle(self, batch: Batch) -> None:
         """Stop resending a batch. A message that is in flight may still become an entry."""
         ...
 
@@ -96,7 +96,7 @@ class Log(Protocol):
         ...
 
     @property
-    def standing(self) -> Standing:
+    def status(self) -> LogStatus:
         """Whether the log accepts batches now."""
         ...
 

@@ -20,19 +20,19 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from pyesdb.engine.log.contract import Batch, Deliver, NotYetError, Standing, State
+from pyesdb.engine.log.contract import Batch, Deliver, LogStatus, NotYetError, State
 from pyesdb.engine.log.part_sender import PartSender, Transport
 from pyesdb.engine.log.parts import Location, PartIndex, PeriodKey
 from pyesdb.engine.log.periods import Progress
 from pyesdb.model.commands import Entry, decode_entry
 from pyesdb.model.errors import PyesdbError, StoreFailed
-from pyesdb.runtime.concurrency.weak import alive
+from pyesdb.runtime.concurrency.weak import live_values
 from pyesdb.runtime.telemetry.log import logger
 
 _DELIVERED_MAX = 64
 """How many entries a store applies before the other stores get their turn."""
-_AGAIN_S = 0.05
-_OPEN = Standing(State.OPEN)
+_RETRY_S = 0.05
+_OPEN = LogStatus(State.OPEN)
 
 
 class Carrier(Transport, Protocol):
@@ -54,7 +54,7 @@ class PartLogs:
         self.carrier = carrier
         self.index = PartIndex()
         self.sender = PartSender(carrier)
-        self.standing = _OPEN
+        self.status = _OPEN
         self.mutex = threading.Lock()
         """Guards the state of all logs. It is never held during a delivery."""
         self.delivered = threading.Condition(self.mutex)
@@ -77,16 +77,16 @@ class PartLogs:
         if jobs:
             self.carrier.apply(jobs)
 
-    def set_standing(self, standing: Standing) -> None:
+    def set_status(self, standing: LogStatus) -> None:
         """Report the state of the stream to all stores, if it has changed."""
-        if standing.state is not self.standing.state:
-            self.standing = standing
-            self.schedule(alive(self.started), notify=True)
+        if standing.state is not self.status.state:
+            self.status = standing
+            self.schedule(live_values(self.started), notify=True)
 
     def hold(self) -> None:
         """Hold all logs, because the stream may have lost messages."""
         with self.mutex:
-            for log in alive(self.started):
+            for log in live_values(self.started):
                 if not log.is_held:
                     log.is_held, self.unconfirmed[log] = True, None
 
@@ -115,7 +115,7 @@ class PartLog:
         self._deliver: Deliver | None = None
         self._is_closed = False
         self._starts = 0
-        self._standing = _OPEN
+        self._status = _OPEN
         """The state of this period, apart from the state of the stream."""
         self._must_notify = False
         self._is_scheduled = False
@@ -148,7 +148,7 @@ class PartLog:
         if self._deliver is not None:
             self._logs.sender.propose(self, batch)
 
-    def settled(self, batch: Batch) -> None:
+    def settle(self, batch: Batch) -> None:
         """See `log.contract.Log`."""
         self._logs.sender.settle(self, batch)
 
@@ -158,9 +158,9 @@ class PartLog:
         self._logs.carrier.later(delay_s, partial(self._on_reminder, reminder))
 
     @property
-    def standing(self) -> Standing:
+    def status(self) -> LogStatus:
         """See `log.contract.Log`."""
-        own, stream = self._standing, self._logs.standing
+        own, stream = self._status, self._logs.status
         is_misfit = own.error is not None or own.state is State.BEHIND
         return own if is_misfit or stream.state is State.OPEN else stream
 
@@ -198,10 +198,10 @@ class PartLog:
                 return
             if state not in (State.UNCONFIRMED, State.SHORT):
                 del logs.unconfirmed[self]
-            self.is_held, previous = state is not State.OPEN, self._standing
+            self.is_held, previous = state is not State.OPEN, self._status
             is_new = (state, error is None) != (previous.state, previous.error is None)
             if is_new and not (state is State.UNCONFIRMED and previous.error):
-                self._standing, self._must_notify = Standing(state, time.monotonic(), error), True
+                self._status, self._must_notify = LogStatus(state, time.monotonic(), error), True
             self._fetched = {}  # they may be from a previous index
         if state is State.OPEN:
             logs.sender.resume(self)
@@ -251,7 +251,7 @@ class PartLog:
             delay_s = pause.delay_s
         except Exception:  # noqa: BLE001  (no entry may be left out)
             logger.exception("applying entries of store %s", self.store_id)
-            delay_s = _AGAIN_S
+            delay_s = _RETRY_S
         finally:
             with logs.mutex:
                 self._deliverer, self._is_scheduled = 0, delay_s is not None
@@ -294,7 +294,7 @@ class PartLog:
     def _fail(self, error: PyesdbError) -> None:
         """Deliver no further entry until the next `start`."""
         self._logs.unconfirmed.pop(self, None)
-        self._standing = Standing(State.OPEN, time.monotonic(), error)
+        self._status = LogStatus(State.OPEN, time.monotonic(), error)
         self.is_held = self._must_notify = True
 
 

@@ -21,16 +21,16 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from pyesdb.engine.log.contract import Batch, Deliver, Log, Standing, State
-from pyesdb.model.commands import Close, Command, Entry, Seal, required
+from pyesdb.engine.log.contract import Batch, Deliver, Log, LogStatus, State
+from pyesdb.model.commands import Close, Command, Entry, Seal, catalog_command
 from pyesdb.model.errors import PyesdbError, StoreFailed
 from pyesdb.model.limits import EXPIRES_US
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
-_AGAIN_S = 0.2
+_RETRY_S = 0.2
 """The pause after a failed attempt to begin a period."""
-_OPEN = Standing(State.OPEN)
+_OPEN = LogStatus(State.OPEN)
 
 OnDone = Callable[[PyesdbError | None], None]
 
@@ -170,7 +170,7 @@ class PeriodSource(Protocol):
         ...
 
     @property
-    def standing(self) -> Standing:
+    def status(self) -> LogStatus:
         """The state of the catalog's log."""
         ...
 
@@ -207,7 +207,7 @@ class PeriodLog:
         """The thread that is delivering entries, or 0."""
         self._has_request = False
         """Whether a request to the catalog is in flight."""
-        self._standing = _OPEN
+        self._status = _OPEN
         """The state while there is no stream."""
 
     # -- the contract
@@ -232,12 +232,12 @@ class PeriodLog:
                 return
         self.advance()
 
-    def settled(self, batch: Batch) -> None:
+    def settle(self, batch: Batch) -> None:
         """See `log.contract.Log`."""
         with self._mutex:
             sent = self._batches.pop(batch, batch)
             if self._stream is not None:
-                self._stream.settled(sent)
+                self._stream.settle(sent)
 
     def remind(self, delay_s: float) -> None:
         """See `log.contract.Log`. A change of the stream ends the delay."""
@@ -248,19 +248,19 @@ class PeriodLog:
                 self._stream.remind(delay_s)
 
     @property
-    def standing(self) -> Standing:
+    def status(self) -> LogStatus:
         """See `log.contract.Log`. A sleeping store accepts batches if the catalog does."""
         stream, period = self._stream, self._following[0]
         if stream is not None:
-            standing = stream.standing
+            standing = stream.status
             if standing.state is State.GONE and period in self._source.record().ended():
-                return Standing(State.BEHIND, standing.since)  # other nodes have its entries
+                return LogStatus(State.BEHIND, standing.since)  # other nodes have its entries
             return standing
-        if self._standing is _OPEN:
-            state, since, _ = self._source.standing
+        if self._status is _OPEN:
+            state, since, _ = self._source.status
             if state in (State.NO_LEADER, State.UNCONFIRMED, State.FULL, State.GONE):
-                return Standing(state, since)
-        return self._standing
+                return LogStatus(state, since)
+        return self._status
 
     def close(self) -> None:
         """See `log.contract.Log`."""
@@ -285,7 +285,7 @@ class PeriodLog:
                 return
             stream, now = self._open_stream(), max(now_us(), self._clock)
             if stream is not None and (self._closing is None or self._closing.expires < now):
-                close = required(Close, ("", 0), self.end.entry, successor)
+                close = catalog_command(Close, ("", 0), self.end.entry, successor)
                 self._closing = Batch([close], now + EXPIRES_US)
                 stream.propose(self._closing)
 
@@ -304,15 +304,15 @@ class PeriodLog:
         with self._mutex:
             if self._deliver is None or self._deliverer:  # each delivery calls `advance` at its end
                 return
-            record, before = self._source.record(), (self._stream, self._standing)
+            record, before = self._source.record(), (self._stream, self._status)
             period = record.period_after(self._applied, self.end.entry)
             is_new = (period, self._starts) != self._following
             if is_new or period is None:
                 self._update_standing(record)
             if is_new:
-                self._follow(period if self._standing.error is None else None)
+                self._follow(period if self._status.error is None else None)
             request = self._next_request(record)
-            if before != (self._stream, self._standing):
+            if before != (self._stream, self._status):
                 self._source.later(0.0, self._notify)
             old_stream = before[0] if before[0] is not self._stream else None
         if old_stream is not None:
@@ -326,11 +326,11 @@ class PeriodLog:
             stream = None if period is None else self._source.follow(period)
         except PyesdbError as error:
             logger.debug("a period cannot be followed yet: %s", error)
-            self._source.later(_AGAIN_S, self.advance)
+            self._source.later(_RETRY_S, self.advance)
             return
         self._following, self._stream = (period, self._starts), stream
         if stream is not None:
-            self._standing = _OPEN
+            self._status = _OPEN
             stream.start(self._applied, self._clock, partial(self._on_entries, stream))
             for batch in self._batches:
                 self._send(stream, batch)
@@ -401,20 +401,20 @@ class PeriodLog:
         now = now_us()
         self._batches = {batch: batch for batch in self._batches if batch.expires >= now}
         if record.contradicts(self._applied, self._source.chain(self._applied)):
-            if self._standing.state is not State.DIVERGED:
-                self._standing = Standing(
+            if self._status.state is not State.DIVERGED:
+                self._status = LogStatus(
                     State.DIVERGED, time.monotonic(), _diverged_error(self._applied)
                 )
         elif self._applied < record.first:
-            if self._standing.state is not State.BEHIND:
-                self._standing = Standing(State.BEHIND, time.monotonic())
-        elif not self._batches or self._standing.state is not State.NO_LEADER:
-            self._standing = _OPEN  # without waiting batches, no retry would end the outage
+            if self._status.state is not State.BEHIND:
+                self._status = LogStatus(State.BEHIND, time.monotonic())
+        elif not self._batches or self._status.state is not State.NO_LEADER:
+            self._status = _OPEN  # without waiting batches, no retry would end the outage
 
     def _next_request(self, record: LogRecord) -> Callable[[], None] | None:
         """Return what the waiting batches need, which is usually a request to the catalog."""
         batches = list(self._batches)
-        if self._stream is not None or self._has_request or not batches or self._standing.error:
+        if self._stream is not None or self._has_request or not batches or self._status.error:
             return None
         if not record.ends_with(self._applied, self.end.entry):  # the catalog is not current
             return None
@@ -431,7 +431,7 @@ class PeriodLog:
         with self._mutex:
             applied = self._applied
             is_current = self._source.record().ends_with(applied, self.end.entry)
-            is_current &= not (self._deliverer or self._standing.error or self._source.is_sealed())
+            is_current &= not (self._deliverer or self._status.error or self._source.is_sealed())
         for batch in batches if is_current and error is None else ():
             if batch.on_current is not None:
                 batch.on_current(applied)
@@ -441,15 +441,15 @@ class PeriodLog:
         """End a request to the catalog."""
         if error is not None:
             logger.debug("a sleeping store cannot be woken yet: %s", error)
-            self._source.later(_AGAIN_S, partial(self._resume, State.NO_LEADER))
+            self._source.later(_RETRY_S, partial(self._resume, State.NO_LEADER))
         else:
             self._resume(State.OPEN)
 
     def _resume(self, state: State) -> None:
         with self._mutex:
             self._has_request = False
-            if self._standing.state not in (state, State.BEHIND, State.DIVERGED):
-                self._standing = _OPEN if state is State.OPEN else Standing(state, time.monotonic())
+            if self._status.state not in (state, State.BEHIND, State.DIVERGED):
+                self._status = _OPEN if state is State.OPEN else LogStatus(state, time.monotonic())
         self.advance()
 
 

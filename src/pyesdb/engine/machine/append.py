@@ -10,7 +10,7 @@ from struct import Struct as Layout
 from msgspec.structs import replace
 
 from pyesdb.engine.machine.conditions import matching_position
-from pyesdb.engine.machine.deduplication import Known
+from pyesdb.engine.machine.deduplication import RecordMap
 from pyesdb.engine.machine.parts import Result, join, split
 from pyesdb.engine.machine.refusals import (
     deleted,
@@ -41,7 +41,7 @@ def stored_digest(
     return blake2b(content + place, digest_size=16).digest()
 
 
-def append_one(tx: Tx, command: AppendEvents, known: Known) -> tuple[Appended, bytes] | None:
+def append_one(tx: Tx, command: AppendEvents, known: RecordMap) -> tuple[Appended, bytes] | None:
     """Append the event and record the outcome; None if `append` must decide."""
     id_, appends, now, settings = command.id, command.appends, tx.now, tx.settings
     if id_ in known or now > command.expires or command.tracking or command.many or command.keys:

@@ -24,8 +24,8 @@ from pyesdb.engine.machine import (
 )
 from pyesdb.engine.machine.append import append, append_one
 from pyesdb.engine.machine.refusals import refuse
-from pyesdb.engine.machine.state import PASSING_LIMITS_SINCE
-from pyesdb.engine.machine.transaction import FEW, Tx
+from pyesdb.engine.machine.state import TRANSIENT_LIMITS_SINCE
+from pyesdb.engine.machine.transaction import SMALL_ENTRY_MAX, Tx
 from pyesdb.model import commands as c
 from pyesdb.model.outcomes import Appended, Done, Outcome, Refused, encode_outcome
 
@@ -51,12 +51,12 @@ def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
     newest = tx.newest_record  # ids start with their time, so a new id is usually larger
     old_ids = [command.id for command in entry.commands if command.id <= newest]
     records = deduplication.load(tx, old_ids, recent=tx.may_carry(old_ids)) if old_ids else {}
-    few_new = not records and len(entry.commands) <= FEW
+    few_new = not records and len(entry.commands) <= SMALL_ENTRY_MAX
     outcomes: list[Outcome] = []
     parts: list[bytes] = []
     for command in entry.commands:
         decision = None
-        if tx.plain and isinstance(command, c.AppendEvents):
+        if tx.allows_fast_path and isinstance(command, c.AppendEvents):
             decision = append_one(tx, command, records)
         if decision is None:
             decision = _recall_or_decide(tx, command, records)
@@ -72,12 +72,12 @@ def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
         deduplication.prune(tx)
     if event_keys.CURSOR in tx.meta:
         event_keys.prune_keys(tx, position)
-    tx.state.chain = chained(tx.state.chain, entry.seq, tx.now, parts)
+    tx.state.chain = extend_chain(tx.state.chain, entry.seq, tx.now, parts)
     tx.finish(new_appends=few_new and all(isinstance(result, Appended) for result in outcomes))
     return outcomes
 
 
-def chained(chain: bytes, seq: int, time: int, parts: list[bytes]) -> bytes:
+def extend_chain(chain: bytes, seq: int, time: int, parts: list[bytes]) -> bytes:
     """The chain after an entry. It is equal on every replica that applied the same entries.
 
     `parts` are the id, digest and encoded outcome of each command.
@@ -86,7 +86,7 @@ def chained(chain: bytes, seq: int, time: int, parts: list[bytes]) -> bytes:
 
 
 def _recall_or_decide(
-    tx: Tx, command: c.Command, records: deduplication.Known
+    tx: Tx, command: c.Command, records: deduplication.RecordMap
 ) -> tuple[Outcome, bytes]:
     """Return the recorded or new outcome of a command, and its encoding."""
     if command.id in records and not isinstance(command, _REQUIRED):
@@ -99,7 +99,7 @@ def _recall_or_decide(
 
 
 def _decide_and_record(
-    tx: Tx, command: c.Command, records: deduplication.Known
+    tx: Tx, command: c.Command, records: deduplication.RecordMap
 ) -> tuple[Outcome, bytes]:
     if tx.now > command.expires:
         expired = refuse("deadline_exceeded")
@@ -110,7 +110,7 @@ def _decide_and_record(
     if (
         isinstance(outcome, Refused)
         and outcome.code == "limit_exceeded"
-        and tx.meta["machine"] >= PASSING_LIMITS_SINCE
+        and tx.meta["machine"] >= TRANSIENT_LIMITS_SINCE
     ):
         outcome = refuse(outcome.code, **outcome.fields, expires=command.expires)
     return outcome, deduplication.add(tx, records, command, outcome)
@@ -147,7 +147,7 @@ def decide(tx: Tx, command: c.Command) -> Outcome:  # noqa: C901, PLR0911, PLR09
         case c.Redact():
             return redacting.redact(tx, command)
         case c.Cleaned():
-            return forgetting.cleaned(tx, command)
+            return forgetting.record_rewrite(tx, command)
         case c.RecordSnapshot():
             return snapshots.record(tx, command)
         case c.DeleteSnapshot():
@@ -175,7 +175,7 @@ def decide(tx: Tx, command: c.Command) -> Outcome:  # noqa: C901, PLR0911, PLR09
         case c.Settle():
             return deliveries.settle(tx, command)
         case c.Gone():
-            return deliveries.gone(tx, command)
+            return deliveries.release_consumer(tx, command)
         case c.Tick():
             return deliveries.tick(tx, command)
         case c.Unpark():

@@ -12,7 +12,7 @@ from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.commands import Command
 from pyesdb.model.outcomes import Appended, Outcome, Refused, decode_outcome, encode_outcome
 
-Known = dict[bytes, list[tuple[bytes, bytes]]]
+RecordMap = dict[bytes, list[tuple[bytes, bytes]]]
 """Command id -> (content digest, encoded outcome), as far as recorded."""
 
 _TRANSIENT_CODES = ("store_frozen", "store_removed")
@@ -23,17 +23,17 @@ _END = b"\xff" * 17, b""
 """Sorts after the id and digest of every record."""
 
 
-def load(tx: Tx, ids: Sequence[bytes], *, recent: bool = True) -> Known:
+def load(tx: Tx, ids: Sequence[bytes], *, recent: bool = True) -> RecordMap:
     """Read the recorded outcomes of commands. `recent`: also scan the recent events for them."""
-    records: Known = {}
+    records: RecordMap = {}
     for id_, digest, outcome in tx.find("records" if recent else "indexed_records", ids):
         records.setdefault(id_, []).append((digest, outcome))
     return records
 
 
-def recall(known: Known, command: Command) -> Outcome | None:
+def recall(records: RecordMap, command: Command) -> Outcome | None:
     """The recorded outcome of a command, or None if it is new."""
-    rows = known.get(command.id)
+    rows = records.get(command.id)
     if not rows:
         return None
     refusal: Outcome | None = None
@@ -59,17 +59,17 @@ def _applies_to(refusal: Refused, command: Command) -> bool:
     return not is_transient or refusal.fields.get("expires") == command.expires
 
 
-def add(tx: Tx, known: Known, command: Command, outcome: Outcome) -> bytes:
+def add(tx: Tx, records: RecordMap, command: Command, outcome: Outcome) -> bytes:
     """Record the outcome of a new command. Returns it encoded."""
     encoded = encode_outcome(outcome)
     id_ = command.id
     tx.new_records += (id_, command.digest, tx.now, encoded)
     if id_ > tx.newest_record:
         tx.newest_record = id_
-    if id_ in known:
-        known[id_].append((command.digest, encoded))
+    if id_ in records:
+        records[id_].append((command.digest, encoded))
     else:
-        known[id_] = [(command.digest, encoded)]
+        records[id_] = [(command.digest, encoded)]
     return encoded
 
 

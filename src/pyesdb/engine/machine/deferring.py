@@ -15,24 +15,24 @@ REASON = "deferred"
 """The `last_reason` of a deferred event, until one of its attempts fails."""
 
 
-def defer(found: Subscription, position: int, stream: int, until: int) -> None:
+def defer(subscription: Subscription, position: int, stream: int, until: int) -> None:
     """Defer an event in flight without counting its attempt. Drop it if its stream is deleted."""
-    tx = found.tx
+    tx = subscription.tx
     tx.flush()  # this entry may have deleted the stream
     if tx.all("stream_state", stream)[0][0] == ACTIVE:
         until = max(tx.now, min(until, LAST_US))  # it is shown as a time, and as lag since then
-        tx.run("defer_delivery", until, REASON, found.id, position)
+        tx.run("defer_delivery", until, REASON, subscription.id, position)
     else:
-        tx.find("drop_owed", [position], found.id)
+        tx.find("drop_owed", [position], subscription.id)
 
 
-def wake(found: Subscription) -> None:
+def wake(subscription: Subscription) -> None:
     """Queue the next deferred events whose time has come."""
-    tx = found.tx
-    rows = tx.all("deferred_until", found.id, tx.now, WAKE_ROWS) if tx.defers else ()
+    tx = subscription.tx
+    rows = tx.all("deferred_until", subscription.id, tx.now, WAKE_ROWS) if tx.defers else ()
     positions = [position for position, _ in rows]
-    if found.kept.in_order:
-        tx.find("set_overdue", positions, found.cursor, found.id)
-        found.set_heads(stream for _, stream in rows)
+    if subscription.rules.in_order:
+        tx.find("set_overdue", positions, subscription.cursor, subscription.id)
+        subscription.set_heads(stream for _, stream in rows)
     else:
-        tx.find("set_due", positions, found.id)
+        tx.find("set_due", positions, subscription.id)

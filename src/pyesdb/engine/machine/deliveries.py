@@ -24,10 +24,10 @@ from pyesdb.engine.machine.subscriptions import (
     WAITING,
     Subscription,
     earliest,
-    named,
-    numbered,
+    find_by_name,
+    find_by_number,
 )
-from pyesdb.engine.machine.tidy import dropping, untidy, work
+from pyesdb.engine.machine.tidy import has_pending_task, is_dropping, run_pending_tasks
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model import commands as c
 from pyesdb.model import limits
@@ -45,23 +45,25 @@ _SEVERAL_CONSUMERS = b"several"
 class Deliveries:
     """The deliveries of a subscription during one command. `held`: events in flight by position."""
 
-    def __init__(self, found: Subscription) -> None:
-        self.found = found
-        self.tx: Tx = found.tx
-        self.rules = found.kept
-        self.set_heads = found.set_heads
-        self.held: dict[int, tuple[int, bytes, int]] = {
+    def __init__(self, subscription: Subscription) -> None:
+        self.subscription = subscription
+        self.tx: Tx = subscription.tx
+        self.rules = subscription.rules
+        self.set_heads = subscription.set_heads
+        self.in_flight: dict[int, tuple[int, bytes, int]] = {
             position: (stream, consumer, attempt)
-            for position, stream, consumer, attempt in self.tx.all("deliveries_in_flight", found.id)
+            for position, stream, consumer, attempt in self.tx.all(
+                "deliveries_in_flight", subscription.id
+            )
         }
 
-    def many(self, name: str, positions: list[int], *first: Any) -> None:
+    def run_for_positions(self, name: str, positions: list[int], *first: Any) -> None:
         """Run a statement for many positions of this subscription."""
         if positions:
-            self.tx.find(name, positions, *first, self.found.id)
+            self.tx.find(name, positions, *first, self.subscription.id)
 
     @property
-    def queued(self) -> int:
+    def requeued_state(self) -> int:
         """The state of an event that is tried again, before `set_heads` runs for its stream."""
         return WAITING if self.rules.in_order else DUE
 
@@ -69,26 +71,26 @@ class Deliveries:
 
     def settle(self, consumer: bytes, acks: tuple[int, ...], nacks: tuple[c.Nack, ...]) -> int:
         """Apply acks and nacks of a consumer. Returns how many of the events it held."""
-        held_acks = [p for p in acks if p in self.held and self.held[p][1] == consumer]
+        held_acks = [p for p in acks if p in self.in_flight and self.in_flight[p][1] == consumer]
         if held_acks:
-            self.tx.find("drop_owed", held_acks, self.found.id)
+            self.tx.find("drop_owed", held_acks, self.subscription.id)
         acked_positions = set(held_acks)
-        acknowledged = [self.held.pop(position)[0] for position in sorted(acked_positions)]
+        acknowledged = [self.in_flight.pop(position)[0] for position in sorted(acked_positions)]
         settled_count = len(acked_positions)
         if settled_count < len(acks):
             self.settle_late(consumer, [p for p in acks if p not in acked_positions])
         streams: list[int] = []
         for nack in sorted(nacks, key=lambda nack: -nack.position):  # no nack affects the next
-            delivery = self.held.get(nack.position)
+            delivery = self.in_flight.get(nack.position)
             if delivery is None or delivery[1] != consumer:
                 continue
-            del self.held[nack.position]
+            del self.in_flight[nack.position]
             settled_count += 1
             streams.append(delivery[0])
             self._nack(nack, delivery)
         self.set_heads(streams)
         if acknowledged:
-            self.found.acknowledged(acknowledged)
+            self.subscription.on_acknowledged(acknowledged)
         return settled_count
 
     def settle_late(self, consumer: bytes, acks: list[int]) -> None:
@@ -102,31 +104,31 @@ class Deliveries:
         done: list[int] = []
         streams: list[int] = []
         for position, stream, state, holder, attempt in self.tx.find(
-            "owed_at", acks, self.found.id
+            "owed_at", acks, self.subscription.id
         ):
             if state == IN_FLIGHT:
                 if attempt > 1:
-                    self.tx.run("set_attempt", DONE, self.found.id, position)
-                    self.held[position] = stream, holder, DONE
+                    self.tx.run("set_attempt", DONE, self.subscription.id, position)
+                    self.in_flight[position] = stream, holder, DONE
             elif state < OVERDUE and (attempt > 1 or holder == consumer or state == PARKED):
                 done.append(position)
                 streams.append(stream)
-        self.many("drop_owed", done)
+        self.run_for_positions("drop_owed", done)
         self.set_heads(streams)
 
     def _nack(self, nack: c.Nack, delivery: tuple[int, bytes, int]) -> None:
         stream, _, attempt = delivery
         if nack.action == "skip" or attempt == DONE:
-            self.tx.find("drop_owed", [nack.position], self.found.id)
+            self.tx.find("drop_owed", [nack.position], self.subscription.id)
             return
         if nack.action == "defer":
-            defer(self.found, nack.position, stream, nack.due)
+            defer(self.subscription, nack.position, stream, nack.due)
             return
         if nack.action == "return":
-            self.tx.find("give_back", [nack.position], self.queued, self.found.id)
+            self.tx.find("give_back", [nack.position], self.requeued_state, self.subscription.id)
             if nack.due:  # it was tried, and must not be tried again at once
                 due = self.tx.now + nack.due
-                row = self.queued, due, nack.reason, self.found.id, nack.position
+                row = self.requeued_state, due, nack.reason, self.subscription.id, nack.position
                 self.tx.run("set_delivery", *row)
         elif nack.action == "park" or attempt > self.rules.max_retries:
             self._park(nack.position, nack.reason)
@@ -134,12 +136,12 @@ class Deliveries:
                 return
         else:
             due = self.tx.now + nack.due
-            row = self.queued, due, nack.reason, self.found.id, nack.position
+            row = self.requeued_state, due, nack.reason, self.subscription.id, nack.position
             self.tx.run("set_delivery", *row)
         self.requeue_following({stream: nack.position})
 
     def _park(self, position: int, reason: str) -> None:
-        self.tx.run("set_delivery", PARKED, self.tx.now, reason, self.found.id, position)
+        self.tx.run("set_delivery", PARKED, self.tx.now, reason, self.subscription.id, position)
 
     def requeue_following(self, firsts: dict[int, int]) -> None:
         """Requeue each stream's in-flight events past a position, without counting an attempt."""
@@ -147,14 +149,14 @@ class Deliveries:
             return
         requeued = [
             position
-            for position, (stream, _, _) in self.held.items()
+            for position, (stream, _, _) in self.in_flight.items()
             if position > firsts.get(stream, position)
         ]
-        done = [position for position in requeued if self.held[position][2] == DONE]
-        self.many("drop_owed", done)
-        self.many("give_back", [p for p in requeued if p not in done], WAITING)
+        done = [position for position in requeued if self.in_flight[position][2] == DONE]
+        self.run_for_positions("drop_owed", done)
+        self.run_for_positions("give_back", [p for p in requeued if p not in done], WAITING)
         for position in requeued:
-            del self.held[position]
+            del self.in_flight[position]
 
     def release(self, rows: list[tuple[int, int, int]], reason: str | None, *, alone: bool) -> None:
         """Requeue the events of a consumer that left. If it was lost (`reason`), attempts count.
@@ -163,23 +165,23 @@ class Deliveries:
         not parked before each was tried once more, alone.
         """
         done = [position for position, _, attempt in rows if attempt == DONE]
-        self.many("drop_owed", done)
+        self.run_for_positions("drop_owed", done)
         for position in done:
-            self.held.pop(position, None)
+            self.in_flight.pop(position, None)
         streams = {stream for _, stream, _ in rows}
         rows = [row for row in rows if row[2] != DONE]
         if reason is None:
-            self.many("give_back", [row[0] for row in rows], self.queued)
+            self.run_for_positions("give_back", [row[0] for row in rows], self.requeued_state)
         else:
             max_retries = self.rules.max_retries + (not alone)
             poison = [position for position, _, attempt in rows if attempt > max_retries]
             retries = [position for position, _, attempt in rows if attempt <= max_retries]
-            self.many("give_up_lost", retries, self.queued, reason)
+            self.run_for_positions("give_up_lost", retries, self.requeued_state, reason)
             for position in poison:
                 self._park(position, reason)
         first_positions: dict[int, int] = {}
         for position, stream, _ in rows:
-            self.held.pop(position, None)
+            self.in_flight.pop(position, None)
             first_positions[stream] = min(position, first_positions.get(stream, position))
         self.requeue_following(first_positions)
         self.set_heads(streams)
@@ -188,17 +190,17 @@ class Deliveries:
 class ClaimHandler(Deliveries):
     """A claim: due events first, then new ones."""
 
-    def __init__(self, found: Subscription, command: c.Claim) -> None:
-        super().__init__(found)
+    def __init__(self, subscription: Subscription, command: c.Claim) -> None:
+        super().__init__(subscription)
         self.command = command
         self.consumer = command.consumer
-        self.counted = self.settle(command.consumer, command.acks, command.nacks)
-        self.free = max(0, min(self.rules.window - len(self.held), command.limit))
+        self.settled_count = self.settle(command.consumer, command.acks, command.nacks)
+        self.free = max(0, min(self.rules.window - len(self.in_flight), command.limit))
         self.holders: dict[int, bytes] = {}
-        for stream, consumer, _ in self.held.values() if self.rules.in_order else ():
+        for stream, consumer, _ in self.in_flight.values() if self.rules.in_order else ():
             if self.holders.setdefault(stream, consumer) != consumer:
                 self.holders[stream] = _SEVERAL_CONSUMERS
-        self.again: list[list[Any]] = []
+        self.redeliveries: list[list[Any]] = []
         self.alone = False
         """Whether the next due event must be delivered alone, but the consumer holds others."""
 
@@ -206,14 +208,14 @@ class ClaimHandler(Deliveries):
         """Whether no other consumer holds events of a stream."""
         return self.holders.get(stream, self.consumer) == self.consumer
 
-    def due(self) -> bool:
+    def deliver_due(self) -> bool:
         """Deliver due events. Returns whether new ones may be delivered, too."""
-        limit = self.free + len(self.held)
-        rows = self.tx.all("due_deliveries", self.found.id, self.tx.now, limit)
+        limit = self.free + len(self.in_flight)
+        rows = self.tx.all("due_deliveries", self.subscription.id, self.tx.now, limit)
         rows = [row for row in rows if self.may_receive(row[1])]
         lost = [row for row in rows if row[4] != NO_CONSUMER]
         if lost and not self.command.together:
-            if any(consumer == self.consumer for _, consumer, _ in self.held.values()):
+            if any(consumer == self.consumer for _, consumer, _ in self.in_flight.values()):
                 self.alone = True
             else:
                 self._redeliver([min(lost)])
@@ -235,17 +237,19 @@ class ClaimHandler(Deliveries):
 
     def _redeliver_rows(self, rows: list[tuple[Any, ...]]) -> None:
         lease = self.tx.now + self.rules.ack_timeout
-        self.many("give_again", [row[0] for row in rows], self.consumer, lease)
-        self.again += [[position, attempt + 1, reason] for position, _, attempt, reason, *_ in rows]
+        self.run_for_positions("give_again", [row[0] for row in rows], self.consumer, lease)
+        self.redeliveries += [
+            [position, attempt + 1, reason] for position, _, attempt, reason, *_ in rows
+        ]
         self.free -= len(rows)
 
     def _deliver_following(self, stream: int) -> None:
         """Deliver the events that wait for the one just delivered, up to the first obstacle."""
         if not self.free:
             return
-        barrier = earliest(*self.found.queue(stream)[2:])
+        barrier = earliest(*self.subscription.queue(stream)[2:])
         run: list[tuple[Any, ...]] = []
-        for row in self.tx.all("waiting_run", self.found.id, stream, self.free):
+        for row in self.tx.all("waiting_run", self.subscription.id, stream, self.free):
             position, _, _, _, lost_by, due = row
             blocked = barrier is not None and position > barrier
             if (
@@ -257,10 +261,12 @@ class ClaimHandler(Deliveries):
             run.append(row)
         self._redeliver_rows(run)
 
-    def new(self) -> tuple[int, list[int]]:
+    def deliver_new(self) -> tuple[int, list[int]]:
         """Deliver new events. Returns the number of accepted positions, and those not delivered."""
-        command, id_ = self.command, self.found.id
-        positions = [p for p in command.positions if self.found.cursor < p <= command.scanned_to]
+        command, id_ = self.command, self.subscription.id
+        positions = [
+            p for p in command.positions if self.subscription.cursor < p <= command.scanned_to
+        ]
         streams: dict[int, int] = dict(self.tx.find("event_streams", positions))  # type: ignore[arg-type]
         blocked: set[int] = set()
         if self.rules.in_order:
@@ -298,7 +304,7 @@ class ClaimHandler(Deliveries):
         reached = command.scanned_to
         if taken < len(command.positions):
             reached = min(reached, command.positions[taken - 1]) if taken else 0
-        return max(self.found.cursor, min(reached, self.tx.state.position))
+        return max(self.subscription.cursor, min(reached, self.tx.state.position))
 
 
 def claim(tx: Tx, command: c.Claim) -> Done | Refused:
@@ -316,27 +322,27 @@ def claim(tx: Tx, command: c.Claim) -> Done | Refused:
         return refusal
     if any(later <= earlier for earlier, later in pairwise(positions)):
         return refuse("request_error")
-    subscription = numbered(tx, command.subscription)
+    subscription = find_by_number(tx, command.subscription)
     if isinstance(subscription, Refused):
         return subscription
-    epoch = subscription.kept.epoch
+    epoch = subscription.rules.epoch
     if command.epoch != epoch:
         return Done([epoch, subscription.cursor, 0, [], 0, [], False])
     tx.flush()
     handler = ClaimHandler(subscription, command)
-    if untidy(tx, subscription.id):  # each claim runs a step, so retries advance the work
-        work(tx)
-        return Done([epoch, subscription.cursor, handler.counted, [], 0, [], False])
+    if has_pending_task(tx, subscription.id):  # each claim runs a step, so retries advance the work
+        run_pending_tasks(tx)
+        return Done([epoch, subscription.cursor, handler.settled_count, [], 0, [], False])
     wake(subscription)
     taken, waiting = 0, list[int]()
     cursor = subscription.cursor
-    if handler.due() and command.cursor == cursor:
-        taken, waiting = handler.new()
+    if handler.deliver_due() and command.cursor == cursor:
+        taken, waiting = handler.deliver_new()
         cursor = handler.cursor(taken)
         if cursor != subscription.cursor:
             tx.run("set_cursor", cursor, subscription.id)
-    redeliveries = sorted(handler.again)
-    return Done([epoch, cursor, handler.counted, redeliveries, taken, waiting, handler.alone])
+    redeliveries = sorted(handler.redeliveries)
+    return Done([epoch, cursor, handler.settled_count, redeliveries, taken, waiting, handler.alone])
 
 
 def _check_claim_size(positions: tuple[int, ...]) -> Refused | None:
@@ -346,14 +352,14 @@ def _check_claim_size(positions: tuple[int, ...]) -> Refused | None:
 
 def settle(tx: Tx, command: c.Settle) -> Done | Refused:
     """Apply acks and nacks of a consumer. The outcome is the number of settled events."""
-    subscription = numbered(tx, command.subscription)
+    subscription = find_by_number(tx, command.subscription)
     if isinstance(subscription, Refused):
         return subscription
-    if command.epoch != subscription.kept.epoch:
+    if command.epoch != subscription.rules.epoch:
         return Done(0)
     if not command.nacks:
         dropped = tx.find("drop_acked", command.acks, subscription.id, command.consumer)
-        subscription.acknowledged(stream for _, stream in dropped)
+        subscription.on_acknowledged(stream for _, stream in dropped)
         if len(dropped) < len(command.acks):
             held = {position for position, _ in dropped}
             late = [position for position in command.acks if position not in held]
@@ -362,15 +368,15 @@ def settle(tx: Tx, command: c.Settle) -> Done | Refused:
     return Done(Deliveries(subscription).settle(command.consumer, command.acks, command.nacks))
 
 
-def gone(tx: Tx, command: c.Gone) -> Done | Refused:
+def release_consumer(tx: Tx, command: c.Gone) -> Done | Refused:
     """Release the events of a consumer that left. Their attempts count unless it left cleanly."""
-    subscription = numbered(tx, command.subscription)
+    subscription = find_by_number(tx, command.subscription)
     if isinstance(subscription, Refused):
         return subscription
     deliveries = Deliveries(subscription)
     rows = [
         (position, stream, attempt)
-        for position, (stream, consumer, attempt) in deliveries.held.items()
+        for position, (stream, consumer, attempt) in deliveries.in_flight.items()
         if consumer == command.consumer
     ]
     deliveries.release(rows, None if command.well else LOST, alone=len(rows) == 1)
@@ -379,20 +385,20 @@ def gone(tx: Tx, command: c.Gone) -> Done | Refused:
 
 def tick(tx: Tx, command: c.Tick) -> Done | Refused:
     """Release events with expired leases. They are due again, and their attempts count."""
-    subscription = numbered(tx, command.subscription)
+    subscription = find_by_number(tx, command.subscription)
     if isinstance(subscription, Refused):
         return subscription
     expired = tx.all("late_deliveries", subscription.id, tx.now)
     if expired:
         deliveries = Deliveries(subscription)
         held_counts: dict[bytes, int] = {}
-        for _, consumer, _ in deliveries.held.values():
+        for _, consumer, _ in deliveries.in_flight.values():
             held_counts[consumer] = held_counts.get(consumer, 0) + 1
         for alone in (True, False):
             rows = [
                 (position, stream, attempt)
                 for position, stream, consumer, attempt in expired
-                if (held_counts[consumer] == 1) is alone and position in deliveries.held
+                if (held_counts[consumer] == 1) is alone and position in deliveries.in_flight
             ]
             deliveries.release(rows, LATE, alone=alone)
     return Done(len(expired))
@@ -403,10 +409,10 @@ def unpark(tx: Tx, command: c.Unpark) -> Done | Refused:
 
     The outcome is the number of events, and the position to continue after (None at the end).
     """
-    subscription = named(tx, command.name)
+    subscription = find_by_name(tx, command.name)
     if isinstance(subscription, Refused):
         return subscription
-    if dropping(tx, subscription.id):
+    if is_dropping(tx, subscription.id):
         return Done([0, None])
     if command.positions is None:
         limit = min(command.limit, limits.CLAIM_EVENTS_MAX)
@@ -419,8 +425,8 @@ def unpark(tx: Tx, command: c.Unpark) -> Done | Refused:
     deliveries = Deliveries(subscription)
     positions = [row[0] for row in rows]
     if command.replay:
-        deliveries.many("replay_deliveries", positions, deliveries.queued)
+        deliveries.run_for_positions("replay_deliveries", positions, deliveries.requeued_state)
     else:
-        deliveries.many("drop_owed", positions)
+        deliveries.run_for_positions("drop_owed", positions)
     deliveries.set_heads(row[1] for row in rows)
     return Done([len(rows), next_after])

@@ -64,7 +64,7 @@ def as_repetition(tx: Tx, command: Command) -> Appended | None:
     return outcome if isinstance(outcome, Appended) else None
 
 
-def recall_events(tx: Tx, known: deduplication.Known, command: Command) -> Appended | None:
+def recall_events(tx: Tx, known: deduplication.RecordMap, command: Command) -> Appended | None:
     """The recorded success of the command's id, if it was for the same events.
 
     The digest of a command cannot show this, because it includes the metadata.

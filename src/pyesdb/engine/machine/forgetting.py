@@ -37,7 +37,7 @@ def forget(tx: Tx, command: Forget) -> Done:
     return Done(count)
 
 
-def cleaned(tx: Tx, command: Cleaned) -> Done:
+def record_rewrite(tx: Tx, command: Cleaned) -> Done:
     """Record up to which removal the file was rewritten."""
     tx.set_meta(CLEAN, command.removed)
     return Done()

@@ -82,7 +82,7 @@ def _count_unneeded(
     while count < len(rows):
         limit = min(_ROWS, len(rows) - count)
         for row in tx.all("events_to_sweep", stream.id, rows[count][0], limit):
-            if needed.by(name, row[1], record_of(row)):
+            if needed.needed_by(name, row[1], record_of(row)):
                 return count
             count += 1
     return count
@@ -140,7 +140,7 @@ def _drop_event(tx: Tx, row: tuple[Any, ...]) -> int:
             tx.run("drop_recent_tag", tag, position)
         tx.forget_newest(tag, position)
     paths = tx.settings.indexed_payload
-    if tx.todo:  # include indexes that are being dropped, so no trace of the event remains
+    if tx.pending_tasks:  # include indexes that are being dropped, so no trace of the event remains
         paths = tuple(sorted({*paths, *unfinished_indexes(tx.meta)}))
     if paths and (record[3] is None or is_json(record[3])):
         for index_row in payload_rows(paths, record[4], position):

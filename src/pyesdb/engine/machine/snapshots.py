@@ -1,7 +1,7 @@
 """Snapshots: stored by stream, source and version. A snapshot is deleted with its stream."""
 
 from pyesdb.engine.machine.refusals import refuse
-from pyesdb.engine.machine.streams import usable
+from pyesdb.engine.machine.streams import get_active
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.commands import DeleteSnapshot, RecordSnapshot
 from pyesdb.model.outcomes import Done, Refused
@@ -9,7 +9,7 @@ from pyesdb.model.outcomes import Done, Refused
 
 def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
     """Store a snapshot. An identical one changes nothing, other content is a conflict."""
-    stream = usable(tx, command.stream)
+    stream = get_active(tx, command.stream)
     if isinstance(stream, Refused):
         return stream
     if command.version > stream.last:

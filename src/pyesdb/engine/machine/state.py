@@ -17,7 +17,7 @@ DEFERS_SINCE = 3
 """The first version with deferred events."""
 REVISIONS_SINCE = 3
 """The first version that counts the changes of a stream's metadata."""
-PASSING_LIMITS_SINCE = 4
+TRANSIENT_LIMITS_SINCE = 4
 """The first version in which a refusal by a limit does not bind a new call with the same id."""
 FIRST_VERSION_RECORDED_SINCE = 4
 """From this version on, a store begins at the version that the catalog records for it. Nodes of

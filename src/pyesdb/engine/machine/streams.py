@@ -84,7 +84,7 @@ def _check_delete_version(command: DeleteStream, stream: Stream) -> Refused | No
     return wrong_version(command.stream, expected, stream.last)
 
 
-def usable(tx: Tx, name: str) -> Stream | Refused:
+def get_active(tx: Tx, name: str) -> Stream | Refused:
     """Return an active stream, or the reason why the stream is not active."""
     stream = tx.stream(name)
     if stream is None or stream.unused:
@@ -98,7 +98,7 @@ def usable(tx: Tx, name: str) -> Stream | Refused:
 
 def truncate(tx: Tx, command: TruncateStream) -> Done | Refused:
     """Hide the existing events below a version. Future events are never hidden."""
-    stream = usable(tx, command.stream)
+    stream = get_active(tx, command.stream)
     if isinstance(stream, Refused):
         return stream
     if min(command.before, stream.last + 1) > stream.first:
@@ -111,7 +111,7 @@ def truncate(tx: Tx, command: TruncateStream) -> Done | Refused:
 def _metadata_target(tx: Tx, command: SetStreamMetadata) -> Stream | Refused:
     """Return the stream whose metadata may be changed. A missing one is added after all checks."""
     name, stream = command.stream, tx.stream(command.stream)
-    lookup = usable(tx, name)
+    lookup = get_active(tx, name)
     if isinstance(lookup, Refused) and (
         lookup.code == "stream_tombstoned" or not command.missing_ok
     ):

@@ -12,7 +12,7 @@ from pyesdb.engine.machine.subscriptions import (
     Kept,
     Subscription,
     decode_clauses,
-    named,
+    find_by_name,
 )
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model import commands as c
@@ -40,14 +40,14 @@ def save(tx: Tx, command: c.SaveSubscription) -> Done | Refused:
     rules = _parse_rules(command.settings)
     if isinstance(rules, Refused):
         return rules
-    subscription = named(tx, command.name)
+    subscription = find_by_name(tx, command.name)
     if isinstance(subscription, Subscription):
         if command.exclusive:
             return refuse("subscription_already_exists", name=command.name, exclusive=True)
         is_same = set(decode_clauses(subscription.clauses)) == set(command.clauses)
         # A program that does not know custom metadata must still start after some was added.
-        is_same = is_same and command.custom in (msgspec.UNSET, subscription.kept.custom)
-        if command.exist_ok or (is_same and subscription.kept.rules == rules):
+        is_same = is_same and command.custom in (msgspec.UNSET, subscription.rules.custom)
+        if command.exist_ok or (is_same and subscription.rules.rules == rules):
             return Done(subscription.id)
         return refuse("subscription_already_exists", name=command.name)
     number = max(tx.meta.get("last_subscription", 0), tx.all("last_subscription")[0][0]) + 1
@@ -66,17 +66,17 @@ def _fields(rules: Rules) -> dict[str, Any]:
 
 def update(tx: Tx, command: c.UpdateSubscription) -> Done | Refused:
     """Change settings, effective immediately, also for events in flight."""
-    subscription = named(tx, command.name)
+    subscription = find_by_name(tx, command.name)
     if isinstance(subscription, Refused):
         return subscription
-    previous = subscription.kept
+    previous = subscription.rules
     rules = _parse_rules(_fields(previous.rules) | command.changes)
     if isinstance(rules, Refused):
         return rules
     custom = previous.custom if command.custom is msgspec.UNSET else command.custom or msgspec.UNSET
     if rules == previous.rules and custom == previous.custom:
         return Done(subscription.id)
-    subscription.keep(Kept(**_fields(rules), epoch=previous.epoch, custom=custom))
+    subscription.save_rules(Kept(**_fields(rules), epoch=previous.epoch, custom=custom))
     if rules.ack_timeout != previous.ack_timeout:
         tx.run("shift_leases", rules.ack_timeout - previous.ack_timeout, subscription.id)
     if rules.in_order != previous.in_order:
@@ -88,7 +88,7 @@ def update(tx: Tx, command: c.UpdateSubscription) -> Done | Refused:
 
 def remove(tx: Tx, command: c.RemoveSubscription) -> Done | Refused:
     """Delete a subscription."""
-    subscription = named(tx, command.name)
+    subscription = find_by_name(tx, command.name)
     if isinstance(subscription, Refused):
         return subscription
     tx.run("drop_subscription", subscription.id)
@@ -98,11 +98,13 @@ def remove(tx: Tx, command: c.RemoveSubscription) -> Done | Refused:
 
 def reset(tx: Tx, command: c.ResetSubscription) -> Done | Refused:
     """Start again after a position."""
-    subscription = named(tx, command.name)
+    subscription = find_by_name(tx, command.name)
     if isinstance(subscription, Refused):
         return subscription
     after = tx.state.position if command.after == c.AT_END else command.after
     tidy.drop_deliveries(tx, subscription.id)
     tx.run("set_cursor", after, subscription.id)
-    subscription.keep(msgspec.structs.replace(subscription.kept, epoch=subscription.kept.epoch + 1))
+    subscription.save_rules(
+        msgspec.structs.replace(subscription.rules, epoch=subscription.rules.epoch + 1)
+    )
     return Done(subscription.id)

@@ -33,12 +33,12 @@ class Subscription:
         self.tx = tx
         self.id: int = row[0]
         self.clauses: bytes = row[1]
-        self.kept = decode_rules(row[2])
+        self.rules = decode_rules(row[2])
         self.cursor: int = row[3]
 
-    def keep(self, kept: Kept) -> None:
+    def save_rules(self, kept: Kept) -> None:
         """Store new settings or a new epoch."""
-        self.kept = kept
+        self.rules = kept
         self.tx.run("set_subscription", _encode(kept), self.id)
 
     def queue(self, stream: int) -> tuple[int | None, int | None, int | None, int | None]:
@@ -48,7 +48,7 @@ class Subscription:
         the stream, and the turn of the first OVERDUE event: the cursor when its time had come.
         """
         due, parked, waiting, turn = self.tx.all("stream_queue", self.id, stream)[0]
-        return due, waiting, parked if self.kept.parks_streams else None, turn
+        return due, waiting, parked if self.rules.parks_streams else None, turn
 
     def set_heads(self, streams: Iterable[int]) -> None:
         """Make the first queued event of each stream due, unless it must wait.
@@ -58,7 +58,7 @@ class Subscription:
         OVERDUE event. An event is OVERDUE only while its stream has an event that is in flight,
         parked, or queued up to its turn.
         """
-        if not self.kept.in_order:
+        if not self.rules.in_order:
             return
 
         @cache
@@ -86,7 +86,7 @@ class Subscription:
         if not is_blocked and waiting == first:
             self.tx.run("set_delivery_state", DUE, self.id, first)
 
-    def acknowledged(self, streams: Iterable[int]) -> None:
+    def on_acknowledged(self, streams: Iterable[int]) -> None:
         """Queue the OVERDUE events that waited only for acknowledged events of these streams."""
         if self.tx.defers and self.tx.all("any_overdue", self.id):
             self.set_heads(streams)
@@ -107,7 +107,7 @@ def decode_rules(encoded: bytes) -> Kept:
     return _rules_decoder.decode(encoded)
 
 
-def named(tx: Tx, name: str) -> Subscription | Refused:
+def find_by_name(tx: Tx, name: str) -> Subscription | Refused:
     """Find a subscription by name."""
     rows = tx.all("subscription", name)
     if rows:
@@ -115,7 +115,7 @@ def named(tx: Tx, name: str) -> Subscription | Refused:
     return refuse("subscription_not_found", name=name)
 
 
-def numbered(tx: Tx, number: int) -> Subscription | Refused:
+def find_by_number(tx: Tx, number: int) -> Subscription | Refused:
     """Find a subscription by number."""
     rows = tx.all("subscription_at", number)
     if rows:

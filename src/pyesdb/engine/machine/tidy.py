@@ -20,7 +20,7 @@ import msgspec
 
 from pyesdb.engine.machine.append import payload_rows
 from pyesdb.engine.machine.state import Settings
-from pyesdb.engine.machine.subscriptions import DUE, OVERDUE, WAITING, Subscription, numbered
+from pyesdb.engine.machine.subscriptions import DUE, OVERDUE, WAITING, Subscription, find_by_number
 from pyesdb.engine.machine.transaction import TIDY, Tx
 from pyesdb.model.encoding import is_json
 from pyesdb.model.outcomes import Done, Refused
@@ -59,15 +59,15 @@ _order_work = msgspec.msgpack.Decoder(OrderWork).decode
 
 def tidy(tx: Tx) -> Done:
     """Run the next step. The outcome is the number of pending tasks."""
-    work(tx)
-    return Done(len(tx.todo))
+    run_pending_tasks(tx)
+    return Done(len(tx.pending_tasks))
 
 
-def work(tx: Tx) -> None:
+def run_pending_tasks(tx: Tx) -> None:
     """Run pending tasks until the budget of one entry is spent."""
     tx.flush()
     budget = STEP
-    for key in tx.todo:
+    for key in tx.pending_tasks:
         while budget > 0 and key in tx.meta:
             budget -= max(1, _step_of(key)(tx, key, budget))
 
@@ -93,10 +93,10 @@ def index(tx: Tx, before: tuple[str, ...], paths: tuple[str, ...]) -> None:
         has_old_rows = path in before or _INDEX + path in tx.meta
         task = IndexWork(path in paths, has_old_rows, until=tx.state.position)
         tx.set_meta(_INDEX + path, _encode(task))
-    work(tx)
+    run_pending_tasks(tx)
 
 
-def indexed(meta: Mapping[str, Any]) -> tuple[str, ...]:
+def indexed_paths(meta: Mapping[str, Any]) -> tuple[str, ...]:
     """The paths whose index is complete."""
     raw = meta.get("settings")
     paths = msgspec.msgpack.decode(raw, type=Settings).indexed_payload if raw else ()
@@ -154,36 +154,36 @@ def drop_deliveries(tx: Tx, number: int) -> None:
     if f"{_ORDER}{number}" in tx.meta:
         tx.drop_meta(f"{_ORDER}{number}")
     tx.set_meta(f"{_DROP}{number}", 1)
-    work(tx)
+    run_pending_tasks(tx)
 
 
 def order(tx: Tx, number: int, state: int | None) -> None:
     """Start to reorder a subscription. Queued deliveries get `state`, unless it is None."""
     pending = tx.meta.get(f"{_ORDER}{number}")
-    if dropping(tx, number):
+    if is_dropping(tx, number):
         return
     if state is None and pending is not None:
         state = _order_work(pending).state
     tx.set_meta(f"{_ORDER}{number}", _encode(OrderWork(state)))
-    work(tx)
+    run_pending_tasks(tx)
 
 
 def drop_deferred(tx: Tx, stream: int) -> None:
     """Start to drop the deferred events of a deleted stream in all subscriptions."""
     if tx.defers and tx.all("deferred_of_stream", stream, 1):
         tx.set_meta(f"{_DEFERRED}{stream}", 1)
-        work(tx)
+        run_pending_tasks(tx)
 
 
-def dropping(tx: Tx, number: int) -> bool:
+def is_dropping(tx: Tx, number: int) -> bool:
     """Whether deliveries from before a reset remain."""
     return f"{_DROP}{number}" in tx.meta
 
 
-def untidy(tx: Tx, number: int) -> bool:
+def has_pending_task(tx: Tx, number: int) -> bool:
     """Whether a pending task blocks a subscription's deliveries."""
     own_keys = f"{_DROP}{number}", f"{_ORDER}{number}"
-    return any(key in own_keys or key.startswith(_DEFERRED) for key in tx.todo)
+    return any(key in own_keys or key.startswith(_DEFERRED) for key in tx.pending_tasks)
 
 
 def _drop_deliveries_step(tx: Tx, key: str, budget: int) -> int:
@@ -201,7 +201,7 @@ def _drop_deferred_step(tx: Tx, key: str, budget: int) -> int:
     rows = tx.all("deferred_of_stream", stream, budget)
     for number in sorted({number for number, _ in rows}):
         tx.find("drop_owed", [position for owner, position in rows if owner == number], number)
-        subscription = numbered(tx, number)
+        subscription = find_by_number(tx, number)
         if isinstance(
             subscription, Subscription
         ):  # later events may have waited for an overdue one
@@ -212,7 +212,10 @@ def _drop_deferred_step(tx: Tx, key: str, budget: int) -> int:
 
 
 def _order_step(tx: Tx, key: str, budget: int) -> int:
-    subscription, task = numbered(tx, int(key.removeprefix(_ORDER))), _order_work(tx.meta[key])
+    subscription, task = (
+        find_by_number(tx, int(key.removeprefix(_ORDER))),
+        _order_work(tx.meta[key]),
+    )
     if isinstance(subscription, Refused):  # it was removed
         tx.drop_meta(key)
         return 1
@@ -221,7 +224,7 @@ def _order_step(tx: Tx, key: str, budget: int) -> int:
         finished = cost < budget
     else:
         cost = _set_states(subscription, task, task.state, budget)
-        finished = cost < budget and not subscription.kept.in_order
+        finished = cost < budget and not subscription.rules.in_order
     if finished:
         tx.drop_meta(key)
     else:

@@ -39,7 +39,7 @@ _BARE = ((10, b""), (9, b""), (7, None), (6, None))
 RUN = 1024
 """An index run is due at each multiple of this position. It is small, because an entry waits for
 the run, and because a search for a recorded outcome may scan all recent events."""
-FEW = 4
+SMALL_ENTRY_MAX = 4
 """Up to this many events are recent whatever their streams, and carry their entry's records."""
 _RECENT_BYTES = 1024
 """Larger events are indexed at once, because an index run writes each event again."""
@@ -155,12 +155,12 @@ class Tx:
     def _read_settings(self) -> None:
         raw = self.meta.get("settings")
         self.settings = msgspec.msgpack.decode(raw, type=Settings) if raw else Settings()
-        self.todo = sorted(key for key in self.meta if key.startswith(TIDY))
+        self.pending_tasks = sorted(key for key in self.meta if key.startswith(TIDY))
         limits = self.settings.max_events, self.settings.max_bytes, self.settings.max_streams
         self.has_quotas = any(limit is not None for limit in limits)
         self.frozen = bool(self.meta.get("frozen", 0))
         self.sealed = bool(self.meta.get("sealed", 0))
-        self.plain = not (
+        self.allows_fast_path = not (
             self.sealed
             or self.frozen
             or self.has_quotas
@@ -364,7 +364,7 @@ class Tx:
             and len(self.new_event_tags) <= 2 * count * _RECENT_TAGS
             and not self._run_is_due()
             and (
-                count <= FEW
+                count <= SMALL_ENTRY_MAX
                 or count <= 2 * (len(set(events[1::EVENT_COLUMNS])) - self._cache_misses)
             )
         )

@@ -26,7 +26,7 @@ from pyesdb.model.config import Origin, StoreConfig
 from pyesdb.model.errors import PyesdbError, StoreRemoved
 from pyesdb.model.mutexes import new_rlock
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
-from pyesdb.runtime.concurrency.weak import alive
+from pyesdb.runtime.concurrency.weak import live_values
 
 
 class Context(ABC):
@@ -34,7 +34,7 @@ class Context(ABC):
 
     system: StoreRuntime
     catalog: Catalog
-    duties: PeriodicTasks
+    periodic_tasks: PeriodicTasks
 
     def __init__(
         self, base: Path, database: str, keys: Keyring, *, read_only: bool, exclusive: bool
@@ -52,11 +52,11 @@ class Context(ABC):
         self.file_states = FileStates(base)
         self.on_missing_file: Callable[[Record], None] = lambda _: None
         """Called for a store whose file is not here. A cluster node then fetches its replica."""
-        self.noticed: set[StoreRuntime] = set()
+        self.pending_replicas: set[StoreRuntime] = set()
         """The replicas with a new entry or an error that the reconciler has not examined yet."""
         self.leaving: set[int] = set()
         """The incarnations whose replicas this node may be about to delete."""
-        self.opened = OpenStores(read_only=read_only)
+        self.open_stores = OpenStores(read_only=read_only)
         self._mutex = new_rlock()
         self._runtimes: WeakValueDictionary[str, StoreRuntime] = WeakValueDictionary()
         """The stores that have a handle or open files."""
@@ -78,7 +78,7 @@ class Context(ABC):
     def runtimes(self) -> list[StoreRuntime]:
         """The stores that have a handle or open files, without `$system`."""
         with self._mutex:
-            return alive(self._runtimes)
+            return live_values(self._runtimes)
 
     def close_removed(self, record: Record, error: PyesdbError | None = None) -> None:
         """Close the files of a store that is being removed, or for another reason (`error`).
@@ -92,7 +92,7 @@ class Context(ABC):
                 return
             del self._runtimes[store_id]
         runtime.close(error or StoreRemoved(f"store {store_id!r} was removed"))
-        self.opened.discard(runtime)
+        self.open_stores.discard(runtime)
 
     def lock_file(self, store_id: str) -> LockFile:
         """The lock file of a store: one object per path and process."""
@@ -107,7 +107,7 @@ class Context(ABC):
             record, self.catalog.template(record.template) if record.template else None
         )
 
-    def wanted(self, record: Record) -> tuple[StoreConfig, Control]:
+    def desired_state(self, record: Record) -> tuple[StoreConfig, Control]:
         """Return a store's settings, and the settings and freeze state that its log must record.
 
         Both are read at one moment, so a revision never carries older settings. A change of the
@@ -118,7 +118,7 @@ class Context(ABC):
         revision = max(record.revision, template.revision if template else 0)
         return config, Control(revision, table.for_machine(config), record.frozen)
 
-    def begins(self, store_id: str, data: dict[str, Any]) -> Control:
+    def initial_control(self, store_id: str, data: dict[str, Any]) -> Control:
         """The settings and the freeze that the file of a new store begins with.
 
         `data` is the data of its StoreCreated, so every node creates the same file. Limits that are

@@ -52,7 +52,7 @@ REBUILD = (
 )
 """What to do when the catalog is lost or damaged."""
 MARKER = "pyesdb.json"
-PATIENCE_S = 15.0
+UPGRADE_WAIT_S = 15.0
 """How long an open waits for a process that upgrades the directory."""
 POLL_S = 0.005
 
@@ -123,7 +123,7 @@ def prepare(base: Path, *, create: bool, clustered: bool = False) -> Marker:
     `clustered`: for the node of a cluster, which is the only one that may use its directory.
     """
     try:
-        marker = known(base)
+        marker = read_marker(base)
         if marker is None:
             if not create:
                 raise DatabaseNotFound(
@@ -154,7 +154,7 @@ def join(base: Path, database: str) -> None:
 
     Raises InvalidTarget if another database is there.
     """
-    marker = known(base) or _create_database(base, Marker(CLUSTERED, database))
+    marker = read_marker(base) or _create_database(base, Marker(CLUSTERED, database))
     if marker != Marker(CLUSTERED, database):
         raise InvalidTarget(
             f"{base} holds a database that does not belong to this cluster. Start a new node with "
@@ -164,7 +164,7 @@ def join(base: Path, database: str) -> None:
 
 def format_of(base: Path) -> int:
     """The format of an existing database."""
-    marker = known(base)
+    marker = read_marker(base)
     return FORMAT if marker is None else marker.format
 
 
@@ -176,7 +176,7 @@ def set_format(base: Path, database: str, form: int = FORMAT) -> None:
     files.sync(base)
 
 
-def known(base: Path) -> Marker | None:
+def read_marker(base: Path) -> Marker | None:
     """The marker of an existing database."""
     base = StrictPath(base)
     if base.exists() and not base.is_dir():
@@ -244,7 +244,7 @@ def _create_database(base: Path, marker: Marker) -> Marker:
     finally:
         draft.unlink()
     files.sync(base)
-    stored_marker = known(base)
+    stored_marker = read_marker(base)
     return marker if stored_marker is None else stored_marker
 
 
@@ -282,7 +282,7 @@ def wait_for_upgrade(lock: LockFile) -> bool:
 
     Returns False if the lock is held for longer than that: by an open with exclusive=True.
     """
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + UPGRADE_WAIT_S
     while (pid := lock.exclusive_holder()) is not None:
         try:
             holder = msgspec.json.decode(lock.read(), type=Holder)

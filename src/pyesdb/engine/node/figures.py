@@ -41,7 +41,7 @@ Stamp = tuple[int, ...]
 """Size and time of the last change, of a store's file and of its log."""
 
 
-class _Known(NamedTuple):
+class _CachedSample(NamedTuple):
     sample: StoreSample
     record: Record
     path: str
@@ -54,13 +54,13 @@ class _Known(NamedTuple):
     read: float = 0.0
 
 
-class Figures:
+class StoreSampler:
     """Caches the most recently read statistics of a node's stores."""
 
     def __init__(self) -> None:
         self._mutex = new_lock()
         """Held while all stores are sampled, so that two callers do not read the same stores."""
-        self._cache: dict[int, _Known] = {}
+        self._cache: dict[int, _CachedSample] = {}
         """By incarnation."""
 
     def handlers(self) -> tuple[Handler[Any], ...]:
@@ -111,7 +111,7 @@ class Figures:
             return None
         return self._sample(node, cached, may_read=True)
 
-    def _cached_sample(self, node: Node, record: Record) -> _Known:
+    def _cached_sample(self, node: Node, record: Record) -> _CachedSample:
         cached = self._cache.get(record.incarnation)
         if cached is not None and cached.record is record:
             return cached
@@ -119,9 +119,9 @@ class Figures:
         if cached is not None:
             return cached._replace(record=record, path=path, seen=())
         figures = StoreFigures(record.store_id, StoreStatus.STARTING)
-        return _Known(StoreSample(record.incarnation, figures), record, path)
+        return _CachedSample(StoreSample(record.incarnation, figures), record, path)
 
-    def _sample(self, node: Node, cached: _Known, *, may_read: bool) -> StoreSample:
+    def _sample(self, node: Node, cached: _CachedSample, *, may_read: bool) -> StoreSample:
         """Check the status of a store, and read the store again if it has changed."""
         record = cached.record
         stamp, applied = content_stamp(cached.path), _last_applied(node, record)
@@ -151,12 +151,12 @@ def _is_here(node: Node, record: Record) -> bool:
     return is_assigned or node.layout.folder(record.store_id).exists()
 
 
-def _read_priority(cached: _Known) -> tuple[bool, float, int]:
+def _read_priority(cached: _CachedSample) -> tuple[bool, float, int]:
     """Sort failed stores last, and otherwise by the age of their sample and their last change."""
     return bool(cached.sample.reason), cached.read, -max(cached.seen[1::2], default=0)
 
 
-def _is_current(node: Node, cached: _Known, *, may_read: bool) -> bool:
+def _is_current(node: Node, cached: _CachedSample, *, may_read: bool) -> bool:
     """Whether a new sample of a store would show nothing new."""
     if cached.sample.reason or content_stamp(cached.path) != cached.seen:
         return False
@@ -179,7 +179,7 @@ def _peek(node: Node, record: Record, status: StoreStatus) -> StoreSample:
         with suppress(PyesdbError), reading_file(path) as reader:
             if identity_of(reader.connection).get("incarnation") == record.incarnation:
                 return _read(reader, record.store_id, status)
-    with node.opened.visit(record.store_id):
+    with node.open_stores.visit(record.store_id):
         runtime = node.runtime(record.store_id, 0.0)
         return runtime.peek(lambda reader: _read(reader, record.store_id, status), is_brief=True)
 

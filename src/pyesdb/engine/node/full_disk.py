@@ -23,9 +23,9 @@ from pyesdb.engine.node.catalog.catalog import (
 )
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import Layout
-from pyesdb.engine.node.locking import while_quiet
+from pyesdb.engine.node.locking import run_without_writers
 from pyesdb.engine.sqlite import tail
-from pyesdb.engine.sqlite.compacting import Compacting
+from pyesdb.engine.sqlite.compacting import Compactor
 from pyesdb.engine.sqlite.files import size_of
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model import commands as c
@@ -128,15 +128,15 @@ def append_event(node: Context, record: Record, kind: str, data: dict[str, objec
 def _make_room(node: Context, runtime: StoreRuntime) -> Iterator[None]:
     """Make room in several steps; the caller tries its action after each."""
     (node.layout.base / RESERVE).unlink(missing_ok=True)
-    _shorten_log(node, node.system, Compacting.empty_log)
+    _shorten_log(node, node.system, Compactor.empty_log)
     if runtime is not node.system:
-        _shorten_log(node, runtime, Compacting.empty_log)
+        _shorten_log(node, runtime, Compactor.empty_log)
     yield
     others = _largest_logs(node)
     for store in others:
-        _shorten_log(node, store, Compacting.cut_log)
+        _shorten_log(node, store, Compactor.cut_log)
     for store in others:
-        if _shorten_log(node, store, Compacting.empty_log):
+        if _shorten_log(node, store, Compactor.empty_log):
             yield
 
 
@@ -152,17 +152,17 @@ def _largest_logs(node: Context) -> list[StoreRuntime]:
     return runtimes
 
 
-def _shorten_log(node: Context, store: StoreRuntime, shorten: Callable[[Compacting], bool]) -> bool:
+def _shorten_log(node: Context, store: StoreRuntime, shorten: Callable[[Compactor], bool]) -> bool:
     """Free unused space in a store's write-ahead log. Returns False if that is not possible now."""
     if not size_of(f"{store.path}-wal"):
         return False
     keys = node.keys.of(SYSTEM if store is node.system else store.store_id)
     try:
-        with closing(Compacting(store.path, keys)) as file:
+        with closing(Compactor(store.path, keys)) as file:
             if store.readers.synced:  # commits after a damaged frame must be kept
                 tail.check(file.connection, store.path)
             deadline = time.monotonic() + _QUIET_S
-            return while_quiet(node, store, deadline, lambda: shorten(file))
+            return run_without_writers(node, store, deadline, lambda: shorten(file))
     except PyesdbError as error:  # its file has no room to grow, or the store is busy
         logger.info(
             "the write-ahead log of store %s could not be truncated: %s", store.store_id, error

@@ -57,18 +57,20 @@ class Keyring:
         ids = dict.fromkeys(filter(None, store_ids))
         return tuple(key for id_ in ids for source in self._sources for key in source.keys(id_))
 
-    def places(self) -> set[str]:
+    def private_paths(self) -> set[str]:
         """The descriptions of the key files that may appear in messages."""
-        return {place for source in self._sources for place in source.places()}
+        return {place for source in self._sources for place in source.private_paths()}
 
     def faults(self) -> list[str]:
         """Why sources cannot provide keys at all; empty if they can."""
         return [fault for source in self._sources if (fault := source.fault())]
 
-    def misses(self, store_id: str, path: Path) -> bool:
+    def may_be_plain_by_mistake(self, store_id: str, path: Path) -> bool:
         """Whether a store's file is unencrypted, possibly by mistake (see KeySource.misses)."""
         check = cipher.read_check(path)
-        return check is None and any(source.misses(store_id) for source in self._sources)
+        return check is None and any(
+            source.may_be_plain_by_mistake(store_id) for source in self._sources
+        )
 
     def of(self, *store_ids: str) -> cipher.Keys:
         """A function that returns the keys of a store, for a file that is opened later."""
@@ -92,7 +94,7 @@ class Keyring:
             )
         return key
 
-    def locked(self, store_id: str, path: Path) -> str:
+    def key_problem(self, store_id: str, path: Path) -> str:
         """Why the present keys cannot read a store's file; "" if they can."""
         try:
             check = cipher.read_check(path)

@@ -17,7 +17,7 @@ T = TypeVar("T")
 _POLL_S = 0.002
 
 
-def while_quiet(
+def run_without_writers(
     node: Context, runtime: StoreRuntime, deadline: float, action: Callable[[], T]
 ) -> T:
     """Run `action` while writers wait, and return its result.
@@ -46,7 +46,7 @@ def locked(node: Context, store_id: str, deadline: float, action: Callable[[], T
     """
     turn = _Turn(node.lock_file(store_id))
     try:
-        while not turn.has_come():
+        while not turn.is_acquired():
             if time.monotonic() >= deadline:
                 raise _timeout(turn.lock)
             turn.queue()
@@ -77,7 +77,7 @@ class _Turn:
         self._end_guard = threading.Lock()
         """If a thread waits, two threads call `end`; the first of them takes this lock."""
 
-    def has_come(self) -> bool:
+    def is_acquired(self) -> bool:
         """Whether the lock is held; raises the error that prevents it."""
         if self._error is not None:
             raise self._error
@@ -92,7 +92,7 @@ class _Turn:
     def _wait(self) -> None:
         try:
             self.lock.acquire(self)
-        except BaseException as error:  # noqa: BLE001  (raised by `has_come`)
+        except BaseException as error:  # noqa: BLE001  (raised by `is_acquired`)
             self._error = error
         self.end()
         self._acquired = True  # last: from now on only the caller releases the lock

@@ -44,7 +44,7 @@ _decode = msgspec.msgpack.Decoder(LogRecord).decode
 _decode_list = msgspec.msgpack.Decoder(SharedList).decode
 
 
-def recording(
+def record_command(
     incarnation: int, record: LogRecord | SharedList, listed: SharedList | None = None
 ) -> RecordLog:
     """Return the command that replaces the record that has `record.version`."""
@@ -207,11 +207,11 @@ class LogRecords:
         if traces := {key for key in dropped.union(previous.traces) if is_shared(key)}:
             traces &= self.traced(incarnation)
         traced = replace(record, traces=tuple(sorted(traces)))
-        self._post_until(recording(incarnation, traced, listed), on_done, until)
+        self._post_until(record_command(incarnation, traced, listed), on_done, until)
 
     def write_list(self, listed: SharedList, on_done: OnWritten, until: int = POSITION_MAX) -> None:
         """Replace the list that has `listed.version`, unless the log's time is past `until`."""
-        self._post_until(recording(SHARED_LIST, listed), on_done, until)
+        self._post_until(record_command(SHARED_LIST, listed), on_done, until)
 
     def retire(self, keys: Collection[str], on_done: OnWritten) -> None:
         """Take shared streams off the list, unless the catalog has a newer list than this node."""

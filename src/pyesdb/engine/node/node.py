@@ -15,7 +15,7 @@ from pyesdb.engine.log.periods import PeriodLog
 from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.machine.transaction import newer_machine
 from pyesdb.engine.node import reconcile
-from pyesdb.engine.node.catalog.catalog import Catalog, Record, missing
+from pyesdb.engine.node.catalog.catalog import Catalog, Record, not_found_error
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import (
     FORMAT,
@@ -29,7 +29,7 @@ from pyesdb.engine.node.periods.periods import Periods
 from pyesdb.engine.node.periods.source import call_later
 from pyesdb.engine.node.recovery import purging, upgrade
 from pyesdb.engine.node.recovery.startup import settle
-from pyesdb.engine.node.recovery.system_store import lost, make_system
+from pyesdb.engine.node.recovery.system_store import catalog_lost_error, make_system
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas.catalog import renew_catalog
 from pyesdb.engine.node.replicas.progress import read_progress
@@ -101,9 +101,9 @@ class Node(Context):
         self.handles = self.closing_handles = 0
         """Open handles, and how many of them are being closed now."""
         self.ended: PyesdbError | None = None
-        self.duties = PeriodicTasks(may_overlap=replication is not None)
+        self.periodic_tasks = PeriodicTasks(may_overlap=replication is not None)
         """On a cluster node, any of these tasks may wait for the network."""
-        self.poller = Poller(needed=not exclusive, visit=self.opened.visit)
+        self.poller = Poller(needed=not exclusive, visit=self.open_stores.visit)
         self.watch = StoreWatch(self)
         self.reconciler: Reconciler | None = None
         self.is_stopped_node = of_stopped_node
@@ -146,7 +146,7 @@ class Node(Context):
                 self.reconciler = Reconciler(self)
                 self.reconciler.start()
         except BaseException:
-            self.shut(DatabaseClosed(), unlock=shared_lock is None)
+            self.close(DatabaseClosed(), unlock=shared_lock is None)
             raise
 
     def _follow_catalog(self, replication: Replication) -> None:
@@ -155,8 +155,8 @@ class Node(Context):
         self.periods = Periods(self.system, self.catalog, replication, self._configure)
         self.periods.records.refresh()
         self.file_states.load()
-        self.opened.on_closed = partial(replica_files.remember_state, self)
-        self.duties.add("file states", self._save_file_states, SAVE_EVERY_S)
+        self.open_stores.on_closed = partial(replica_files.remember_state, self)
+        self.periodic_tasks.add("file states", self._save_file_states, SAVE_EVERY_S)
         replication.follow_records(self.periods.records)
         replication.report_progress(partial(read_progress, self))
         self.system.follow()
@@ -186,7 +186,7 @@ class Node(Context):
             runtime = self._runtimes.get(store.store_id)
             if (
                 runtime is None
-                or runtime not in self.opened
+                or runtime not in self.open_stores
                 or runtime.catalog_position == position
             ):
                 continue
@@ -211,7 +211,7 @@ class Node(Context):
 
         Returns False if the store was up to date.
         """
-        if not runtime.configure(*self.wanted(record)):
+        if not runtime.configure(*self.desired_state(record)):
             return False
         if not self.read_only:
             runtime.barrier()
@@ -227,7 +227,7 @@ class Node(Context):
         path = self.layout.file(SYSTEM)
         if not path.exists():
             if self.read_only:
-                raise lost(path)
+                raise catalog_lost_error(path)
             make_system(self, path)
         config = table.effective(self.base, SYSTEM, {}, {}, {})
         return self._runtime(SYSTEM, 0, config, None)
@@ -264,7 +264,7 @@ class Node(Context):
         )
         if source and self.periods:
             self.periods.attach(source, runtime)
-            runtime.on_failure = self.noticed.add
+            runtime.on_failure = self.pending_replicas.add
             runtime.applier.catalog = self.system.applier
         return runtime
 
@@ -289,7 +289,7 @@ class Node(Context):
         """Give a store the settings of the catalog. Its next command records them."""
         position = self.catalog.count()[1]
         if position != runtime.catalog_position and (record := self._existing_record(runtime)):
-            runtime.configure(*self.wanted(record))
+            runtime.configure(*self.desired_state(record))
             runtime.catalog_position = position
         elif position != runtime.catalog_position and not self.exclusive:
             # another process has removed the store while it was closed
@@ -299,11 +299,11 @@ class Node(Context):
         """Called when a store opens a file, on that thread. `$system` always stays open."""
         if runtime.store_id == SYSTEM:
             return
-        if self.opened.add(runtime) or not runtime.configured:
+        if self.open_stores.add(runtime) or not runtime.configured:
             self._configure(runtime)
             # last, so that concurrent calls and calls after an error check too
             runtime.configured = True
-            self.start_duties()
+            self.start_periodic_tasks()
 
     def _existing_record(self, runtime: StoreRuntime) -> Record | None:
         """The record of a runtime, if the catalog says that its store exists."""
@@ -311,14 +311,14 @@ class Node(Context):
         exists = record and record.ready and record.incarnation == runtime.incarnation
         return record if exists else None
 
-    def start_duties(self) -> None:
+    def start_periodic_tasks(self) -> None:
         """Start the periodic tasks of this node."""
-        self.duties.add("resize", self.opened.resize, RESIZE_EVERY_S)
-        self.duties.add("idle", self.opened.close_idle, IDLE_EVERY_S)
-        self.duties.add("refresh", self.refresh, REFRESH_EVERY_S)
+        self.periodic_tasks.add("resize", self.open_stores.resize, RESIZE_EVERY_S)
+        self.periodic_tasks.add("idle", self.open_stores.close_idle, IDLE_EVERY_S)
+        self.periodic_tasks.add("refresh", self.refresh, REFRESH_EVERY_S)
         if not self.read_only:
-            self.duties.add("age", self.opened.expire, AGE_EVERY_S)
-            self.duties.add("trash", self.expire_trash, TRASH_EVERY_S)
+            self.periodic_tasks.add("age", self.open_stores.expire, AGE_EVERY_S)
+            self.periodic_tasks.add("trash", self.expire_trash, TRASH_EVERY_S)
 
     def runtime(self, store_id: str, wait_s: float | None = None) -> StoreRuntime:
         """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting."""
@@ -333,11 +333,11 @@ class Node(Context):
         if record is not None and record.exists and not reconcile.matches(self, record):
             record = self._wait_until_ready(record, wait_s)
         if record is None or not record.ready:
-            raise missing(store_id, record)
+            raise not_found_error(store_id, record)
         is_new_replica = self.replication is not None and not replica_files.is_here(self, record)
         if is_new_replica:
             replica_files.check_here(self, record)
-            replica_files.make_copy(self, record, time.monotonic() + _COPY_S)
+            replica_files.create_replica(self, record, time.monotonic() + _COPY_S)
         try:
             reconcile.check_present(self, record)
         except StoreFailed as error:
@@ -356,7 +356,7 @@ class Node(Context):
             self.check()
             runtime = self._runtimes.get(store_id)
             if runtime is None or runtime.ended is not None:
-                runtime = self._runtime(store_id, record.incarnation, *self.wanted(record))
+                runtime = self._runtime(store_id, record.incarnation, *self.desired_state(record))
                 self._runtimes[store_id] = runtime
         runtime.follow()
         replica_files.unseal(self, runtime, record)  # first: a sealed store refuses a barrier
@@ -374,7 +374,9 @@ class Node(Context):
             if runtime is not None and runtime.incarnation != record.incarnation:
                 return  # a newer store has its id
             if runtime is None:
-                runtime = self._runtime(record.store_id, record.incarnation, *self.wanted(record))
+                runtime = self._runtime(
+                    record.store_id, record.incarnation, *self.desired_state(record)
+                )
                 self._runtimes[record.store_id] = runtime
         replica_files.seal(self, runtime, record, deadline)
 
@@ -401,7 +403,7 @@ class Node(Context):
         ):
             return str(failure)
         path = self.layout.file(record.store_id)
-        return damage.recorded(path) or self.keys.locked(record.store_id, path)
+        return damage.read_reason(path) or self.keys.key_problem(record.store_id, path)
 
     def _wait_until_ready(self, record: Record, wait_s: float | None = None) -> Record | None:
         """Finish the creation of a store; raises StoreStarting if that takes too long."""
@@ -415,13 +417,13 @@ class Node(Context):
             raise starting from error
         return self.catalog.get(record.store_id)
 
-    def beside_writer(self, *, there: bool) -> None:
+    def set_has_writer(self, *, has_writer: bool) -> None:
         """Called when another handle of this process opens the directory for writing, or closes."""
-        self.strictly_read_only = not there
+        self.strictly_read_only = not has_writer
         for runtime in [*self.runtimes(), self.system]:
             runtime.readers.beside_writer(read_only=self.strictly_read_only)
 
-    def led_here(self) -> bool:
+    def leads_on_this_thread(self) -> bool:
         """Whether this thread is the leader of a commit in one of the stores."""
         return any(r.queue.leads_on_this_thread() for r in [*self.runtimes(), self.system])
 
@@ -444,7 +446,7 @@ class Node(Context):
                 "call: try again"
             )
         if runtime is self.system:
-            return lost(runtime.path)
+            return catalog_lost_error(runtime.path)
         if record:
             return StoreFailed(
                 f"store {runtime.store_id!r}: {runtime.path} is missing or was replaced, or does "
@@ -455,7 +457,7 @@ class Node(Context):
         with self._mutex:
             if self._runtimes.get(runtime.store_id) is runtime:
                 del self._runtimes[runtime.store_id]
-        self.opened.discard(runtime)
+        self.open_stores.discard(runtime)
         runtime.end(error)
         start_thread(runtime.dispose, error)  # if no thread starts, the files stay open until exit
         return error
@@ -473,7 +475,7 @@ class Node(Context):
         if self.ended is not None:
             raise self.ended
 
-    def writable(self) -> None:
+    def check_writable(self) -> None:
         """Raise AccessDenied if the database was opened read-only."""
         self.check()
         if self.read_only:
@@ -482,17 +484,17 @@ class Node(Context):
                 "read_only=True"
             )
 
-    def shut(self, error: PyesdbError, *, unlock: bool) -> None:
+    def close(self, error: PyesdbError, *, unlock: bool) -> None:
         """Close everything; `unlock`: no other node of this process shares the database's lock."""
         self.ended = error
-        self.duties.stop()
+        self.periodic_tasks.stop()
         self.poller.stop()
         self.watch.stop()
         if self.reconciler:
             self.reconciler.stop()
-        self.opened.close_in_parallel()
+        self.open_stores.close_in_parallel()
         if self.reconciler:
-            for runtime in self.opened.all():  # so that the next start need not open them
+            for runtime in self.open_stores.all():  # so that the next start need not open them
                 replica_files.remember_state(self, runtime)
             self.file_states.save()
         system = getattr(self, "system", None)

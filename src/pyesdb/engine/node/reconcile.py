@@ -43,7 +43,7 @@ from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.offline.identity import adopt, begin_after
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.writing.applier import CommitInDoubtError, Control
-from pyesdb.model.commands import Seal, required
+from pyesdb.model.commands import Seal, catalog_command
 from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import (
     Corrupt,
@@ -84,7 +84,7 @@ def reconcile(node: Context, store_id: str, deadline: float) -> None:
         event = locked(node, store_id, deadline, lambda: _step(node, store_id))
         if event is not None:
             try:
-                with first_event.apart():
+                with first_event.outside_request():
                     append_event(node, event[0], event[1], _data(node, *event))
                 hook(f"noted {event[1]}")
             except WrongExpectedVersion:
@@ -136,7 +136,7 @@ def _step(node: Context, store_id: str) -> tuple[c.Record, str] | None:
         replace_directory.finish(layout.folder(store_id))
         match record.last:
             case c.CREATED:
-                return record, c.READY if _make(node, record) else c.CREATE_FAILED
+                return record, c.READY if _create_store_file(node, record) else c.CREATE_FAILED
             case c.REMOVED:
                 to_trash(node, record)
                 return (record, c.ERASED) if record.purge else None
@@ -151,7 +151,7 @@ def _step(node: Context, store_id: str) -> tuple[c.Record, str] | None:
     return None
 
 
-def _make(node: Context, record: c.Record) -> bool:
+def _create_store_file(node: Context, record: c.Record) -> bool:
     """Create a complete file of this incarnation, or none: built aside, then renamed into place.
 
     Returns False if the store was to be made from a draft that is lost.
@@ -281,10 +281,10 @@ def _write_draft(
     except FileExistsError:  # left by a process that ended
         shutil.rmtree(draft)
         draft.mkdir(mode=0o700)
-    with closing(files.draft(draft / "store.db", identity, key)) as connection:
+    with closing(files.create_staging(draft / "store.db", identity, key)) as connection:
         if begins:
             begin_after(connection, begins, 0)
-        files.finish_draft(connection)
+        files.finish_staging(connection)
 
 
 @contextmanager
@@ -343,7 +343,7 @@ def _seal(
     """
     revision = record.revision if removal is None else removal
     store = node.database, record.incarnation
-    command = required(Seal, store, revision, removal is not None, revision)
+    command = catalog_command(Seal, store, revision, removal is not None, revision)
     durability = node.config_of(record).durability
     commit.commit_into(path, [command], keys, durability=durability)
 

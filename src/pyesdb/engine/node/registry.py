@@ -49,7 +49,7 @@ def open_node(
         if twin is not None and exclusive:
             raise _already_open_error(twin)
         if twin is not None and not read_only:
-            twin.beside_writer(there=True)
+            twin.set_has_writer(has_writer=True)
         try:
             node = Node(
                 base,
@@ -63,7 +63,7 @@ def open_node(
             )
         except BaseException:
             if twin is not None and not read_only:
-                twin.beside_writer(there=False)
+                twin.set_has_writer(has_writer=False)
             raise
         _registry[_key(base, read_only=read_only)] = node
         node.handles = 1
@@ -127,11 +127,11 @@ def _release(node: Node, keys: KeySource | None) -> None:
             del _registry[key]
         lock = node.database_lock
         is_last = not any(other.database_lock is lock for other in _registry.values())
-        node.shut(DatabaseClosed(), unlock=is_last)
+        node.close(DatabaseClosed(), unlock=is_last)
         for device, inode, read_only in registry_keys:
             read_only_node = _registry.get((device, inode, True))
             if read_only_node is not None and not read_only:
-                read_only_node.beside_writer(there=False)
+                read_only_node.set_has_writer(has_writer=False)
     if node.temporary:
         shutil.rmtree(node.base, ignore_errors=True)
 

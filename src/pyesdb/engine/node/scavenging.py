@@ -16,13 +16,13 @@ from weakref import WeakKeyDictionary
 
 from pyesdb.engine.node.backups.backup import check_identity
 from pyesdb.engine.node.full_disk import retry_with_room, using_reserve
-from pyesdb.engine.node.locking import while_quiet
+from pyesdb.engine.node.locking import run_without_writers
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.reconcile import hook
 from pyesdb.engine.node.recovery import drafts
 from pyesdb.engine.node.recovery.redacting import clean_catalog_copy
 from pyesdb.engine.sqlite import files
-from pyesdb.engine.sqlite.compacting import Compacting
+from pyesdb.engine.sqlite.compacting import Compactor
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store import leftovers
 from pyesdb.engine.store.leftovers import cleaned_here, cleaned_mark
@@ -52,7 +52,7 @@ def scavenge(
     runtime: StoreRuntime,
     timeout_s: float,
     on_progress: Callable[[int, int], None] | None,
-    going: Callable[[], None],
+    check_cancelled: Callable[[], None],
     *,
     rewrite: bool | None,
     is_scheduled: bool = False,
@@ -67,9 +67,9 @@ def scavenge(
 
     size_before = files.size_with_log(runtime.path)
     with using_reserve(node.layout):
-        events = runtime.scavenge(timeout_s, on_progress, going, submit)
-        _erase_names(runtime, timeout_s, going)
-        erased = _Emptying(node, runtime, going, rewrite=rewrite).run()
+        events = runtime.scavenge(timeout_s, on_progress, check_cancelled, submit)
+        _erase_names(runtime, timeout_s, check_cancelled)
+        erased = _FileCleaner(node, runtime, check_cancelled, rewrite=rewrite).run()
     freed_bytes = max(0, size_before - files.size_with_log(runtime.path))
     held_by = runtime.ask(leftovers.holders)
     is_done = erased and not held_by
@@ -140,19 +140,24 @@ def clean_copy(node: Node, runtime: StoreRuntime) -> bool:
     if cleaned == cleaned_here(runtime.path):
         return True
     if runtime.ended is None:
-        _Emptying(node, runtime, lambda: None, rewrite=True).run(cleaned)
+        _FileCleaner(node, runtime, lambda: None, rewrite=True).run(cleaned)
     return cleaned == cleaned_here(runtime.path)
 
 
-class _Emptying:
+class _FileCleaner:
     """Removes what SQLite keeps of removed events in a store's file and its log."""
 
     def __init__(
-        self, node: Node, runtime: StoreRuntime, going: Callable[[], None], *, rewrite: bool | None
+        self,
+        node: Node,
+        runtime: StoreRuntime,
+        check_cancelled: Callable[[], None],
+        *,
+        rewrite: bool | None,
     ) -> None:
         self._node = node
         self._runtime = runtime
-        self._check_cancelled = going
+        self._check_cancelled = check_cancelled
         self._requested_rewrite = rewrite
         self._removed = 0
 
@@ -162,19 +167,19 @@ class _Emptying:
         `cleaned`: what another node has recorded as removed from its file.
         """
         runtime = self._runtime
-        with closing(Compacting(runtime.path, self._node.keys.of(runtime.store_id))) as file:
+        with closing(Compactor(runtime.path, self._node.keys.of(runtime.store_id))) as file:
             with typed_errors(runtime.path):
                 check_identity(files.identity_of(file.connection), runtime)
             is_clean = runtime.ask(leftovers.removed)[1]
             used_bytes = file.used_bytes
-            is_due = not is_clean or (used_bytes > GROWN_BYTES and not file.gives_back)
+            is_due = not is_clean or (used_bytes > GROWN_BYTES and not file.can_release_pages)
             should_rewrite = (
                 is_due and used_bytes <= REWRITE_BYTES
                 if self._requested_rewrite is None
                 else self._requested_rewrite
             )
             rewritten = should_rewrite and self._rewrite(file)
-            while not rewritten and self._run_exclusively(file.give_back):
+            while not rewritten and self._run_exclusively(file.release_free_pages):
                 self._check_cancelled()
             emptied = self._empty_log(file)
         if rewritten and emptied:
@@ -190,7 +195,7 @@ class _Emptying:
         """Run a step while no process writes and return its answer; False if the store is busy."""
         deadline = time.monotonic() + _QUIET_S
         try:
-            return while_quiet(self._node, self._runtime, deadline, step)
+            return run_without_writers(self._node, self._runtime, deadline, step)
         except Unavailable as error:
             if self._requested_rewrite:
                 raise
@@ -199,7 +204,7 @@ class _Emptying:
             )
             return False
 
-    def _rewrite(self, file: Compacting) -> bool:
+    def _rewrite(self, file: Compactor) -> bool:
         """Rewrite the file; False if the disk has no room for that, or the store is busy."""
 
         def step() -> bool:
@@ -218,7 +223,7 @@ class _Emptying:
             logger.warning("store %s was not rewritten: %s", self._runtime.store_id, error)
             return False
 
-    def _empty_log(self, file: Compacting) -> bool:
+    def _empty_log(self, file: Compactor) -> bool:
         """Empty the log as soon as no reader needs it."""
         deadline = time.monotonic() + _LOG_S
         while not self._run_exclusively(file.empty_log):

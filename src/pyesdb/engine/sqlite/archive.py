@@ -97,7 +97,7 @@ class Digest:
         return self._hasher.hexdigest()
 
 
-def encrypted(path: Path) -> bool:
+def is_encrypted(path: Path) -> bool:
     """Whether a store's file cannot be read without its key."""
     with typed_errors(path), path.open("rb") as file:
         return file.read(len(_SQLITE)) != _SQLITE
@@ -109,7 +109,7 @@ def seal(path: Path, manifest: Manifest, digest: Digest) -> None:
     `digest` covers the store's file before the call, and the whole backup after it.
     """
     encoded = msgspec.json.format(msgspec.json.encode(manifest)) + b"\n"
-    trailer = _TRAILER.pack(MAGIC, VERSION, len(encoded), _proof(VERSION, encoded))
+    trailer = _TRAILER.pack(MAGIC, VERSION, len(encoded), _trailer_hash(VERSION, encoded))
     digest.add(encoded + trailer)
     with typed_errors(path), path.open("ab") as file:
         file.write(encoded + trailer)
@@ -117,7 +117,7 @@ def seal(path: Path, manifest: Manifest, digest: Digest) -> None:
         flush(file.fileno())
 
 
-def _proof(version: int, manifest: bytes) -> bytes:
+def _trailer_hash(version: int, manifest: bytes) -> bytes:
     return sha256(_NUMBERS.pack(version, len(manifest)) + manifest).digest()
 
 
@@ -148,7 +148,7 @@ def _parse_manifest(file: BinaryIO, path: Path) -> Manifest:
         raise _damage_error(path, "the length of its manifest")
     file.seek(start)
     encoded = file.read(length)
-    if _proof(version, encoded) != stored_hash:
+    if _trailer_hash(version, encoded) != stored_hash:
         raise _damage_error(path, "its manifest")
     if version > VERSION:
         raise NewerFormat(

@@ -46,7 +46,7 @@ class FileSnapshot:
             self.key = key
             return files.reader_with(path, key, read_only=read_only)
 
-        self.connection = cipher.opened(path, keys, open_with)
+        self.connection = cipher.open_with_key(path, keys, open_with)
         with typed_errors(path):
             self.connection.execute("BEGIN").fetchall()
             self.identity = files.identity_of(self.connection)

@@ -49,7 +49,7 @@ class KeyCheck(msgspec.Struct, frozen=True):
     salt: str
     check: str
 
-    def fits(self, key: Key) -> bool:
+    def matches(self, key: Key) -> bool:
         """Whether this is the key of the file."""
         return secrets.compare_digest(_hash(key, self.salt), self.check)
 
@@ -129,7 +129,7 @@ def key_for(check: KeyCheck, keys: Keys | None, path: Path) -> Key:
     require(path)
     candidates = () if keys is None else keys()
     for key in candidates:
-        if check.fits(key):
+        if check.matches(key):
             return key
     prefix = f"{path} is encrypted"
     if not candidates:
@@ -147,7 +147,7 @@ def key_for(check: KeyCheck, keys: Keys | None, path: Path) -> Key:
     )
 
 
-def opened(path: Path, keys: Keys | None, open_with: Callable[[Key | None], T]) -> T:
+def open_with_key(path: Path, keys: Keys | None, open_with: Callable[[Key | None], T]) -> T:
     """Open a store file by calling `open_with` with its key, or with None if it is not encrypted.
 
     Tries again if the file was replaced by one with another key after its key check was read.

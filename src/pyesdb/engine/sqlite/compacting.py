@@ -32,7 +32,7 @@ _BUSY_MS = 200
 _LOG_HEADER, _FRAME_HEADER = 32, 24
 
 
-class Compacting:
+class Compactor:
     """A connection that shrinks a store's file. Close it after use."""
 
     def __init__(self, path: Path, keys: cipher.Keys | None) -> None:
@@ -43,7 +43,7 @@ class Compacting:
             self._key = key
             return files.reader_with(path, key, read_only=False)
 
-        self.connection = cipher.opened(path, keys, open_with)
+        self.connection = cipher.open_with_key(path, keys, open_with)
         with typed_errors(path):
             for pragma in (
                 "query_only=0",
@@ -70,8 +70,8 @@ class Compacting:
         return (self._int_pragma("page_count") - self.free_pages) * self._int_pragma("page_size")
 
     @property
-    def gives_back(self) -> bool:
-        """Whether `give_back` can shorten the file. An old file must be rewritten first."""
+    def can_release_pages(self) -> bool:
+        """Whether `release_free_pages` can shorten the file. An old file needs a rewrite first."""
         return self._int_pragma("auto_vacuum") == _INCREMENTAL
 
     def rewrite(self, aside: Path) -> None:
@@ -106,10 +106,10 @@ class Compacting:
             return files.open_raw(copy_path)
         return cipher.connect(copy_path, self._key, flags=apsw.SQLITE_OPEN_READONLY)
 
-    def give_back(self) -> bool:
+    def release_free_pages(self) -> bool:
         """Cut free pages off the file in one short transaction; returns whether more are left."""
         before = self.free_pages
-        if not before or not self.gives_back:
+        if not before or not self.can_release_pages:
             return False
         with typed_errors(self.path):
             self.connection.execute(f"PRAGMA incremental_vacuum({STEP_PAGES})").fetchall()

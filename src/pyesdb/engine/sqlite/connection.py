@@ -26,7 +26,7 @@ for connections with short statements, because each check needs the interpreter'
 _VACUUM_RESTARTS = 3
 _BACKUP_STEP_PAGES = 1000
 
-_lost: set[tuple[int, int]] = set()
+_unusable_files: set[tuple[int, int]] = set()
 """Files that this process must not open, because SQLite assumes that it holds their locks."""
 
 
@@ -82,7 +82,7 @@ class Cursor(AdaptingCursor):
             return super().get
 
 
-class Copying:
+class OnlineBackup:
     """SQLite's online backup into a connection, in steps between which a fork can happen."""
 
     def __init__(self, copy: apsw.Backup) -> None:
@@ -135,9 +135,9 @@ class Connection(apsw.Connection):
             stat = os.stat(self.filename)
             self.file = stat.st_dev, stat.st_ino
             """Device and inode."""
-            forking.opened.add(self)
-            descriptor_locks.enter(self, self.file)
-        if self.file in _lost:
+            forking.open_connections.add(self)
+            descriptor_locks.register(self, self.file)
+        if self.file in _unusable_files:
             self._refuse_unusable_file()
 
     def _refuse_unusable_file(self) -> None:
@@ -149,7 +149,7 @@ class Connection(apsw.Connection):
             "statement on it at the time of the fork. Fork again, or start a new process"
         )
 
-    def held(self, *, adapting: bool = False) -> None:
+    def use_caller_lock(self, *, adapting: bool = False) -> None:
         """Leave it to the caller to be `in_sqlite`, so that cursors need not take the lock.
 
         Without `adapting`, the caller also calls `formats.adapt` when the format may have changed.
@@ -157,13 +157,13 @@ class Connection(apsw.Connection):
         self.cursor_factory = AdaptingCursor if adapting and self.may_migrate else apsw.Cursor
         self.set_progress_handler(forking.pause_for_fork, _RARE_FORK_CHECK_STEPS)
 
-    def impatient(self, value_bytes: int) -> int:
+    def set_nonblocking(self, value_bytes: int) -> int:
         """Fail on a lock or on a value above `value_bytes`. Returns the previous size limit."""
         self.set_busy_timeout(0)
         return self.limit(apsw.SQLITE_LIMIT_LENGTH, value_bytes)
 
-    def patient(self, value_bytes: int) -> None:
-        """Undo `impatient`."""
+    def set_blocking(self, value_bytes: int) -> None:
+        """Undo `set_nonblocking`."""
         self.limit(apsw.SQLITE_LIMIT_LENGTH, value_bytes)
         self.set_busy_timeout(BUSY_MS)
 
@@ -183,7 +183,7 @@ class Connection(apsw.Connection):
         restarts_left, destination = _VACUUM_RESTARTS, name or str(target)
 
         def on_progress() -> bool:
-            return (restarts_left > 0 and forking.wanted()) or forking.pause_for_fork()
+            return (restarts_left > 0 and forking.is_fork_waiting()) or forking.pause_for_fork()
 
         self.set_progress_handler(on_progress, _FORK_CHECK_STEPS)
         try:
@@ -200,10 +200,10 @@ class Connection(apsw.Connection):
 
     def backup(  # pyright: ignore[reportIncompatibleMethodOverride]
         self, databasename: str, sourceconnection: apsw.Connection, sourcedatabasename: str
-    ) -> Copying:
+    ) -> OnlineBackup:
         """See apsw."""
         with in_sqlite():
-            return Copying(super().backup(databasename, sourceconnection, sourcedatabasename))
+            return OnlineBackup(super().backup(databasename, sourceconnection, sourcedatabasename))
 
     shut: Callable[[], None]
     """`close` in a single C call, so that no exception can precede it. Callers are `in_sqlite`."""
@@ -213,10 +213,10 @@ class Connection(apsw.Connection):
         if self._is_abandoned:  # a child continues an operation of its parent
             return
         with in_sqlite():
-            self.release()
+            self.before_close()
             super().close(force)
-            self.released()
-            forking.opened.discard(self)
+            self.after_close()
+            forking.open_connections.discard(self)
 
     def keep_log(self) -> None:
         """Do not move the log into the file when this connection closes."""
@@ -246,13 +246,13 @@ class Connection(apsw.Connection):
             self._compile_count = compile_count
             self.statement_bytes = self.status(apsw.SQLITE_DBSTATUS_STMT_USED)[0]
 
-    def release(self) -> None:
+    def before_close(self) -> None:
         """Call before `shut`: the last connection may need exclusive access to the file."""
-        descriptor_locks.leave(self, self.file)
+        descriptor_locks.unregister(self, self.file)
 
-    def released(self) -> None:
+    def after_close(self) -> None:
         """Call after `shut`."""
-        descriptor_locks.left(self.file)
+        descriptor_locks.close_descriptors(self.file)
 
     def __enter__(self) -> Self:
         with in_sqlite():
@@ -270,7 +270,7 @@ class Connection(apsw.Connection):
 
     # -- in a child
 
-    def leave(self, *, quiet: bool) -> None:
+    def abandon(self, *, quiet: bool) -> None:
         """Abandon a connection of the parent; see `forking.Inherited`."""
         self._is_abandoned = True
         try:
@@ -287,8 +287,8 @@ class Connection(apsw.Connection):
             except apsw.Error:  # a statement is running
                 pass
         self.shut = _skip_close
-        _lost.add(self.file)
-        forking.immortal(self)
+        _unusable_files.add(self.file)
+        forking.leak(self)
 
 
 Connection.shut = apsw.Connection.close  # pyright: ignore[reportAttributeAccessIssue]

@@ -26,7 +26,7 @@ Key = tuple[int, int]
 
 _SHARED, _SHARED_BYTES = 0x40000002, 510
 _INDEX_IN_USE_BYTE = 128
-_SET: int | None = getattr(fcntl, "F_OFD_SETLK", None)
+_OFD_SETLK: int | None = getattr(fcntl, "F_OFD_SETLK", None)
 _IS_MACOS = sys.platform == "darwin"
 """In `struct flock`, the range precedes the type on macOS, and follows it on Linux."""
 
@@ -37,9 +37,9 @@ class _File:
     def __init__(self) -> None:
         self.connections: WeakConnections[Inherited] = WeakConnections()
         self.descriptors: dict[str, int] = {}
-        """Descriptors by file name. They may be unlocked: see `leave`."""
+        """Descriptors by file name. They may be unlocked: see `unregister`."""
         self.held = False
-        """Whether `hold` was called since the last `leave` that released the locks."""
+        """Whether `hold` was called since the last `unregister` that released the locks."""
         self.locked = False
         """Whether both locks are held."""
 
@@ -48,7 +48,7 @@ _files: dict[Key, _File] = {}
 _mutex = new_rlock()
 
 
-def enter(connection: Inherited, key: Key) -> None:
+def register(connection: Inherited, key: Key) -> None:
     """Register a connection that was just opened and has no locks yet."""
     with _mutex:
         _files.setdefault(key, _File()).connections.add(connection)
@@ -63,7 +63,7 @@ def in_use(key: Key) -> bool:
 
 def hold(key: Key, path: str) -> bool:
     """Lock the files until their last connection is closed; returns whether both are locked."""
-    if _SET is None:
+    if _OFD_SETLK is None:
         return False
     with _mutex:
         file = _files.get(key)
@@ -91,10 +91,10 @@ def _get_descriptor(file: _File, name: str) -> int:
     return file.descriptors[name]
 
 
-def leave(connection: Inherited, key: Key) -> None:
+def unregister(connection: Inherited, key: Key) -> None:
     """Release the locks before the last connection closes, as it may need exclusive access.
 
-    If another connection is opened before `left`, its `hold` locks the same descriptors again.
+    If another connection is opened before `close_descriptors`, its `hold` locks them again.
     """
     with _mutex:
         file = _files.get(key)
@@ -108,7 +108,7 @@ def leave(connection: Inherited, key: Key) -> None:
                         _lock(descriptor, fcntl.F_UNLCK, 0, 0)
 
 
-def left(key: Key) -> None:
+def close_descriptors(key: Key) -> None:
     """Close the descriptors after the last connection was closed."""
     with _mutex:
         file = _files.get(key)
@@ -119,8 +119,8 @@ def left(key: Key) -> None:
 
 
 def _lock(descriptor: int, kind: int, first: int, count: int) -> None:
-    if _SET is not None:
-        fcntl.fcntl(descriptor, _SET, _pack_flock(kind, first, count))
+    if _OFD_SETLK is not None:
+        fcntl.fcntl(descriptor, _OFD_SETLK, _pack_flock(kind, first, count))
 
 
 def _is_locked(descriptor: int, byte: int) -> bool:

@@ -43,8 +43,8 @@ MACHINE = 2
 """The machine version of a new file if the catalog records none. Older files get it at once.
 
 Later releases must not change this value, because nodes of all releases must create the same file.
-`Applier.due` upgrades the file: to the newest version outside a cluster, and otherwise to the
-version that `cluster.admin.upgrade` has set.
+`Applier.required_commands` upgrades the file: to the newest version outside a cluster, and
+otherwise to the version that `cluster.admin.upgrade` has set.
 """
 
 VFS = "cksmvfs"
@@ -103,7 +103,7 @@ def open_writer(path: Path, *, durability: str, keys: cipher.Keys | None = None)
 
     `keys` open an encrypted file; raises AccessDenied if none of them fits.
     """
-    return cipher.opened(path, keys, lambda key: _connect_writer(path, key, durability))
+    return cipher.open_with_key(path, keys, lambda key: _connect_writer(path, key, durability))
 
 
 def _connect_writer(path: Path, key: Key | None, durability: str) -> Connection:
@@ -168,7 +168,7 @@ def open_reader(
 
     `keys` open an encrypted file; raises AccessDenied if none of them fits.
     """
-    return cipher.opened(path, keys, lambda key: reader_with(path, key, read_only=read_only))
+    return cipher.open_with_key(path, keys, lambda key: reader_with(path, key, read_only=read_only))
 
 
 def never_written(path: Path) -> bool:
@@ -202,7 +202,7 @@ def open_without_checkpoint(
 
     With `checked=False`, it also reads pages that do not match their checksums.
     """
-    connection = cipher.opened(
+    connection = cipher.open_with_key(
         path, keys, lambda key: _connect_reader(path, key, _WRITE, checked=checked)
     )
     connection.keep_log()
@@ -213,7 +213,7 @@ def open_without_log(
     path: Path, keys: cipher.Keys | None = None, *, checked: bool = True
 ) -> Connection:
     """A connection that reads a file as if it had no log."""
-    return cipher.opened(
+    return cipher.open_with_key(
         path, keys, lambda key: _connect_reader(path, key, _IMMUTABLE, checked=checked)
     )
 
@@ -266,7 +266,7 @@ def _connect_reader(path: Path, key: Key | None, mode: str, *, checked: bool = T
         return connection
 
 
-def empty_log_at_the_end(connection: Connection) -> None:
+def truncate_log_on_close(connection: Connection) -> None:
     """Let a reader that closes last truncate the log, after SQLite has moved it into the file.
 
     Otherwise each read of an idle store would move the same pages again. Only for a log that was
@@ -361,8 +361,8 @@ def create(path: Path, identity: Mapping[str, int | str], key: Key | None = None
     With `key` it is encrypted from its first byte, and its key check is written beside it.
     """
     with typed_errors(path):
-        connection = draft(path, identity, key)
-        finish_draft(connection)
+        connection = create_staging(path, identity, key)
+        finish_staging(connection)
         connection.close()
         sync(path)
 
@@ -377,10 +377,10 @@ def _write_new(path: Path, content: bytes) -> None:
         os.close(descriptor)
 
 
-def draft(
+def create_staging(
     path: Path, identity: Mapping[str, int | str | bytes], key: Key | None = None
 ) -> Connection:
-    """Write a new store file with its identity; after filling it call `finish_draft` and `sync`.
+    """Write a new store file with its identity; after filling it call `finish_staging` and `sync`.
 
     The file has the format of the machine version `identity["machine"]`, by default `MACHINE`.
     """
@@ -398,7 +398,7 @@ def draft(
         # a single connection needs no index of the log, and no sync before the file is complete
         for pragma in ("locking_mode=EXCLUSIVE", "synchronous=OFF", "temp_store=MEMORY"):
             connection.execute(f"PRAGMA {pragma}").fetchall()
-        if key is None:  # small content is written in place; `finish_draft` adds the log
+        if key is None:  # small content is written in place; `finish_staging` adds the log
             connection.execute("PRAGMA journal_mode=MEMORY").fetchall()
         elif format_ != FIRST_FORMAT:
             _migrate_empty(connection, format_)
@@ -408,7 +408,7 @@ def draft(
         return connection
 
 
-def finish_draft(connection: Connection) -> None:
+def finish_staging(connection: Connection) -> None:
     """Move everything into the staging file, so that no log is left when it is closed."""
     if connection.execute("PRAGMA journal_mode").get == "wal":
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()

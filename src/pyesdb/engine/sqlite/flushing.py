@@ -4,15 +4,15 @@ import fcntl
 import os
 from pathlib import Path
 
-_FULL: int | None = getattr(fcntl, "F_FULLFSYNC", None)
+_FULLFSYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
 """On macOS, fsync may leave data in the cache of the drive; this flushes the drive too."""
 
 
 def flush(descriptor: int) -> None:
     """Sync a file or directory, with a full flush of the drive where the system has one."""
-    if _FULL is not None:
+    if _FULLFSYNC is not None:
         try:
-            fcntl.fcntl(descriptor, _FULL)
+            fcntl.fcntl(descriptor, _FULLFSYNC)
         except OSError:  # not every file system supports it
             pass
         else:

@@ -63,11 +63,11 @@ _entry_lock = new_rlock()
 _fork_lock = new_rlock()
 """Serializes concurrent forks."""
 _detection_lock = new_rlock()
-opened: WeakConnections[Inherited] = WeakConnections()
+open_connections: WeakConnections[Inherited] = WeakConnections()
 """The connections of this process."""
-_below: set[apsw.VFSFile] = set()
+_raw_files: set[apsw.VFSFile] = set()
 _child_callbacks: list[Callable[[Forked], None]] = []
-_wanted: float | None = None
+_fork_requested_at: float | None = None
 """When a thread began to wait for its fork (monotonic seconds); None: no fork waits."""
 _is_resetting = False
 _inherited = False
@@ -80,7 +80,7 @@ class Inherited(Protocol):
 
     file: tuple[int, int]
 
-    def leave(self, *, quiet: bool) -> None:
+    def abandon(self, *, quiet: bool) -> None:
         """Abandon the connection without writing to a file. Call SQLite only if `quiet`."""
         ...
 
@@ -113,7 +113,7 @@ def in_sqlite() -> threading.RLock:
         lock = _thread_state.lock
     except AttributeError:
         return _register_thread()
-    if _wanted is not None and not lock._is_owned():
+    if _fork_requested_at is not None and not lock._is_owned():
         with _entry_lock:  # wait for the fork, which could otherwise starve
             pass
     return lock
@@ -142,19 +142,21 @@ def in_child(function: Callable[[Forked], None]) -> None:
 
 
 def _before_fork() -> None:
-    global _wanted
+    global _fork_requested_at
     if not _fork_lock.acquire(timeout=WAIT_S):
         return
-    _wanted = time.monotonic()
-    deadline = _wanted + WAIT_S
+    _fork_requested_at = time.monotonic()
+    deadline = _fork_requested_at + WAIT_S
     wait_s = _FIRST_WAIT_S
-    while not _keep_out(min(deadline, time.monotonic() + wait_s)) and time.monotonic() < deadline:
+    while (
+        not _block_threads(min(deadline, time.monotonic() + wait_s)) and time.monotonic() < deadline
+    ):
         _unblock_threads()
         time.sleep(0.001)
         wait_s *= 2
 
 
-def _keep_out(deadline: float) -> bool:
+def _block_threads(deadline: float) -> bool:
     """Take the locks of all other threads; returns whether none of them is inside SQLite."""
     if not _entry_lock.acquire(timeout=max(0.0, deadline - time.monotonic())):
         return False
@@ -178,8 +180,8 @@ def _release_fully(lock: threading.RLock) -> None:
 
 
 def _after_fork_in_parent() -> None:
-    global _wanted
-    _wanted = None
+    global _fork_requested_at
+    _fork_requested_at = None
     interrupt: BaseException | None = None
     while True:
         try:
@@ -197,9 +199,9 @@ def inherited() -> bool:
     return _inherited
 
 
-def wanted() -> bool:
+def is_fork_waiting() -> bool:
     """Whether a thread is waiting to fork."""
-    return _wanted is not None
+    return _fork_requested_at is not None
 
 
 def pause_for_fork() -> bool:
@@ -207,7 +209,7 @@ def pause_for_fork() -> bool:
 
     Returns False, so that SQLite continues. A child cannot close such a connection.
     """
-    since = _wanted
+    since = _fork_requested_at
     if since is not None and time.monotonic() - since >= WAIT_S / 20:
         _wait_for_fork()
     return False
@@ -215,7 +217,7 @@ def pause_for_fork() -> bool:
 
 def yield_to_fork() -> None:
     """Called between the statements of long work: pause for a waiting fork."""
-    if _wanted is not None:
+    if _fork_requested_at is not None:
         _wait_for_fork()
 
 
@@ -263,30 +265,30 @@ def _reset_in_child(reason: str, error: Forked) -> None:
         _refusal, \
         _thread_state, \
         _is_resetting, \
-        _wanted, \
+        _fork_requested_at, \
         _inherited
     _is_resetting = True
     quiet = not _refusal and all(lock.acquire(blocking=False) for lock in _locks)
     if not quiet and not _refusal:
         _refusal = f"this process cannot open a database: {reason}"
     _locks, _thread_state = set[threading.RLock](), threading.local()
-    _entry_lock, _fork_lock, _wanted = new_rlock(), new_rlock(), None
+    _entry_lock, _fork_lock, _fork_requested_at = new_rlock(), new_rlock(), None
     for callback in _child_callbacks:
         callback(error)
-    for connection in opened:
+    for connection in open_connections:
         _inherited = True
-        connection.leave(quiet=quiet)
-    for file in _below.copy():
+        connection.abandon(quiet=quiet)
+    for file in _raw_files.copy():
         if quiet:
             file.xClose()
         else:
-            immortal(file)
-    _below.clear()
+            leak(file)
+    _raw_files.clear()
     _mark[0] = 1
     _is_resetting = False
 
 
-def immortal(part: object) -> None:
+def leak(part: object) -> None:
     """Never free an object, because that would close it."""
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(part))
 
@@ -311,12 +313,12 @@ atexit.register(detect_fork)
 
 
 @contextmanager
-def below(file: apsw.VFSFile) -> Generator[apsw.VFSFile]:
+def track_raw_file(file: apsw.VFSFile) -> Generator[apsw.VFSFile]:
     """Register a file that is read without a connection, for the duration of a block."""
-    _below.add(file)
+    _raw_files.add(file)
     try:
         yield file
     finally:
         with in_sqlite():
-            _below.discard(file)
+            _raw_files.discard(file)
             file.xClose()

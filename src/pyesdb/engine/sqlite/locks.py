@@ -46,11 +46,11 @@ class LockFile:
         """Created at the first wait, because a process keeps a lock file for every store."""
         self._queue: list[object] = []
         """Threads of this process that wait in `acquire`, in order of arrival."""
-        self._opening = new_lock()
-        _all.add(self)
+        self._open_mutex = new_lock()
+        _lock_files.add(self)
 
     def _open(self) -> int:
-        with self._opening:
+        with self._open_mutex:
             if self._closed:
                 raise OSError(errno.EBADF, "the lock file was closed")
             if self._fd < 0:
@@ -184,7 +184,7 @@ class LockFile:
         """
         if self.writable:
             return
-        with self._opening:
+        with self._open_mutex:
             self.writable = True
             previous_fd, self._fd = self._fd, -1
         if previous_fd >= 0:
@@ -269,7 +269,7 @@ class NoLockFile(LockFile):
         """No other process holds it."""
 
 
-_all: WeakSet[LockFile] = WeakSet()
+_lock_files: WeakSet[LockFile] = WeakSet()
 
 
 def _close_in_child(_: object) -> None:
@@ -277,7 +277,7 @@ def _close_in_child(_: object) -> None:
 
     The parent keeps its locks.
     """
-    for lock in list(_all):
+    for lock in list(_lock_files):
         lock.close()
 
 

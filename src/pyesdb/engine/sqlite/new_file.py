@@ -31,7 +31,7 @@ def checked_path(path: object) -> Path:
 def check_new(target: Path) -> None:
     """Raise RequestError if `target` exists, or its directory does not."""
     if os.path.lexists(target):
-        raise taken(target)
+        raise exists_error(target)
     if not target.parent.is_dir():
         raise RequestError(f"{target.parent} is not a directory. Create it, or use another path")
 
@@ -42,16 +42,16 @@ def put(part: Path, target: Path) -> None:
         try:
             os.link(part, target)  # never overwrites, as a rename would
         except FileExistsError:
-            raise taken(target) from None
+            raise exists_error(target) from None
         except OSError as error:
             if error.errno not in _NO_LINKS:
                 raise
             if os.path.lexists(target):
-                raise taken(target) from None
+                raise exists_error(target) from None
             os.rename(part, target)
         files.sync(target.parent)
 
 
-def taken(target: Path) -> RequestError:
+def exists_error(target: Path) -> RequestError:
     """The error for a path that exists."""
     return RequestError(f"{target} exists, and a backup overwrites nothing. Use another path")

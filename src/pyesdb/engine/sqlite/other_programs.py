@@ -26,7 +26,7 @@ import apsw
 from pyesdb.engine.sqlite import cipher, formats, pages
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.files import CHECKSUM_BYTES, VFS, Connection, load_vfs
-from pyesdb.engine.sqlite.forking import below, in_sqlite
+from pyesdb.engine.sqlite.forking import in_sqlite, track_raw_file
 from pyesdb.engine.sqlite.statements import statement, texts
 
 _MODULUS = 1 << 32
@@ -49,24 +49,24 @@ class Pages(IntEnum):
     REPAIRED = 2
 
 
-class Misfit(NamedTuple):
+class Mismatch(NamedTuple):
     """A page whose checksum does not match its content."""
 
     digest: bytes
     """Digest of the content, to recognize it later."""
     sums: tuple[int, int]
     """The correct checksum."""
-    found: tuple[int, int]
+    stored: tuple[int, int]
 
     def byte_changed(self) -> bool:
         """Whether a single changed byte explains the checksum. Then the page is damaged."""
         first, second = (
-            correct - stored for correct, stored in zip(self.sums, self.found, strict=True)
+            correct - stored for correct, stored in zip(self.sums, self.stored, strict=True)
         )
         return not first or not second or _is_one_byte_change(first, second)
 
 
-def misfits(path: Path) -> dict[int, Misfit]:
+def find_mismatches(path: Path) -> dict[int, Mismatch]:
     """All pages of a file (from 1) with a wrong checksum; empty for an encrypted file."""
     if cipher.check_path(path).exists():
         return {}
@@ -82,7 +82,7 @@ def misfits(path: Path) -> dict[int, Misfit]:
         return {
             number: _misfit(_read_page(plain_file, size, number))
             for number in range(1, total + 1)
-            if pages.wrong(checksum_file, number, size)
+            if pages.page_problem(checksum_file, number, size)
         }
 
 
@@ -92,8 +92,8 @@ def has_checksums(path: Path) -> bool:
         return pages.asks_for_checksums(_read_page(file, _SMALLEST_PAGE, 1))
 
 
-def fit(path: Path, found: Mapping[int, Misfit]) -> None:
-    """Write correct checksums into pages whose content is unchanged since `misfits`. Durable."""
+def write_checksums(path: Path, found: Mapping[int, Mismatch]) -> None:
+    """Write correct checksums into pages that are unchanged since `find_mismatches`. Durable."""
     with typed_errors(path), _open_raw_file(path, "", _WRITE) as file:
         size, _ = pages.sizes(file)
         for number, page in found.items():
@@ -121,7 +121,7 @@ def rows_of(path: Path, numbers: list[int]) -> list[tuple[int, int]]:
 def _open_raw_file(path: Path, vfs: str, flags: int) -> Generator[apsw.VFSFile]:
     with in_sqlite():
         raw_file = apsw.VFSFile(vfs, str(path), [flags, 0])
-    with below(raw_file) as file:
+    with track_raw_file(raw_file) as file:
         yield file
 
 
@@ -181,7 +181,7 @@ def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bo
                 words = [(at // 4, (new - old) << 8 * (at % 4)) for at, new, old in places]
                 changes.add(tuple(sum(w[at] * by for at, by in words) % _MODULUS for w in weights))
     first, second = (
-        correct - stored for correct, stored in zip(misfit.sums, misfit.found, strict=True)
+        correct - stored for correct, stored in zip(misfit.sums, misfit.stored, strict=True)
     )
     return any(((first - a) % _MODULUS, (second - b) % _MODULUS) in changes for a, b in changes)
 
@@ -216,8 +216,8 @@ def _without_comments(sql: str) -> str:
     return " ".join(" ".join(line.partition("--")[0] for line in sql.splitlines()).split())
 
 
-def _misfit(content: bytes) -> Misfit:
-    return Misfit(_digest(content), _sums(content), _CHECKSUM.unpack(content[-CHECKSUM_BYTES:]))
+def _misfit(content: bytes) -> Mismatch:
+    return Mismatch(_digest(content), _sums(content), _CHECKSUM.unpack(content[-CHECKSUM_BYTES:]))
 
 
 def _digest(content: bytes) -> bytes:

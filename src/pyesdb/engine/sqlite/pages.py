@@ -14,7 +14,7 @@ import apsw
 from pyesdb.engine.sqlite import cipher
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.files import CHECKSUM_BYTES, VFS, load_vfs
-from pyesdb.engine.sqlite.forking import below, in_sqlite
+from pyesdb.engine.sqlite.forking import in_sqlite, track_raw_file
 
 UNREADABLE = "it cannot be read"
 _MAGIC = b"SQLite format 3\0"
@@ -24,7 +24,7 @@ _PAUSE_S = 0.01
 _FLAGS = apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_MAIN_DB
 
 
-def damaged(
+def find_damaged(
     path: Path,
     on_pages: Callable[[int, int], None],
     most: int,
@@ -43,13 +43,13 @@ def damaged(
     with typed_errors(path):
         with in_sqlite():
             raw_file = apsw.VFSFile(VFS, str(path), [_FLAGS, 0])
-        with below(raw_file) as file:
+        with track_raw_file(raw_file) as file:
             size, total = sizes(file)
             suspects: list[int] = []
             for number in range(1, total + 1):
                 if len(suspects) >= most:
                     break
-                if wrong(file, number, size):
+                if page_problem(file, number, size):
                     suspects.append(number)
                 if number % _STEP == 0:
                     on_pages(number, total)
@@ -68,7 +68,9 @@ def _recheck(
     for _ in range(_TRIES):
         size, total = sizes(file)  # a scavenge may have shortened it
         problems = [
-            (n, problem) for n in suspects if n <= total and (problem := wrong(file, n, size))
+            (n, problem)
+            for n in suspects
+            if n <= total and (problem := page_problem(file, n, size))
         ]
         missing = total - file.xFileSize() // size
         if missing > 0:
@@ -93,7 +95,7 @@ def sizes(file: apsw.VFSFile) -> tuple[int, int]:
     return size, max(1, int.from_bytes(header[28:32]))
 
 
-def wrong(file: apsw.VFSFile, number: int, size: int) -> str:
+def page_problem(file: apsw.VFSFile, number: int, size: int) -> str:
     """Return the problem of a page (numbered from 1), or "". `file` must use the checksum VFS."""
     try:
         with in_sqlite():

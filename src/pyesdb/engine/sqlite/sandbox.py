@@ -181,7 +181,7 @@ def _read(path: Path, request: Request, columns: tuple[str, ...]) -> SqlResult:
     unlocked = files.never_written(path)
     connection = files.reader_with(path, key, read_only=True)
     try:
-        connection.held()
+        connection.use_caller_lock()
         connection.execute("PRAGMA query_only=0")  # for temporary tables; the file stays read-only
         connection.create_scalar_function("text_if_json", _text_if_json, 2, deterministic=True)
         connection.execute("BEGIN")

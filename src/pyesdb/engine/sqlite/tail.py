@@ -53,14 +53,14 @@ class _Log(NamedTuple):
         """A frame, numbered from 0; incomplete or empty at the end of the file."""
         return os.pread(self.descriptor, self.size, _HEADER + number * self.size)
 
-    def mine(self, frame: bytes) -> bool:
+    def is_current(self, frame: bytes) -> bool:
         """Whether a frame was written since the log last restarted."""
         return len(frame) == self.size and frame[8:16] == self.salts
 
     def follows(self, frame: bytes, before: bytes) -> bool:
         """Whether a frame is complete and follows the one whose checksum is `before`."""
         content = frame[:8] + frame[_FRAME:]
-        return self.mine(frame) and _checksum(content, self.order, before) == frame[16:24]
+        return self.is_current(frame) and _checksum(content, self.order, before) == frame[16:24]
 
 
 def check(connection: apsw.Connection, path: Path) -> None:
@@ -73,7 +73,7 @@ def check(connection: apsw.Connection, path: Path) -> None:
     log = Path(f"{path}-wal")
     connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
     with typed_errors(path):
-        _check(path, log, lambda: _end(connection))
+        _check(path, log, lambda: _frame_count(connection))
     connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 0)
 
 
@@ -92,7 +92,7 @@ def _check(path: Path, log: Path, end_of_log: Callable[[], int]) -> None:
         before = _header(log), end_of_log()
         if not before[0]:  # without a header, a log that was written and emptied seems unchanged
             return
-        if before[1] < 0 or not _damaged(log, before[1]):
+        if before[1] < 0 or not _is_damaged(log, before[1]):
             return
         end = end_of_log()
         if before == (_header(log), end):  # the log was not written or restarted meanwhile
@@ -111,7 +111,7 @@ def _header(log: Path) -> bytes:
         return b""
 
 
-def write_again(connection: apsw.Connection, path: Path) -> None:
+def rewrite_frames(connection: apsw.Connection, path: Path) -> None:
     """Rewrite and sync the frames that SQLite has read, which may never have reached the disk.
 
     After a failed fsync, Linux marks the pages as clean: they are readable but never written, and
@@ -123,7 +123,7 @@ def write_again(connection: apsw.Connection, path: Path) -> None:
     Failures?", 2020.) For a store whose COMMITs are synced; raises the library's errors.
     """
     with typed_errors(path):
-        end = _end(connection)
+        end = _frame_count(connection)
         if end <= 0:
             return
         connection.execute("BEGIN IMMEDIATE")  # no process can write to the log or restart it
@@ -163,7 +163,7 @@ def write_zeros(log: str, size: int) -> int:
         os.close(descriptor)
 
 
-def _end(connection: apsw.Connection) -> int:
+def _frame_count(connection: apsw.Connection) -> int:
     """Number of frames that SQLite accepts; -1 without a log, or without write access to it."""
     try:
         _, frames, _ = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
@@ -215,7 +215,7 @@ def pages_in_log(connection: apsw.Connection, path: Path) -> set[int]:
             os.close(descriptor)
 
 
-def _damaged(path: Path, end: int) -> bool:
+def _is_damaged(path: Path, end: int) -> bool:
     try:  # closing it drops no lock: SQLite has none on a log
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -237,8 +237,8 @@ def _commit_follows(log: _Log, end: int) -> bool:
             return False  # SQLite could accept this COMMIT and does not: the log is restarting
         last, bad = frame[16:24], bad + 1
     nearby = ((n, log.frame(n)) for n in range(bad, bad + _MAX_GAP_FRAMES))
-    number, frame = next(((n, data) for n, data in nearby if log.mine(data)), (bad, b""))
-    while log.mine(frame):
+    number, frame = next(((n, data) for n, data in nearby if log.is_current(data)), (bad, b""))
+    while log.is_current(frame):
         number += 1
         next_frame = log.frame(number)
         if any(frame[4:8]) and log.follows(next_frame, frame[16:24]):

@@ -28,7 +28,7 @@ def record(path: Path, reason: str) -> None:
         os.replace(temp_path, note_path)
 
 
-def recorded(path: Path) -> str:
+def read_reason(path: Path) -> str:
     """The recorded damage of the file at a path; "" if there is none."""
     try:
         note = msgspec.json.decode((path.parent / NAME).read_bytes(), type=_Note)

@@ -90,5 +90,5 @@ def holders(reader: Reader) -> tuple[str, ...]:
         needed = NeededEvents(reader.all)
         for id_, name in reader.all("streams_to_sweep", 0, _STREAMS):
             for row in reader.all("events_to_sweep", id_, 0, 1):
-                names.update(dict.fromkeys(needed.by(name, row[1], record_of(row))))
+                names.update(dict.fromkeys(needed.needed_by(name, row[1], record_of(row))))
     return tuple(sorted(names))

@@ -36,7 +36,7 @@ class Reader:
         self.read_only = read_only
         self.connection = connection or files.open_reader(path, read_only=read_only, keys=keys)
         if held:
-            self.connection.held(adapting=True)
+            self.connection.use_caller_lock(adapting=True)
         self.execute = self.connection.cursor().execute
         self._texts = texts()
         self.sizes = LARGE
@@ -52,13 +52,13 @@ class Reader:
         """Whether another process may have written meanwhile, so that a read was torn."""
         return self.immutable and not files.never_written(path)
 
-    def at_once(self, question: Callable[["Reader"], T], value_bytes: int) -> T:
+    def run_nowait(self, question: Callable[["Reader"], T], value_bytes: int) -> T:
         """Run a query without blocking. It fails on a lock, or on a value above `value_bytes`."""
-        previous_limit = self.connection.impatient(value_bytes)
+        previous_limit = self.connection.set_nonblocking(value_bytes)
         try:
             return question(self)
         finally:
-            self.connection.patient(previous_limit)
+            self.connection.set_blocking(previous_limit)
 
     def all(self, name: str, *args: Any) -> list[tuple[Any, ...]]:
         """All rows of a named statement with these parameters."""

@@ -22,7 +22,7 @@ from pyesdb.engine.store.cache_sizes import LARGE, NAME_BYTES, SMALL, STORE_BYTE
 from pyesdb.engine.store.copied_directory import CopyCheck
 from pyesdb.engine.store.reader import NameCache, Reader
 from pyesdb.engine.store.reading import answers
-from pyesdb.engine.store.reading.connections import NotAtOnceError, ReaderPool
+from pyesdb.engine.store.reading.connections import ReaderPool, WouldBlockError
 from pyesdb.engine.store.reading.lending import read_with_writer
 from pyesdb.engine.store.writing.applier import Applier, Control
 from pyesdb.engine.store.writing.group_commit import WriteQueue
@@ -305,7 +305,7 @@ class StoreRuntime:
                 logger.exception("notifying the consumers of store %s failed", self.store_id)
         for listener in self._on_commit:
             listener(self.store_id)
-        if self.applier.owes and self._tidy_call is None:
+        if self.applier.has_pending_work and self._tidy_call is None:
             self._tidy()
 
     def _tidy(self) -> None:
@@ -325,7 +325,7 @@ class StoreRuntime:
         self._tidy_call = None
         if not isinstance(call.outcome, Done):  # a caller's next entry restarts the work
             return
-        if self.applier.owes:
+        if self.applier.has_pending_work:
             self._tidy()
         else:  # subscriptions deliver again
             self.changes.groups.notify_all()
@@ -358,7 +358,7 @@ class StoreRuntime:
                     damage.record(self.path, str(error))
         self.on_failure(self)
 
-    def give_up_copy(self, why: str) -> None:
+    def mark_replica_damaged(self, why: str) -> None:
         """Mark this replica as damaged, so that the node replaces it."""
         self._set_failure(Corrupt(f"{self.path} is damaged: {why}"))
 
@@ -437,18 +437,18 @@ class StoreRuntime:
             self._last_collision = time.monotonic()
         return results
 
-    def ask_at_once(self, question: Callable[[Reader], T], value_bytes: int) -> T:
-        """Like `ask_briefly`, but may raise NotAtOnceError; see `ReaderPool.read_at_once`."""
+    def ask_nowait(self, question: Callable[[Reader], T], value_bytes: int) -> T:
+        """Like `ask_briefly`, but may raise NotAtOnceError; see `ReaderPool.read_nowait`."""
         self.used = time.monotonic()
         self._reads += 1
         self.counted_in.add(self)
         if self.sizes is SMALL:
             try:
-                if results := self._lend(lambda reader: reader.at_once(question, value_bytes)):
+                if results := self._lend(lambda reader: reader.run_nowait(question, value_bytes)):
                     return results[0]
             except PyesdbError:
-                raise NotAtOnceError from None
-        return self.readers.read_at_once(question, value_bytes)
+                raise WouldBlockError from None
+        return self.readers.read_nowait(question, value_bytes)
 
     def check_log(self) -> None:
         """Raise Corrupt if commits follow a damaged frame of the log."""
@@ -482,7 +482,7 @@ class StoreRuntime:
         applied, position = self.peek(
             lambda reader: (answers.applied(reader), answers.head(reader)), is_brief=True
         )
-        self.changes.head.seen(position)
+        self.changes.head.on_read(position)
         if applied > self._polled_entry:
             if applied > self.applier.newest:  # else the applier has notified the waiters
                 self.changes.external.notify()
@@ -499,7 +499,7 @@ class StoreRuntime:
     def expire(
         self,
         timeout_s: float,
-        going: Callable[[], None] = lambda: None,
+        check_cancelled: Callable[[], None] = lambda: None,
         submit: Callable[[Command, float], Outcome] | None = None,
     ) -> None:
         """Hide the events that max_age has expired, in steps of many streams.
@@ -508,7 +508,7 @@ class StoreRuntime:
         """
         after: int | None = 0
         while after is not None:
-            going()
+            check_cancelled()
             command = with_digest(Expire, uuid7_bytes(), now_us(), after, 1000)
             outcome = (submit or self.queue.submit)(command, timeout_s)
             after = outcome.value if isinstance(outcome, Done) else None
@@ -551,20 +551,20 @@ class StoreRuntime:
         self,
         timeout_s: float,
         on_progress: Callable[[int, int], None] | None,
-        going: Callable[[], None] = lambda: None,
+        check_cancelled: Callable[[], None] = lambda: None,
         submit: Callable[[Command, float], Outcome] | None = None,
     ) -> int:
         """Remove hidden events in small steps; returns how many. Progress is (done, total) events.
 
         `going` is called before each step, and may raise an error to stop.
         """
-        self.expire(timeout_s, going, submit)
+        self.expire(timeout_s, check_cancelled, submit)
         total = self.ask(answers.hidden_events) if on_progress else 0
         events = 0
         after: int | None = 0
         limit = min(_SWEEP, _SWEEP_FIRST)
         while after is not None:
-            going()
+            check_cancelled()
             command = with_digest(Scavenge, uuid7_bytes(), after, limit)
             outcome = (submit or self.submit)(command, timeout_s)
             if not isinstance(outcome, Done):
@@ -689,11 +689,11 @@ class StoreRuntime:
         self.has_max_age = None  # if it cannot be read now, expiry must check
         if self.config.max_age is not None:
             return
-        with suppress(NotAtOnceError, PyesdbError, *FAILURES), in_sqlite():
+        with suppress(WouldBlockError, PyesdbError, *FAILURES), in_sqlite():
             if (reader := self.applier.as_reader()) is not None:
                 self.has_max_age = answers.has_retention(reader)
             else:
-                self.has_max_age = self.readers.read_at_once(answers.has_retention, 1 << 20)
+                self.has_max_age = self.readers.read_nowait(answers.has_retention, 1 << 20)
 
     def _empty_log(self) -> None:
         """As the leader: do the syncs of a close first, without holding the interpreter lock.

@@ -22,24 +22,24 @@ def finish(step: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("a blocking step waited for an event loop")
 
 
-async def at_once(step: Coroutine[Any, Any, T]) -> T:
+async def run_inline(step: Coroutine[Any, Any, T]) -> T:
     """Run a step directly; used where no other thread is needed."""
     return await step
 
 
-async def settled(answer: Any) -> Any:
+async def resolve(answer: Any) -> Any:
     """The result of a driver's call. An asynchronous driver returns an awaitable."""
     return await answer if inspect.isawaitable(answer) else answer
 
 
-async def entered(manager: Any) -> Any:
+async def enter_context(manager: Any) -> Any:
     """Enter a sync or an async context manager."""
     if hasattr(manager, "__aenter__"):
         return await manager.__aenter__()
     return manager.__enter__()
 
 
-async def left(manager: Any, error: BaseException | None = None) -> None:
+async def exit_context(manager: Any, error: BaseException | None = None) -> None:
     """Exit a sync or an async context manager."""
     kind = None if error is None else type(error)
     if hasattr(manager, "__aexit__"):

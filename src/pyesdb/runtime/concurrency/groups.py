@@ -20,7 +20,7 @@ from weakref import WeakValueDictionary
 
 from pyesdb.model.mutexes import new_rlock
 from pyesdb.runtime.concurrency.signals import AsyncWaiter, Signal, Waiter
-from pyesdb.runtime.concurrency.weak import alive
+from pyesdb.runtime.concurrency.weak import live_values
 
 CLOSING_S = 2.0
 """How long a closing database waits for consumers that are still open."""
@@ -34,7 +34,7 @@ class Member(Protocol):
         """Whether the consumer's database is closed."""
         ...
 
-    def return_ready(self) -> None:
+    def release_undelivered(self) -> None:
         """Release the events that were claimed but not yet delivered."""
         ...
 
@@ -76,12 +76,12 @@ class Group:
     def members(self) -> list[Member]:
         """The consumers of this process."""
         with self._mutex:
-            return alive(self._members)
+            return live_values(self._members)
 
     def enter(self, waiter: Waiter) -> bool:
         """Return True if `waiter` gets the turn. Otherwise it is woken when the turn is free."""
         with self._mutex:
-            turn = self._turns.setdefault(_place(waiter), _Turn())
+            turn = self._turns.setdefault(_loop_of(waiter), _Turn())
             turn.queue[waiter] = None  # first, so that a waiter that leaves meanwhile finds it
             if turn.holder is None:
                 turn.holder = waiter
@@ -92,7 +92,7 @@ class Group:
     def leave(self, waiter: Waiter) -> None:
         """Remove a waiter. If it had the turn, or was woken to take it, wake the next waiter."""
         with self._mutex:
-            turn = self._turns.get(loop := _place(waiter))
+            turn = self._turns.get(loop := _loop_of(waiter))
             if turn is None:
                 return
             turn.queue.pop(waiter, None)
@@ -112,7 +112,7 @@ class Group:
                 waiter.wake()
 
 
-def _place(waiter: Waiter) -> object:
+def _loop_of(waiter: Waiter) -> object:
     return waiter.loop if isinstance(waiter, AsyncWaiter) else None
 
 
@@ -139,7 +139,7 @@ class Groups:
 
     def all(self) -> list[Group]:
         """Return the existing groups."""
-        return alive(self._groups)
+        return live_values(self._groups)
 
     def numbers(self) -> list[int]:
         """The subscriptions that have a group."""
@@ -160,7 +160,7 @@ class Groups:
         """Release all undelivered claims, because subscriptions were reset or removed."""
         for group in self.all():
             for member in group.members:
-                member.return_ready()
+                member.release_undelivered()
             group.notify_all()
 
     def leave(self, *, of_all: bool = False) -> list[Member]:

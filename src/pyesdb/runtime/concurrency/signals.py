@@ -161,7 +161,7 @@ class Head(Signal):
         """The last position known. It includes all commits of this process."""
         return max(self.own, self._seen)
 
-    def committed(self, position: int) -> None:
+    def on_commit(self, position: int) -> None:
         """Record that this process committed up to `position`. Only for the leader, after COMMIT.
 
         `own` has one writer and `_seen` has a mutex, so neither can decrease. Otherwise a follower
@@ -172,7 +172,7 @@ class Head(Signal):
         if position > self.notified:
             self._notify_of(position)
 
-    def seen(self, position: int) -> None:
+    def on_read(self, position: int) -> None:
         """Record that a read found the store's head at `position`."""
         if position <= self.notified:
             return

@@ -8,7 +8,7 @@ from weakref import WeakValueDictionary
 V = TypeVar("V")
 
 
-def alive(weak: WeakValueDictionary[Any, V]) -> list[V]:
+def live_values(weak: WeakValueDictionary[Any, V]) -> list[V]:
     """Return the values of a weak dictionary.
 
     Iterating over it may raise RuntimeError even under a lock, because the thread that drops the

@@ -45,7 +45,7 @@ class Paths:
         self._logged: set[str] = set()
 
     def _pattern(self) -> re.Pattern[str]:
-        directories = {self._base, sys.prefix, *self._keys.places()}
+        directories = {self._base, sys.prefix, *self._keys.private_paths()}
         longest_first = sorted(directories - {"", "/"}, key=len, reverse=True)
         return re.compile(f"({'|'.join(map(re.escape, longest_first))}){_PATH_SUFFIX}")
 

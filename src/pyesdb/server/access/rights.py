@@ -24,7 +24,7 @@ class Identity(NamedTuple):
     digest: bytes = b""
     """The digest of the client's token, used to detect that the token has been removed."""
     calls_per_second: int | None = None
-    speaks_for_others: bool = False
+    is_peer: bool = False
     """True for another node of the cluster, which forwards the calls of its clients."""
     is_forwarded: bool = False
     """True if the client is connected to another node, which forwards its calls."""

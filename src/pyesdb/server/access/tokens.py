@@ -82,7 +82,7 @@ class Tokens:
             digest = digest_of(secret.strip()) if kind.lower() == "bearer" and secret else b""
         host = str((scope.get("client") or ("",))[0])
         if digest and digest == self._peer:
-            return Identity(PEER, host=host, digest=digest, speaks_for_others=True)
+            return Identity(PEER, host=host, digest=digest, is_peer=True)
         if digest and digest == self._cluster:
             if not (self._in_clear or is_secure(scope)):
                 raise AccessDenied(

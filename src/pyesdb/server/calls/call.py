@@ -112,7 +112,7 @@ class ClientState:
         self.unflushed: set[Reply] = set()
         self._mutex = threading.Lock()
         self._posted: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
-        self._held: list[Work] = []
+        self._deferred: list[Work] = []
         """Work that waits until the client has read its answers."""
 
     def begin(self, sent: Sequence[m.Call], reply: Reply) -> list[ClientCall]:
@@ -120,10 +120,10 @@ class ClientState:
         calls = [ClientCall(self, message, reply) for message in sent]
         self.count += len(calls)
         written_stores = {
-            call.sent.store if call.sent.kind == "command" else None for call in calls
+            call.message.store if call.message.kind == "command" else None for call in calls
         }
         store = written_stores.pop() if len(written_stores) == 1 else None
-        self.share.begun(*[call.size for call in calls], written=store)
+        self.share.on_calls_started(*[call.size for call in calls], written=store)
         return calls
 
     def post(self, function: Callable[..., None], *arguments: Any) -> None:
@@ -166,13 +166,13 @@ class ClientState:
         """From any thread: defer work until `resume` if the client is slow. True if deferred."""
         with self._mutex:
             if is_slow := reply.is_slow:
-                self._held.append(work)
+                self._deferred.append(work)
             return is_slow
 
     def resume(self) -> None:
         """Start the work that was deferred until the client had read its answers."""
         with self._mutex:  # even if nothing seems held: a thread may be about to add work
-            deferred, self._held = self._held, []
+            deferred, self._deferred = self._deferred, []
         for work in deferred:
             work()
 
@@ -190,7 +190,7 @@ class ClientState:
                     self.shared.refusals.add(self.loop, name, host, f"{right} {store_id[:64]}")
             raise
 
-    def shown(self, error: BaseException) -> e.PyesdbError:
+    def redact_error(self, error: BaseException) -> e.PyesdbError:
         """Return an error as the client may see it. Unexpected errors are logged and hidden."""
         redacted = self.shared.paths.error(
             visible.without_others(error, self.identity), self.identity
@@ -205,23 +205,31 @@ class ClientState:
         self.closed = True
         self.shared.shares.leave(self.share)
         for call in self.calls:
-            self.share.ended(call.size)
+            self.share.on_call_ended(call.size)
         self.calls.clear()
-        self._held.clear()
-        self.shared.transfers.left(self)
+        self._deferred.clear()
+        self.shared.transfers.on_disconnect(self)
 
 
 class ClientCall:
     """The state of one call."""
 
     __slots__ = (
-        "began", "cancelled", "client", "forward", "is_large", "operation", "pending", "reply",
-        "sent", "size",
+        "began",
+        "cancelled",
+        "client",
+        "forward",
+        "is_large",
+        "message",
+        "operation",
+        "pending",
+        "reply",
+        "size",
     )  # fmt: skip
 
     def __init__(self, client: ClientState, what: m.Call, reply: Reply) -> None:
         size = len(what.body)
-        self.client, self.sent, self.reply = client, what, reply
+        self.client, self.message, self.reply = client, what, reply
         self.operation: str = what.kind
         """The label of the call in the metrics."""
         self.is_large = size > SMALL_BYTES
@@ -242,7 +250,7 @@ class ClientCall:
 
     def store(self) -> EmbeddedStore:
         """On a thread: return the store of the call. May block if the store is not cached."""
-        sent, copying = self.sent, self.waits_for_replica
+        sent, copying = self.message, self.waits_for_replica
         return self.client.shared.store(sent.store, sent.incarnation, copying=copying)
 
     def cancel(self) -> None:
@@ -252,10 +260,10 @@ class ClientCall:
         else:
             self.pending.cancel()
 
-    def check_wanted(self) -> None:
+    def check_cancelled(self) -> None:
         """Raise DeadlineExceeded if the call was cancelled before its work began."""
         if self.cancelled:
-            raise too_late()
+            raise deadline_error()
 
     def attempt(self, step: Callable[..., object], *arguments: Any) -> None:
         """From any thread: run `step(call, *arguments)`, and fail the call if that raises."""
@@ -275,15 +283,15 @@ class ClientCall:
         The step also waits while the client has too many unread answers. If a lone caller makes
         one call at a time, the thread of the event loop runs a CPU-bound step itself.
         """
-        client, sent = self.client, self.sent
+        client, sent = self.client, self.message
         share, is_cpu_bound = client.share, sent.kind == "query" or self.is_large
         put = share.queries.put if is_cpu_bound else share.waiting.put
         loop = client.free_loop() if is_cpu_bound and share.is_sequential else None
-        if loop and client.shared.known(sent.store, sent.incarnation):  # a look-up may block
+        if loop and client.shared.cached_store(sent.store, sent.incarnation):  # a look-up may block
             put = loop.run_outside
 
         def begin(_: ClientCall) -> None:
-            self.check_wanted()
+            self.check_cancelled()
             step(self, *arguments)
 
         def work() -> None:
@@ -307,7 +315,7 @@ class ClientCall:
 
     def succeed(self, value: Any, source: StoreRuntime | None = None) -> None:
         """From any thread: answer with a value, which was read from the store `source`."""
-        encoded = b"" if self.sent.kind == "watch" else codec.encode_answer(value)
+        encoded = b"" if self.message.kind == "watch" else codec.encode_answer(value)
         self.client.post(self.finish, encoded, 0 if source is None else source.applier.newest)
 
     def fail(self, error: BaseException) -> None:
@@ -320,7 +328,7 @@ class ClientCall:
 
     def refuse(self, error: BaseException) -> None:
         """From any thread: fail the call without forwarding it."""
-        self.client.post(self._deliver_error, self.client.shown(error))
+        self.client.post(self._deliver_error, self.client.redact_error(error))
 
     def _deliver_error(self, error: e.PyesdbError) -> None:
         if self._end(error.code, 0):
@@ -337,14 +345,14 @@ class ClientCall:
 
     def _end(self, code: str, answer_bytes: int) -> bool:
         """Account for the end of the call. Returns False if it had already ended."""
-        client, sent = self.client, self.sent
+        client, sent = self.client, self.message
         self.pending = self.forward = None
         client.deadlines.discard(self)
         if self not in client.calls:
             return False
         client.calls.remove(self)
         client.bytes -= self.size
-        client.share.ended(self.size, answer_bytes)
+        client.share.on_call_ended(self.size, answer_bytes)
         client.unflushed.add(self.reply)
         if sent.kind != "watch":
             seconds = time.perf_counter() - self.began
@@ -352,7 +360,7 @@ class ClientCall:
         return True
 
 
-def halted() -> e.StoreStarting:
+def halted_error() -> e.StoreStarting:
     """Return the error for a call that this node cannot answer, because it applies no entries."""
     return e.StoreStarting(
         "This node cannot apply entries at the moment. Nothing was stored. Use another node.",
@@ -360,7 +368,7 @@ def halted() -> e.StoreStarting:
     )
 
 
-def too_late() -> e.DeadlineExceeded:
+def deadline_error() -> e.DeadlineExceeded:
     """Return the error for a call whose deadline passed before its work began."""
     return e.DeadlineExceeded(
         "The deadline passed while the call waited for its turn, so nothing was stored. Try again"
@@ -369,6 +377,6 @@ def too_late() -> e.DeadlineExceeded:
     )
 
 
-def stopping() -> e.Unavailable:
+def shutdown_error() -> e.Unavailable:
     """Return the error for a call that a stopping server has not begun."""
     return e.Unavailable("The server is shutting down. Reconnect.", retry_after=RETRY_S)

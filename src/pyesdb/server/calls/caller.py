@@ -15,7 +15,7 @@ from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.tokens import catalog_is_stuck
 from pyesdb.server.calls import visible
-from pyesdb.server.calls.call import ClientCall, ClientState, Reply, halted, stopping
+from pyesdb.server.calls.call import ClientCall, ClientState, Reply, halted_error, shutdown_error
 from pyesdb.server.calls.commands import ClientCommands
 from pyesdb.server.calls.forwarding import Forwarding, Router
 from pyesdb.server.calls.history import HistoryCheck
@@ -68,7 +68,7 @@ class Caller:
     ) -> None:
         self.client = client = ClientState(shared, identity)
         self.observer = observer
-        self.over: asyncio.Future[None] = client.loop.create_future()
+        self.ended: asyncio.Future[None] = client.loop.create_future()
         """When the server ends the connection, this future fails with the reason.
 
         The protocol must then call `close`.
@@ -80,7 +80,7 @@ class Caller:
         self._history = HistoryCheck(self._dispatch)
         self._router: Router | None = None
         # A peer's calls concern this node's replicas or are already forwarded. Never forward them.
-        forwarding = None if identity.speaks_for_others else handlers.forwarding
+        forwarding = None if identity.is_peer else handlers.forwarding
         self._watches = ClientWatches(client, forwarding and self.start)
         if forwarding is not None:
             self._router = Router(forwarding, client, self._begin_locally, self._watches.start)
@@ -99,10 +99,10 @@ class Caller:
         if self._router is not None:
             for call in calls:
                 call.forward = self._router.forward
-        refusal = self.over.exception() if self.over.done() else None
+        refusal = self.ended.exception() if self.ended.done() else None
         if refusal is not None or client.shared.health.is_stopping:
             for call in calls:
-                call.fail(refusal or stopping())
+                call.fail(refusal or shutdown_error())
         elif client.share.calls_per_second is None:
             self._begin(calls)
         else:
@@ -130,21 +130,21 @@ class Caller:
         for call in calls:
             try:
                 if call.is_large:
-                    _check_size(call.sent)
+                    _check_size(call.message)
                 is_halted = self._is_halted(call)  # read once, because another thread sets it
-                if is_halted and call.sent.store not in halted_stores:
-                    halted_stores.add(call.sent.store)
+                if is_halted and call.message.store not in halted_stores:
+                    halted_stores.add(call.message.store)
                     self._commands.start(commands)
                     commands = []
                     self._commands.forward_halted()  # or this call would overtake them
                 if router is None and is_halted:
-                    call.refuse(halted())
+                    call.refuse(halted_error())
                     continue
                 if (
                     router and router.forwards_at_once(call, is_halted=is_halted)
                 ) or waits_for_history(call):
                     continue
-                if call.sent.kind == "command":
+                if call.message.kind == "command":
                     commands.append(call)
                     continue
                 if commands:
@@ -160,18 +160,19 @@ class Caller:
         """Whether another node must answer a call, because this node cannot apply entries."""
         shared = self.client.shared
         if self._router is not None:
-            return shared.is_halted(call.sent)
+            return shared.is_halted(call.message)
         if not self.client.identity.is_forwarded:
             return False
         # The client would not see this node's `stale_since`.
-        return shared.needs_halted_catalog(call.sent) or shared.reads_halted_replica(call.sent)
+        message = call.message
+        return shared.needs_halted_catalog(message) or shared.reads_halted_replica(message)
 
     def _begin_locally(self, call: ClientCall) -> None:
         if not self._history.holds(call):
             self._dispatch(call)
 
     def _dispatch(self, call: ClientCall) -> None:
-        match call.sent.kind:
+        match call.message.kind:
             case "command":
                 self._commands.start([call])
             case "query":
@@ -194,7 +195,7 @@ class Caller:
         return (
             len(client.calls) > 2 * limits.CLIENT_CALLS_MAX
             or client.bytes > 2 * limits.CLIENT_BYTES_MAX
-            or (client.bytes > 0 and client.share.taken > limits.TOKEN_BYTES_MAX)
+            or (client.bytes > 0 and client.share.bytes_in_flight > limits.TOKEN_BYTES_MAX)
         )
 
     @property
@@ -208,10 +209,10 @@ class Caller:
         if self._router is not None:
             self._router.forwarder.resume()
 
-    def speak_for(self, other: m.ForwardedClient) -> None:
+    def adopt_identity(self, other: m.ForwardedClient) -> None:
         """Adopt the identity of the client whose calls another node forwards on this connection."""
         client = self.client
-        if not client.identity.speaks_for_others:
+        if not client.identity.is_peer:
             raise AccessDenied(
                 "Access denied: only the nodes of a cluster may forward the calls of other clients."
             )
@@ -247,7 +248,7 @@ class Caller:
 
     def check(self) -> None:
         """End the connection if it is stuck, or if this node's tokens may be out of date."""
-        if self.over.done():
+        if self.ended.done():
             return
         self.observer.check_progress()
         identity = self.client.identity
@@ -259,9 +260,9 @@ class Caller:
     def end(self, error: PyesdbError) -> None:
         """Refuse further calls, and ask the protocol to close the connection with this error."""
         self.client.gone |= isinstance(error, (AccessDenied, RequestError))
-        if not self.over.done():
-            self.over.set_exception(error)
-            self.over.exception()  # or asyncio warns if the protocol never reads it
+        if not self.ended.done():
+            self.ended.set_exception(error)
+            self.ended.exception()  # or asyncio warns if the protocol never reads it
 
     def close(self) -> None:
         """Disconnect the client.

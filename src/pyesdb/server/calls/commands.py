@@ -20,7 +20,7 @@ from pyesdb.model.admission import admit
 from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.outcomes import Outcome, Refused
 from pyesdb.server.access.rights import needs
-from pyesdb.server.calls.call import halted, too_late
+from pyesdb.server.calls.call import deadline_error, halted_error
 from pyesdb.wire import codec
 
 if TYPE_CHECKING:
@@ -60,12 +60,12 @@ class ClientCommands:
         """
         checked_store: EmbeddedStore | None = None
         for call in calls:
-            sent = call.sent
+            sent = call.message
             try:
                 if call.is_large:
                     call.on_thread(self._admit_large)
                     continue
-                command = codec.decode_command(call.sent.body)
+                command = codec.decode_command(call.message.body)
                 is_append = command.__class__ is AppendEvents
                 if (
                     is_append
@@ -77,20 +77,20 @@ class ClientCommands:
                     call.operation = "append"
                     self._queue(call, command, checked_store)
                 else:
-                    store = self._route(call, _admitted(call, command))
+                    store = self._route(call, _check_command(call, command))
                     checked_store = store if is_append else None
             except Exception as error:  # noqa: BLE001  (every call is answered)
                 call.fail(error)
 
     def _admit_large(self, call: ClientCall) -> None:
-        call.on_loop(self._route, _admitted(call, codec.decode_command(call.sent.body)))
+        call.on_loop(self._route, _check_command(call, codec.decode_command(call.message.body)))
 
     def _route(self, call: ClientCall, command: Command) -> EmbeddedStore | None:
         """Pass an admitted command to its store. Returns the store if the command was queued."""
-        call.check_wanted()
+        call.check_cancelled()
         if isinstance(command, AppendEvents):
             call.operation = "append"
-        store = self._client.shared.known(call.sent.store, call.sent.incarnation)
+        store = self._client.shared.cached_store(call.message.store, call.message.incarnation)
         if isinstance(command, full_disk.FREEING) or (store is None and not call.forward):
             call.on_thread(_submit, command)
         elif store is None:  # no thread waits while a store wakes, and the call can be forwarded
@@ -131,22 +131,22 @@ class ClientCommands:
             call.attempt(self._queue_first, command, store)
 
     def _queue_first(self, call: ClientCall, command: Command, store: EmbeddedStore) -> None:
-        store.node.writable()
+        store.node.check_writable()
         store.runtime.used = time.monotonic()
         self._queue(call, command, store)
 
     def _queue(self, call: ClientCall, command: Command, store: EmbeddedStore) -> None:
         if call.cancelled:
-            raise too_late()
+            raise deadline_error()
         client, queue = self._client, store.runtime.queue
         call.pending = queued = _Queued(call, store, command, self._on_settled)
-        remaining_s = min(call.sent.left_ms / 1000, limits.TIMEOUT_MAX_S)
+        remaining_s = min(call.message.left_ms / 1000, limits.TIMEOUT_MAX_S)
         client.deadlines.add(call, client.loop.time() + remaining_s)
         if isinstance(queue, WriteQueue) and queue.is_idle and (loop := client.free_loop()):
-            queue.pace = client.share.pace
+            queue.batch_size = client.share.batch_size
             queue.post_alone(queued, loop.run_outside)
         else:
-            queue.post_on(client.loop, queued, client.share.pace)
+            queue.post_on(client.loop, queued, client.share.batch_size)
 
     def _on_settled(self, commands: list[_Queued]) -> None:
         """On the leader's thread: deliver a commit's results, except for forwarded commands."""
@@ -168,9 +168,9 @@ class ClientCommands:
             for call in self._client.calls
             if isinstance(queued := call.pending, _Queued)
             and (call.forward or is_forwarded)
-            and (queued.store.runtime.halted or shared.needs_halted_catalog(call.sent))
+            and (queued.store.runtime.halted or shared.needs_halted_catalog(call.message))
         ]
-        waiting.sort(key=lambda command: command.call.sent.n)
+        waiting.sort(key=lambda command: command.call.message.n)
         # Newest first, because another thread may take commands from the queue meanwhile.
         withdrawn = {
             command
@@ -178,16 +178,19 @@ class ClientCommands:
             if command.store.runtime.queue.withdraw(command)
         }
         for queued in waiting:
-            call, error = queued.call, halted() if queued in withdrawn else outcome_unknown(queued)
+            call, error = (
+                queued.call,
+                halted_error() if queued in withdrawn else outcome_unknown(queued),
+            )
             if call.forward:
                 call.forward(call, error)
             else:
                 call.refuse(error)
 
 
-def _admitted(call: ClientCall, command: Command) -> Command:
+def _check_command(call: ClientCall, command: Command) -> Command:
     """Return the command of a call, after checking the client's rights and the command itself."""
-    call.client.guard(needs(command, call.sent.store))
+    call.client.guard(needs(command, call.message.store))
     admit(command)
     return command
 
@@ -195,7 +198,7 @@ def _admitted(call: ClientCall, command: Command) -> Command:
 def _submit(call: ClientCall, command: Command) -> None:
     """On a thread: run a command whose store must be looked up, or that may need disk space."""
     store = call.store()
-    call.client.post(_answer, call, store, store.submit(command, call.sent.left_ms / 1000))
+    call.client.post(_answer, call, store, store.submit(command, call.message.left_ms / 1000))
 
 
 def _answer_all(commands: list[_Queued]) -> None:

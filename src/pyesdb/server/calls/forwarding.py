@@ -42,7 +42,13 @@ from pyesdb.model.errors import (
 from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.concurrency.loops import Loop
 from pyesdb.runtime.telemetry.log import logger
-from pyesdb.server.calls.call import ERRORS_OF_ONE_NODE, ClientCall, ClientState, stopping, too_late
+from pyesdb.server.calls.call import (
+    ERRORS_OF_ONE_NODE,
+    ClientCall,
+    ClientState,
+    deadline_error,
+    shutdown_error,
+)
 from pyesdb.wire import codec, files
 from pyesdb.wire import messages as m
 
@@ -75,7 +81,7 @@ Nodes = Callable[[int | None], Sequence["Address"]]
 """Returns the other nodes, in the order in which to try them for a store's incarnation."""
 
 
-def needs_newer_copy(database: EmbeddedDatabase, request: a.Request[Any]) -> bool:
+def needs_newer_replica(database: EmbeddedDatabase, request: a.Request[Any]) -> bool:
     """True if a request copies or seals a store whose newest events are only on other nodes."""
     replica = request.REPLICA and database.node.running(getattr(request, request.REPLICA[0]))
     return replica is not None and replica.halted
@@ -92,7 +98,7 @@ def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last
     if state == "running":
         return True
     runtime = _replica(database, store_id := getattr(request, field))
-    if runtime is None or runtime.halted:  # see `needs_newer_copy`
+    if runtime is None or runtime.halted:  # see `needs_newer_replica`
         return database.node.replication is None
     try:
         runtime.catch_up(CATCH_UP_S)
@@ -139,7 +145,7 @@ class Router:
 
     def forwards_at_once(self, call: ClientCall, *, is_halted: bool) -> bool:
         """Forward a call if this node is known to lack a working replica. True if forwarded."""
-        elsewhere = self._forwarding.elsewhere(call.sent.incarnation)
+        elsewhere = self._forwarding.elsewhere(call.message.incarnation)
         if elsewhere is None and not is_halted:
             return False
         self.forward(call, elsewhere)
@@ -152,27 +158,27 @@ class Router:
         call.forward = None
         elsewhere = error if isinstance(error, StoreElsewhere) else None
         if elsewhere is not None:
-            self._forwarding.is_elsewhere(elsewhere)
+            self._forwarding.mark_elsewhere(elsewhere)
             error = None  # nothing was done here
         if _remaining_s(call) <= 0:
-            call.refuse(error or too_late())
+            call.refuse(error or deadline_error())
         elif self._client.shared.health.is_stopping and error is None:
-            call.refuse(stopping())  # the client tries the next node
+            call.refuse(shutdown_error())  # the client tries the next node
         else:
             call.attempt(self._send, error, elsewhere)
 
     def _send(
         self, call: ClientCall, error: BaseException | None, elsewhere: StoreElsewhere | None
     ) -> None:
-        if call.sent.kind == "watch":
-            sent = replace(call.sent, kind="find", body=b"")
+        if call.message.kind == "watch":
+            sent = replace(call.message, kind="find", body=b"")
         else:
             is_begun = error is not None and getattr(error, "begun", True)
-            sent = replace(call.sent, again=call.sent.again or is_begun)
+            sent = replace(call.message, again=call.message.again or is_begun)
         tried = bool(elsewhere or (error and not isinstance(error, StoreStarting)))
         incarnation = elsewhere.incarnation if elsewhere else sent.incarnation
         self._client.deadlines.discard(call)
-        call.pending = forwarded = Forwarded(
+        call.pending = forwarded = ForwardedCall(
             self.forwarder,
             self.forwarder.nodes_for(sent, incarnation),
             sent,
@@ -199,19 +205,23 @@ class Router:
         `tried` is True if this node already failed to answer the call.
         """
         forwarded, call.pending = call.pending, None
-        if not isinstance(forwarded, Forwarded):
+        if not isinstance(forwarded, ForwardedCall):
             return
         remaining_s = _remaining_s(call)
         is_retryable = isinstance(error, ERRORS_OF_ONE_NODE) and not isinstance(
             error, OutcomeUnknown
         )
         if is_retryable and not tried and remaining_s > 0:
-            call.sent = replace(call.sent, left_ms=max(1, int(remaining_s * 1000)), again=True)
+            call.message = replace(
+                call.message, left_ms=max(1, int(remaining_s * 1000)), again=True
+            )
             self._begin_locally(call)
         elif error is not None:
             call.refuse(error)
-        elif call.sent.kind == "watch" and forwarded.connection is not None:
-            known_store = forwarded.connection.known(call.sent.store, _found_decoder.decode(value))
+        elif call.message.kind == "watch" and forwarded.connection is not None:
+            known_store = forwarded.connection.history(
+                call.message.store, _found_decoder.decode(value)
+            )
             self._watch(call, RemoteStore(forwarded.connection, known_store, None))
         else:
             self._client.post(call.finish, value, applied)
@@ -219,16 +229,16 @@ class Router:
 
 def _remaining_s(call: ClientCall) -> float:
     """Return the seconds until the client's deadline."""
-    return call.sent.left_ms / 1000 - (time.perf_counter() - call.began)
+    return call.message.left_ms / 1000 - (time.perf_counter() - call.began)
 
 
-class _Identified(msgspec.Struct):
+class _CommandId(msgspec.Struct):
     """The id of a command, which is decoded without the command's other fields."""
 
     id: bytes
 
 
-_command_id_decoder = msgspec.msgpack.Decoder(_Identified)
+_command_id_decoder = msgspec.msgpack.Decoder(_CommandId)
 _found_decoder = msgspec.msgpack.Decoder(m.Found)
 
 
@@ -255,14 +265,14 @@ class Forwarding:
         until, error = self._elsewhere.get(incarnation or 0, (0.0, None))
         return error if until > asyncio.get_running_loop().time() else None
 
-    def is_elsewhere(self, error: StoreElsewhere) -> None:
+    def mark_elsewhere(self, error: StoreElsewhere) -> None:
         """Remember that a store has no replica here."""
         if len(self._elsewhere) >= ELSEWHERE_MAX:
             self._elsewhere.clear()
         until = asyncio.get_running_loop().time() + ELSEWHERE_S
         self._elsewhere[error.incarnation] = until, error
 
-    def is_silent(self, address: Address) -> None:
+    def mark_unreachable(self, address: Address) -> None:
         """Remember that a node could not be reached."""
         self._unreachable_until[address] = asyncio.get_running_loop().time() + SILENT_S
 
@@ -279,9 +289,9 @@ class Forwarder:
         self._transfers: dict[bytes, Address] = {}
         """The node that holds each transfer's file, by transfer id."""
         self._closing: set[asyncio.Task[None]] = set()
-        self._queries: deque[Forwarded] = deque()
+        self._queries: deque[ForwardedCall] = deque()
         """Queries that wait for their turn."""
-        self._asked = 0
+        self._in_flight = 0
         """The number of queries in flight."""
         self.closed = False
 
@@ -296,7 +306,7 @@ class Forwarder:
         """True if a request belongs to a transfer whose file is on another node."""
         return isinstance(request, files.TransferRequest) and request.transfer in self._transfers
 
-    def answered(self, call: m.Call, node: Address) -> None:
+    def record_transfer_node(self, call: m.Call, node: Address) -> None:
         """Remember which node has the file of a transfer."""
         if transfer := self._transfer_of(call):
             self._transfers[transfer] = node
@@ -310,15 +320,15 @@ class Forwarder:
 
     # -- queries
 
-    def put(self, query: Forwarded) -> None:
+    def put(self, query: ForwardedCall) -> None:
         """Queue a query for forwarding."""
         self._queries.append(query)
         self.resume()
 
     def resume(self) -> None:
         """Forward more queries, unless the client is slow."""
-        while self._queries and self._asked < QUERIES_MAX and not self._queries[0].is_slow():
-            self._asked += 1
+        while self._queries and self._in_flight < QUERIES_MAX and not self._queries[0].is_slow():
+            self._in_flight += 1
             self._queries.popleft().ask_next()
 
     def query_ended(self) -> None:
@@ -327,7 +337,7 @@ class Forwarder:
         They are forwarded in the loop's next turn, because only then does this query's answer count
         as unread.
         """
-        self._asked -= 1
+        self._in_flight -= 1
         asyncio.get_running_loop().call_soon(self.resume)
 
     # -- connections
@@ -349,7 +359,7 @@ class Forwarder:
             if welcome is None or welcome.caller != self._caller.name:
                 raise Unavailable(f"{address} does not accept forwarded calls. Upgrade that node.")
         except BaseException as error:
-            self.all.is_silent(address)
+            self.all.mark_unreachable(address)
             logger.debug("no connection to %s for a client: %r", address, error)
             await connection.link.close()
             raise
@@ -375,7 +385,7 @@ def _is_usable(task: asyncio.Task[RemoteConnection]) -> bool:
     return task.result().link.ended is None
 
 
-class Forwarded:
+class ForwardedCall:
     """One call that is forwarded to other nodes. `start` sends it.
 
     `patient` means that this node has no replica, so the call keeps retrying while the other
@@ -497,7 +507,7 @@ class Forwarded:
     def _on_node_answer(self, value: bytes, applied: int, error: PyesdbError | None) -> None:
         self._withdraw = None
         if error is None and self.node is not None:
-            self._forwarder.answered(self._call, self.node)
+            self._forwarder.record_transfer_node(self._call, self.node)
         if error is None or not isinstance(error, ERRORS_OF_ONE_NODE):
             self._end_with(value, applied, error)
             return

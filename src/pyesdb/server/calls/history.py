@@ -43,7 +43,7 @@ class HistoryCheck:
 
     def holds(self, call: ClientCall) -> bool:
         """Return True if the call must wait for a check. It is then resumed or failed later."""
-        sent = call.sent
+        sent = call.message
         key = sent.store, sent.incarnation
         if key in self._waiting:
             self._waiting[key].append(call)
@@ -71,10 +71,10 @@ class HistoryCheck:
 
     def _on_checked(self, key: _Key, error: HistoryChanged | None) -> None:
         for call in self._waiting.pop(key):
-            call.attempt(self._release, error if call.sent.mark else None)
+            call.attempt(self._release, error if call.message.mark else None)
 
     def _release(self, call: ClientCall, error: HistoryChanged | None) -> None:
-        call.check_wanted()
+        call.check_cancelled()
         if error is not None:
             raise error
         self._begin(call)

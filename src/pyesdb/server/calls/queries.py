@@ -19,15 +19,15 @@ import msgspec
 from msgspec.structs import replace
 
 from pyesdb.engine.store.reading.answers import answer
-from pyesdb.engine.store.reading.connections import NotAtOnceError
+from pyesdb.engine.store.reading.connections import WouldBlockError
 from pyesdb.model import limits
 from pyesdb.model import queries as q
 from pyesdb.model.errors import RequestError
-from pyesdb.model.events import RecordedEvent, fitting
+from pyesdb.model.events import RecordedEvent, count_fitting
 from pyesdb.model.sql import check_statement
 from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.server.access.rights import needs
-from pyesdb.server.calls.call import stopping
+from pyesdb.server.calls.call import shutdown_error
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 
@@ -66,36 +66,40 @@ class ClientQueries:
     def start(self, call: ClientCall) -> None:
         """Answer a query at once if it is quick, and otherwise on a thread."""
         if not self._answer_at_once(call):
-            call.on_thread(self._query)
+            call.on_thread(self._answer_on_thread)
 
     def _answer_at_once(self, call: ClientCall) -> bool:
-        client, sent = call.client, call.sent
+        client, sent = call.client, call.message
         if len(client.calls) > QUICK_CALLS or call.is_large or not call.reply.is_idle:
             return False
-        store = client.shared.known(sent.store, sent.incarnation)
-        if store is None or sent.applied > store.runtime.applier.newest or client.share.gives_way():
+        store = client.shared.cached_store(sent.store, sent.incarnation)
+        if (
+            store is None
+            or sent.applied > store.runtime.applier.newest
+            or client.share.must_yield()
+        ):
             return False
-        query = codec.decode_query(call.sent.body)
+        query = codec.decode_query(call.message.body)
         client.guard(needs(query, sent.store))
         return self._quick.answer(store.runtime, query, call.succeed)
 
-    def _query(self, call: ClientCall) -> None:
-        query = codec.decode_query(call.sent.body)
-        call.client.guard(needs(query, call.sent.store))
+    def _answer_on_thread(self, call: ClientCall) -> None:
+        query = codec.decode_query(call.message.body)
+        call.client.guard(needs(query, call.message.store))
         store = call.store()
-        if call.sent.applied > store.runtime.applier.newest:  # the client saw a later log entry
+        if call.message.applied > store.runtime.applier.newest:  # the client saw a later log entry
             call.on_loop(self._after_catching_up, store, query)
         else:
-            _ask(call, store, query)
+            _run_query(call, store, query)
 
     def _after_catching_up(
         self, call: ClientCall, store: EmbeddedStore, query: q.Query[Any]
     ) -> None:
         async def wait() -> None:
             try:
-                remaining_s = min(call.sent.left_ms / 1000, limits.TIMEOUT_MAX_S)
+                remaining_s = min(call.message.left_ms / 1000, limits.TIMEOUT_MAX_S)
                 await store.runtime.catch_up_async(remaining_s, call.client.loop)
-                call.on_thread(_ask, store, query)
+                call.on_thread(_run_query, store, query)
             except Exception as error:  # noqa: BLE001  (every call is answered)
                 call.fail(error)
 
@@ -109,11 +113,11 @@ class ClientQueries:
             task.cancel()
 
 
-def _ask(call: ClientCall, store: EmbeddedStore, query: q.Query[Any]) -> None:
+def _run_query(call: ClientCall, store: EmbeddedStore, query: q.Query[Any]) -> None:
     if isinstance(query, q.Sql):
         _queue_sql(call, store, query)
     else:
-        call.succeed(bounded(store.ask(query)), store.runtime)
+        call.succeed(truncate_answer(store.ask(query)), store.runtime)
 
 
 def _queue_sql(call: ClientCall, store: EmbeddedStore, query: q.Sql) -> None:
@@ -126,11 +130,11 @@ def _queue_sql(call: ClientCall, store: EmbeddedStore, query: q.Sql) -> None:
 
     def check_cancelled() -> None:
         if client.closed or client.shared.closed:
-            raise stopping()
-        call.check_wanted()
+            raise shutdown_error()
+        call.check_cancelled()
 
     def run(_: ClientCall) -> None:
-        limit_s = min(call.sent.left_ms / 1000, limits.TIMEOUT_MAX_S)
+        limit_s = min(call.message.left_ms / 1000, limits.TIMEOUT_MAX_S)
         remaining_s = limit_s - (perf_counter() - call.began)
         call.succeed(store.sql(query, remaining_s, check_cancelled), store.runtime)
 
@@ -143,9 +147,9 @@ def _queue_sql(call: ClientCall, store: EmbeddedStore, query: q.Sql) -> None:
 
 def find(call: ClientCall) -> None:
     """On a thread: look up a store, and choose its home node from the client's list of hosts."""
-    client, sent, remaining_s = call.client, call.sent, call.sent.left_ms / 1000
+    client, sent, remaining_s = call.client, call.message, call.message.left_ms / 1000
     client.guard([("write" if client.identity.may("write", sent.store) else "read", sent.store)])
-    client.shared.reach(sent.applied, remaining_s)
+    client.shared.wait_for_catalog_entry(sent.applied, remaining_s)
     store = client.shared.find_newest(sent.store, remaining_s, copying=call.waits_for_replica)
     try:
         hosts = _find_decoder.decode(sent.body).hosts if sent.body else ()
@@ -192,9 +196,9 @@ class QuickQueries:
             return False
         run_query = partial(answer, runtime, runtime.clock, query)
         try:
-            deliver(runtime.ask_at_once(run_query, VALUE_BYTES), runtime)
+            deliver(runtime.ask_nowait(run_query, VALUE_BYTES), runtime)
             return True
-        except NotAtOnceError:
+        except WouldBlockError:
             return False
         finally:
             duration_s = perf_counter() - began
@@ -206,20 +210,20 @@ class QuickQueries:
         self._spent_s = None
 
 
-def bounded(answer: Any) -> Any:
+def truncate_answer(answer: Any) -> Any:
     """Truncate an answer so that its events fit in one message. The client requests the rest."""
     match answer:
-        case q.Examined(events=events) if (count := fitting(events)) < len(events):
+        case q.Examined(events=events) if (count := count_fitting(events)) < len(events):
             last = events[count - 1].position
             return replace(answer, events=events[:count], scanned=last, page=count)
-        case q.PollResult(events=events) if (count := fitting(events)) < len(events):
+        case q.PollResult(events=events) if (count := count_fitting(events)) < len(events):
             last = events[count - 1].position
             return replace(answer, events=events[:count], scanned=last, more=True)
         case [RecordedEvent(), *_]:
             events = sorted(cast("list[RecordedEvent]", answer), key=lambda event: event.position)
-            return events[: fitting(events)]
+            return events[: count_fitting(events)]
         case [ParkedEvent(), *_]:
             parked = cast("list[ParkedEvent]", answer)
-            return parked[: fitting([entry.event for entry in parked])]
+            return parked[: count_fitting([entry.event for entry in parked])]
         case _:
             return answer

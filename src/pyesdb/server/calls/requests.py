@@ -29,7 +29,7 @@ from pyesdb.model import queries as q
 from pyesdb.model.errors import CommandMismatch, StoreStarting, Unavailable
 from pyesdb.server.access.rights import needs
 from pyesdb.server.calls import keyed, visible
-from pyesdb.server.calls.forwarding import Router, catch_up_for, needs_newer_copy
+from pyesdb.server.calls.forwarding import Router, catch_up_for, needs_newer_replica
 from pyesdb.wire import codec, files
 
 if TYPE_CHECKING:
@@ -53,13 +53,13 @@ class RequestRunner:
 
     def start(self, call: ClientCall, router: Router | None) -> None:
         """From any thread: run a request, or wait for the answer to its first attempt."""
-        client, request = call.client, codec.decode_request(call.sent.body)
-        client.guard(needs(request, call.sent.store))
+        client, request = call.client, codec.decode_request(call.message.body)
+        client.guard(needs(request, call.message.store))
         if _needs_other_node(call, request, router) and router is not None:
             client.post(router.forward, call, None)
             return
-        if call.sent.id and request.CHANGES:
-            running, is_new = self._running.get(client.identity.name, call.sent.id)
+        if call.message.id and request.CHANGES:
+            running, is_new = self._running.get(client.identity.name, call.message.id)
         else:
             running, is_new = RunningRequest(), True
         call.pending = running
@@ -77,7 +77,7 @@ class RequestRunner:
 
         Continue if the client disconnects, because it may reconnect.
         """
-        sent, shared, identity = call.sent, call.client.shared, call.client.identity
+        sent, shared, identity = call.message, call.client.shared, call.client.identity
 
         def on_step(done: int, total: int) -> None:
             _check_cancelled(call, cancelled=running.cancelled)
@@ -85,8 +85,8 @@ class RequestRunner:
 
         try:
             _check_cancelled(call, cancelled=running.cancelled)
-            shared.reach(sent.applied, sent.left_ms / 1000)
-            is_current = not identity.speaks_for_others and catch_up_for(
+            shared.wait_for_catalog_entry(sent.applied, sent.left_ms / 1000)
+            is_current = not identity.is_peer and catch_up_for(
                 shared.database, request, is_last=call.waits_for_replica
             )
             execute = partial(_administer, call, request, on_step, is_stale=not is_current)
@@ -103,7 +103,7 @@ class RequestRunner:
 
 def _needs_other_node(call: ClientCall, request: a.Request[Any], router: Router | None) -> bool:
     """True if another node has the file, or the newest events, that a request needs."""
-    is_stale = needs_newer_copy(call.client.shared.database, request)
+    is_stale = needs_newer_replica(call.client.shared.database, request)
     if is_stale and call.client.identity.is_forwarded:
         raise StoreStarting("This node does not have the newest events. Try another node.")
     if router is None or call.forward is None:
@@ -120,9 +120,12 @@ def _administer(
     call: ClientCall, request: a.Request[Any], on_step: OnProgress, *, is_stale: bool
 ) -> Any:
     client, identity = call.client, call.client.identity
-    with on_behalf_of(identity.name, identity.host, f"pyesdb {client.version}", call.sent.id.hex()):
+    with on_behalf_of(
+        identity.name, identity.host, f"pyesdb {client.version}", call.message.id.hex()
+    ):
         node = client.shared.database.node
-        is_keyed = request.CHANGES and keyed.is_keyed(call.sent.id)  # a reader must not add events
+        # a reader must not add events
+        is_keyed = request.CHANGES and keyed.is_keyed(call.message.id)
         try:
             if isinstance(request, files.TransferRequest):
                 answer = client.shared.transfers.answer(client, request, on_step, is_stale=is_stale)
@@ -146,8 +149,8 @@ def _deliver(call: ClientCall, answer: Any, error: BaseException | None) -> None
 
 def start_job(call: ClientCall) -> None:
     """Run a long job on one store. Unlike a request, a job ends when its client disconnects."""
-    client, job = call.client, codec.decode_job(call.sent.body)
-    client.guard(needs(job, call.sent.store))
+    client, job = call.client, codec.decode_job(call.message.body)
+    client.guard(needs(job, call.message.store))
 
     def on_step(done: int, total: int) -> None:
         _check_cancelled(call, cancelled=call.cancelled or client.closed)
@@ -304,7 +307,7 @@ class Requests:
 
     def __init__(self) -> None:
         self._mutex = threading.Lock()
-        self._known: OrderedDict[tuple[str, bytes], RunningRequest] = OrderedDict()
+        self._by_id: OrderedDict[tuple[str, bytes], RunningRequest] = OrderedDict()
         """Oldest first. To find the oldest entry, a plain dict would scan its deleted entries."""
 
     def get(self, client: str, id_: bytes) -> tuple[RunningRequest, bool]:
@@ -315,25 +318,25 @@ class Requests:
         was temporary.
         """
         with self._mutex:
-            earlier = self._known.get((client, id_))
+            earlier = self._by_id.get((client, id_))
             if earlier is not None and earlier.answered and keyed.is_keyed(id_):
                 earlier = None
             if earlier is not None and not earlier.is_postponed:
                 return earlier, False
-            self._known.pop((client, id_), None)  # it moves to the end
+            self._by_id.pop((client, id_), None)  # it moves to the end
             self._evict_answered()
-            request = self._known[client, id_] = RunningRequest()
+            request = self._by_id[client, id_] = RunningRequest()
             return request, True
 
     def _evict_answered(self) -> None:
         """Forget expired answers, and the oldest ones beyond KEPT_MAX. Running requests stay."""
         cutoff = time.monotonic() - KEPT_S
         evicted: list[tuple[str, bytes]] = []
-        for key, request in self._known.items():
-            has_room = len(self._known) - len(evicted) < KEPT_MAX
+        for key, request in self._by_id.items():
+            has_room = len(self._by_id) - len(evicted) < KEPT_MAX
             if has_room and (request.answered > cutoff or not request.answered):
                 break
             if request.answered:
                 evicted.append(key)
         for key in evicted:
-            del self._known[key]
+            del self._by_id[key]

@@ -51,7 +51,7 @@ class Service:
         forwarding = options.nodes and Forwarding(options.nodes)
         self._handlers = CommonHandlers(QuickQueries(), RequestRunner(database), forwarding)
         self._watch_task: asyncio.Task[None] | None = None
-        self._refreshed: AsyncWaiter | None = None
+        self._refresh_waiter: AsyncWaiter | None = None
         """The waiter of `_watch`, once it has read the tokens. A change unregisters it."""
 
     async def identify(self, scope: Scope) -> Identity:
@@ -90,7 +90,7 @@ class Service:
         return identity._replace(stores=stores, rights=rights, host=identity.host or host)
 
     def _has_current_tokens(self) -> bool:
-        return self._refreshed in self.shared.database.node.system.changes.head.waiting
+        return self._refresh_waiter in self.shared.database.node.system.changes.head.waiting
 
     def connect(self, identity: Identity, address: str, observer: Observer | None = None) -> Caller:
         """Connect a client, and count it against its token's share.
@@ -120,7 +120,7 @@ class Service:
         waiter = AsyncWaiter(asyncio.get_running_loop())
         try:
             while self.callers:
-                self._refreshed = None
+                self._refresh_waiter = None
                 changes.head.add(waiter)
                 try:
                     await self.tokens.refresh()
@@ -130,7 +130,7 @@ class Service:
                     logger.warning("the access tokens cannot be read: %s", error)
                     await asyncio.sleep(_RETRY_S)
                     continue
-                self._refreshed = waiter
+                self._refresh_waiter = waiter
                 for caller in list(self.callers):
                     self._check_token(caller)
                     caller.check()

@@ -88,7 +88,7 @@ class Shared:
         self.refusals = Refusals(database.node)
         self.paths = Paths(database.node)
         self._stores: dict[str, EmbeddedStore] = {}
-        self._forget_at = FORGET_AT
+        self._prune_at = FORGET_AT
         self.meter = Meter(self._stores, options.certificate, options.backups)
         overview = options.overview
         self.sampler = Sampler(database, self.meter, overview and overview.samples)
@@ -100,7 +100,7 @@ class Shared:
         self.closed = False
         """True once long-running work must be aborted."""
 
-    def known(self, store_id: str, incarnation: int | None) -> EmbeddedStore | None:
+    def cached_store(self, store_id: str, incarnation: int | None) -> EmbeddedStore | None:
         """Return a cached store that is still running, or None if it must be looked up."""
         store = self._stores.get(store_id)
         if store is None or store.ended is not None or store.incarnation != incarnation:
@@ -109,7 +109,7 @@ class Shared:
 
     def is_halted(self, call: Call) -> bool:
         """Whether a call needs entries that this node cannot apply."""
-        store = self.known(call.store, call.incarnation)
+        store = self.cached_store(call.store, call.incarnation)
         return (store is not None and store.runtime.halted) or self.needs_halted_catalog(call)
 
     def reads_halted_replica(self, call: Call) -> bool:
@@ -142,7 +142,7 @@ class Shared:
             if not copying:
                 replica_files.check_copy(self.database.node, store_id)
             store = self._stores[store_id] = self.database.find(store_id, None, timeout_s)
-            if len(self._stores) > self._forget_at:
+            if len(self._stores) > self._prune_at:
                 self._prune_cache()
         return store
 
@@ -159,7 +159,7 @@ class Shared:
             node.runtime(store_id, timeout_s)
         return self.find(store_id, timeout_s, copying=copying)
 
-    def reach(self, entry: int, timeout_s: float) -> None:
+    def wait_for_catalog_entry(self, entry: int, timeout_s: float) -> None:
         """Wait until this node has applied the catalog entry that a client saw on another node."""
         system = self.database.node.system
         if entry > system.applier.newest:
@@ -172,7 +172,7 @@ class Shared:
             is_optional = replica_files.may_lack_runtime(node, store.incarnation)
             if store.ended is not None or (is_optional and not store.runtime.open):
                 self._stores.pop(store_id, None)
-        self._forget_at = 2 * len(self._stores) + FORGET_AT
+        self._prune_at = 2 * len(self._stores) + FORGET_AT
 
     def store(
         self, store_id: str, incarnation: int | None, *, copying: bool = True
@@ -216,7 +216,7 @@ class Shared:
     def figures(self, visible: Callable[[str], bool]) -> list[StoreFigures]:
         """Return statistics from all nodes for the stores that `visible` accepts."""
         local, overview = self.database.figures(visible), self.options.overview
-        return local if overview is None else overview.figures(local, visible)
+        return local if overview is None else overview.statistics(local, visible)
 
     def close(self) -> None:
         """Stop the threads once their queries finish, and delete the transfers' files."""

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 THREADS = 8
 """The size of the thread pool, for all tokens."""
-QUERIES_OF_ONE, QUERIES_ALONE = 1, 4
+QUERIES_PER_TOKEN, QUERIES_ALONE = 1, 4
 """How many queries of one token may run at once: while other tokens are active, and otherwise.
 
 Queries are CPU-bound, so more threads would hardly be faster and would delay other tokens.
@@ -81,7 +81,7 @@ It polls because a notification would slow every small call.
 Work = Callable[[], None]
 
 
-class _Line:
+class _WorkQueue:
     """A queue of work with limited concurrency."""
 
     def __init__(self, most: Callable[[], int], start: Callable[[Work], object]) -> None:
@@ -183,15 +183,15 @@ class Share:
         self, pool: Executor, recent: Recent, start_sql: Callable[[Work], object] | None = None
     ) -> None:
         self._recent = recent
-        self.queries = _Line(self._max_concurrent_queries, pool.submit)
-        self.waiting = _Line(lambda: WAITING_OF_ONE, pool.submit)
-        self.long = _Line(lambda: LONG_OF_ONE, _start_thread)
-        self.sql = _Line(lambda: 1, start_sql or _start_thread)
+        self.queries = _WorkQueue(self._max_concurrent_queries, pool.submit)
+        self.waiting = _WorkQueue(lambda: WAITING_OF_ONE, pool.submit)
+        self.long = _WorkQueue(lambda: LONG_OF_ONE, _start_thread)
+        self.sql = _WorkQueue(lambda: 1, start_sql or _start_thread)
         """One statement of the token at a time joins the server's queue, so tokens take turns."""
         self.connections = 0
-        self.owed = 0
+        self.unread_bytes = 0
         """Bytes of answers that the token's clients have not read."""
-        self.taken = 0
+        self.bytes_in_flight = 0
         """Bytes of the token's calls in flight."""
         self.small = 0
         """The number of the token's small calls in flight."""
@@ -209,7 +209,7 @@ class Share:
         self._allowance_updated_at = 0.0
 
     def _max_concurrent_queries(self) -> int:
-        return QUERIES_ALONE if self._recent.is_alone(self) else QUERIES_OF_ONE
+        return QUERIES_ALONE if self._recent.is_alone(self) else QUERIES_PER_TOKEN
 
     @property
     def is_sequential(self) -> bool:
@@ -228,7 +228,7 @@ class Share:
 
     # -- yielding
 
-    def begun(self, *sizes: int, written: str | None = None) -> None:
+    def on_calls_started(self, *sizes: int, written: str | None = None) -> None:
         """Account for new calls, given their sizes in bytes.
 
         If all of them are commands for one store, `written` is its id.
@@ -243,14 +243,14 @@ class Share:
             written,
             self._write_count + len(sizes) if is_same else 0,
         )
-        self.taken += total
+        self.bytes_in_flight += total
         self.small += len(sizes) if total <= SMALL_BYTES else sum(n <= SMALL_BYTES for n in sizes)
 
-    def ended(self, size: int, answer: int = 0) -> None:
+    def on_call_ended(self, size: int, answer: int = 0) -> None:
         """Account for the end of a call of `size` bytes, whose answer has `answer` bytes."""
         self._cost += answer * ANSWER_BYTE_S
         self._in_flight -= 1
-        self.taken -= size
+        self.bytes_in_flight -= size
         if size <= SMALL_BYTES:
             self.small -= 1
 
@@ -274,38 +274,38 @@ class Share:
             return False
         return self._cost_at(now) > MUCH_S + MUCH_MORE * other._cost_at(now)
 
-    def gives_way(self) -> bool:
+    def must_yield(self) -> bool:
         """True if the token's next step must wait for a small call of another token."""
         other = self._recent.other(self)[0]
         return other is not None and other.small > 0 and self.is_expensive()
 
     def step(self, work: Work) -> None:
         """On a thread: yield to small calls of other tokens, then run one step of large work."""
-        self.give_way()
+        self.yield_to_others()
         began = time.monotonic()
         work()
         self._step_s = max(STEP_S, time.monotonic() - began)
 
-    def give_way(self, step_s: float | None = None) -> None:
+    def yield_to_others(self, step_s: float | None = None) -> None:
         """On a thread: yield to other tokens before a step. `step_s` is the duration of a step."""
         deadline = time.monotonic() + PATIENCE * (self._step_s if step_s is None else step_s)
-        while self.gives_way() and time.monotonic() < deadline:
+        while self.must_yield() and time.monotonic() < deadline:
             time.sleep(PAUSE_S)
 
-    async def give_way_on_loop(self) -> None:
+    async def yield_on_loop(self) -> None:
         """Yield to other tokens on the event loop, for at least one turn."""
         await asyncio.sleep(0)
         deadline = time.monotonic() + PATIENCE * self._step_s
-        while self.gives_way() and time.monotonic() < deadline:  # noqa: ASYNC110  (see PAUSE_S)
+        while self.must_yield() and time.monotonic() < deadline:  # noqa: ASYNC110  (see PAUSE_S)
             await asyncio.sleep(PAUSE_S)
 
-    def pace(self) -> int:
+    def batch_size(self) -> int:
         """Return the batch size for the leader of a write queue, after yielding to other tokens."""
         if self._recent.is_alone(self):
             return limits.BATCH_EVENTS_MAX
         if self._recent.leader.acquire(blocking=False):
             try:
-                self.give_way()
+                self.yield_to_others()
             finally:
                 self._recent.leader.release()
         return STEP_EVENTS
@@ -343,7 +343,7 @@ class Shares:
     def __init__(self, pool: Executor, connections_max: int) -> None:
         self._pool = pool
         self._recent = Recent()
-        self._sql = _Line(lambda: limits.SQL_PROCESSES_MAX, _start_thread)
+        self._sql = _WorkQueue(lambda: limits.SQL_PROCESSES_MAX, _start_thread)
         self._by_name: dict[str, Share] = {}
         self._connections = 0
         self.connections_max = connections_max

@@ -36,11 +36,11 @@ class SpaceClaim:
 class Space:
     """The disk space that is available to transfers."""
 
-    def __init__(self, folder: Path, most_of_one: int | None, kept: int | None) -> None:
+    def __init__(self, folder: Path, max_transfer_bytes: int | None, keep_free: int | None) -> None:
         self._folder = folder
-        self.most_of_one = most_of_one
+        self.max_transfer_bytes = max_transfer_bytes
         """The maximum total size of one token's concurrent transfers (`max_transfer_bytes`)."""
-        self.kept = kept
+        self.keep_free = keep_free
         """Bytes that stay free on the disk (`keep_free_bytes`)."""
         self._mutex = threading.Lock()
         self._claims: set[SpaceClaim] = set()
@@ -49,7 +49,11 @@ class Space:
         """Return the number of bytes that may still be written."""
         with typed_errors(self._folder):
             disk = disk_usage(self._folder)
-        reserve = min(RESERVE_BYTES, disk.total // RESERVE_PART) if self.kept is None else self.kept
+        reserve = (
+            min(RESERVE_BYTES, disk.total // RESERVE_PART)
+            if self.keep_free is None
+            else self.keep_free
+        )
         return disk.free - reserve
 
     def claim(self, claim: SpaceClaim, size: int, needed: int) -> None:
@@ -57,13 +61,13 @@ class Space:
         with self._mutex:
             others = self._claims - {claim}
             owner_claims = [other for other in others if other.owner == claim.owner]
-            if claim.is_limited and self.most_of_one is not None:
+            if claim.is_limited and self.max_transfer_bytes is not None:
                 total_size = size + sum(other.size for other in owner_claims)
-                if total_size > self.most_of_one:
-                    raise _limit_error(claim, self.most_of_one, total_size)
+                if total_size > self.max_transfer_bytes:
+                    raise _limit_error(claim, self.max_transfer_bytes, total_size)
             available = self._available_bytes() + claim.used
             available -= sum(max(0, other.needed - other.used) for other in others)
-            if claim.is_limited and self.most_of_one is None:
+            if claim.is_limited and self.max_transfer_bytes is None:
                 owner_bytes = sum(other.needed for other in owner_claims)
                 available = min(available, (available + owner_bytes) // 2 - owner_bytes)
             if needed > available:

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from pyesdb.model.results import BackupInfo
     from pyesdb.server.access.rights import Identity
 
-MOST, MOST_OF_ONE = 32, 8
+TRANSFERS_MAX, TOKEN_TRANSFERS_MAX = 32, 8
 """The limits on concurrent transfers, for all clients and for one token."""
 UNUSED_S = 600.0
 """A transfer is abandoned after this time without a call from its client."""
@@ -152,7 +152,7 @@ class Transfers:
         self._database = database
         self.space = space
         self._mutex = threading.Lock()
-        self._known: dict[tuple[str, bytes], Transfer] = {}
+        self._transfers: dict[tuple[str, bytes], Transfer] = {}
         self._failures: dict[tuple[str, bytes], PyesdbError] = {}
         """Why recent transfers failed. Parts that are still in flight get the same error."""
         self._is_timer_set = False
@@ -192,9 +192,9 @@ class Transfers:
 
     def _record_failure(self, key: tuple[str, bytes], error: PyesdbError) -> None:
         with self._mutex:
-            if key in self._known:
+            if key in self._transfers:
                 self._failures.setdefault(key, _copy_of(error))
-            if len(self._failures) > MOST:
+            if len(self._failures) > TRANSFERS_MAX:
                 del self._failures[next(iter(self._failures))]
 
     def _write_backup(
@@ -275,13 +275,13 @@ class Transfers:
         """Create a transfer, unless its client has already begun it."""
         key = client.identity.name, request.transfer
         with self._mutex:
-            if key in self._known:
+            if key in self._transfers:
                 return
-            token_transfers = sum(name == key[0] for name, _ in self._known)
-            if len(self._known) >= MOST or token_transfers >= MOST_OF_ONE:
+            token_transfers = sum(name == key[0] for name, _ in self._transfers)
+            if len(self._transfers) >= TRANSFERS_MAX or token_transfers >= TOKEN_TRANSFERS_MAX:
                 raise Unavailable("The server is transferring too many backups. Try again later.")
             self._failures.pop(key, None)
-            self._known[key] = Transfer(self._database.node, client)
+            self._transfers[key] = Transfer(self._database.node, client)
             if not self._is_timer_set:
                 self._is_timer_set = timer().at(time.monotonic() + CHECK_S, self._on_timer)
 
@@ -290,7 +290,7 @@ class Transfers:
         self, client: TransferClient, request: files.TransferRequest
     ) -> Generator[Transfer]:
         key = client.identity.name, request.transfer
-        transfer = self._known.get(key)
+        transfer = self._transfers.get(key)
         if transfer is None:
             raise self._ended_error(key)
         transfer.client, transfer.used = client, time.monotonic()
@@ -308,7 +308,7 @@ class Transfers:
 
     def _end(self, key: tuple[str, bytes]) -> None:
         """Delete the file of a transfer, once it is no longer in use."""
-        transfer = self._known.get(key)
+        transfer = self._transfers.get(key)
         if transfer is None:
             return
         transfer.over = True
@@ -316,13 +316,13 @@ class Transfers:
             transfer.close()
         self.space.release(transfer.claim)
         with self._mutex:
-            if self._known.get(key) is transfer:
-                del self._known[key]
+            if self._transfers.get(key) is transfer:
+                del self._transfers[key]
 
-    def left(self, client: TransferClient) -> None:
+    def on_disconnect(self, client: TransferClient) -> None:
         """On the event loop: note that a connection has ended."""
         now = time.monotonic()
-        for transfer in list(self._known.values()):
+        for transfer in list(self._transfers.values()):
             if transfer.client is client:
                 transfer.used = now
         if client.gone:
@@ -330,7 +330,9 @@ class Transfers:
 
     def _end_unused(self) -> None:
         now = time.monotonic()
-        unused = [key for key, transfer in self._known.copy().items() if transfer.is_unused(now)]
+        unused = [
+            key for key, transfer in self._transfers.copy().items() if transfer.is_unused(now)
+        ]
         if unused:
             with suppress(RuntimeError):  # if no thread can be started, the timer retries
                 threading.Thread(target=self._end_all, args=(unused,), daemon=True).start()
@@ -344,13 +346,13 @@ class Transfers:
         """On the timer's thread: end abandoned transfers. Returns the time of the next check."""
         self._end_unused()
         with self._mutex:
-            self._is_timer_set = bool(self._known)
+            self._is_timer_set = bool(self._transfers)
             return time.monotonic() + CHECK_S if self._is_timer_set else None
 
     def close(self) -> None:
         """Delete all files."""
         timer().drop(self._on_timer)
-        self._end_all(list(self._known))
+        self._end_all(list(self._transfers))
 
 
 def _copy_of(error: PyesdbError) -> PyesdbError:

@@ -40,16 +40,16 @@ def administer(
     shared: Shared,
     identity: Identity,
     request: a.Request[Any],
-    told: Callable[[int, int], None] | None,
+    on_progress: Callable[[int, int], None] | None,
 ) -> Any:
     """Answer a request, limited to the stores that the client may see."""
-    if isinstance(request, a.ListFigures) and not identity.speaks_for_others:
+    if isinstance(request, a.ListFigures) and not identity.is_peer:
         return shared.figures(identity.sees)
     if isinstance(request, (m.ListStoreRows, m.SumUpStores, m.ListSubscriptionRows)):
         hide_paths = partial(shared.paths.answer, identity=identity)
         return Lists(shared.sampler, identity, hide_paths).answer(request)
     if "admin" in identity.rights and not isinstance(request, a.ChangedStores):
-        return shared.administer(request, told, listing.everything)
+        return shared.administer(request, on_progress, listing.everything)
     node = shared.database.node
     match request:
         case a.ListTemplates():
@@ -64,7 +64,7 @@ def administer(
             check_template(node, identity, name)
         case _:
             pass
-    return shared.administer(request, told, identity.sees)
+    return shared.administer(request, on_progress, identity.sees)
 
 
 def default_store(database: EmbeddedDatabase, identity: Identity) -> str:

@@ -47,7 +47,7 @@ class ClientWatches:
 
         The watched replica may be on another node.
         """
-        sent = call.sent
+        sent = call.message
         if sent.store != m.ALL_STORES:
             self._client.guard([("read", sent.store)])
         try:
@@ -58,7 +58,7 @@ class ClientWatches:
             self._all_stores.switch(call.reply if watch.on else None)
             call.succeed(None)
             return
-        store = store or self._client.shared.known(sent.store, sent.incarnation)
+        store = store or self._client.shared.cached_store(sent.store, sent.incarnation)
         if store is None:
             call.on_thread(self._look_up)
             return
@@ -80,20 +80,20 @@ class ClientWatches:
 
     def _add(self, call: ClientCall, store: EmbeddedStore | RemoteStore, watch: m.Watch) -> None:
         client, key = self._client, (store.store_id, store.incarnation)
-        reply = call.reply.original if isinstance(call.reply, _Restarted) else call.reply
+        reply = call.reply.original if isinstance(call.reply, _RestartReply) else call.reply
 
         def report() -> m.Changed | None:
             halted = isinstance(store, EmbeddedStore) and store.runtime.halted
             if self._restart is None or not (halted or isinstance(store.ended, ERRORS_OF_ONE_NODE)):
-                return watcher.report(client.shown)
+                return watcher.report(client.redact_error)
             if key in self._watchers and self._watchers[key][0] is watcher:
                 self._stop(key)
-                pause = RETRY_S if call.sent.n < 0 else 0.0  # other replicas may be unusable too
-                client.loop.call_later(pause, self.watch_again, call.sent, reply)
+                pause = RETRY_S if call.message.n < 0 else 0.0  # other replicas may be unusable too
+                client.loop.call_later(pause, self.watch_again, call.message, reply)
             return None
 
         watcher = Watcher(store, watch.subscriptions, lambda _: client.post(reply.changed, report))
-        self._watchers[key] = watcher, call.sent.n
+        self._watchers[key] = watcher, call.message.n
         self._subscriptions += watcher.count
         watcher.start()
 
@@ -109,7 +109,7 @@ class ClientWatches:
         if self._restart is not None and not is_replaced and not self._client.closed:
             self._restarts += 1
             retry = replace(sent, n=-self._restarts, left_ms=SEARCH_MS)
-            self._restart(retry, _Restarted(self, reply))
+            self._restart(retry, _RestartReply(self, reply))
 
     def close(self) -> None:
         """End all watches."""
@@ -147,7 +147,7 @@ class _AllStoresWatcher:
         return m.Changed(m.ALL_STORES, 0, 0)
 
 
-class _Restarted:
+class _RestartReply:
     """The reply for a restarted watch. It reports `Ended`, and retries after any other error."""
 
     is_idle = False
@@ -166,7 +166,7 @@ class _Restarted:
     result = progress = _ignore
 
     def error(self, call: ClientCall, error: PyesdbError) -> None:
-        sent = call.sent
+        sent = call.message
         if isinstance(error, Ended):
             encoded_error = encode_error(sent.n, error)
             self.changed(
@@ -251,7 +251,7 @@ class Watcher:
         """Return False, because a watcher does not belong to a database of this process."""
         return False
 
-    def return_ready(self) -> None:
+    def release_undelivered(self) -> None:
         """Notify the client that the subscriptions were reset, so that it discards its claims."""
         self._reset = True
         if not self._stopped:

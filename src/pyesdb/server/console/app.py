@@ -26,10 +26,10 @@ from pyesdb.server.console.routes import (
     PAGES,
     PAGES_WITH_POST,
     Action,
-    Done,
+    ActionResult,
+    ConfirmationRequired,
     Form,
     Page,
-    Unconfirmed,
     View,
 )
 from pyesdb.server.console.visit import THEMES, Visit, zone_named
@@ -76,7 +76,7 @@ class Console:
         self._key = signing_key(handles.options.access.get("cluster"))
         self._submissions = forms.Submissions()
         self._logouts = Logouts()
-        self._allowance = audited.Allowance()
+        self._allowance = audited.AuditQuota()
         table: list[tuple[str, list[str], Handler]] = [
             ("/static/{digest}/{name}", ["GET"], _static_file),
             ("/login", ["GET", "POST"], partial(login.log_in, handles, self._logouts)),
@@ -137,7 +137,7 @@ class Console:
 
         async def build() -> Response:
             if visit.is_poll:
-                await live.wait_for_news(visit)
+                await live.wait_for_event(visit)
             await _catch_up(visit)
             started_at = time.monotonic()
             result = await page(visit)
@@ -165,7 +165,7 @@ class Console:
             result = await (submit() if form.file else self._submissions.once(form.key, submit))
         except e.Unauthenticated:
             raise
-        except (e.PyesdbError, Unconfirmed) as error:
+        except (e.PyesdbError, ConfirmationRequired) as error:
             visit.handle = local_handle
             if visit.may(needs):
                 await forms.skip_file(form)
@@ -196,14 +196,14 @@ async def _render_question(
     visit: Visit,
     action: Action,
     form: Form | None = None,
-    error: e.PyesdbError | Unconfirmed | None = None,
+    error: e.PyesdbError | ConfirmationRequired | None = None,
 ) -> Response:
     """Show the form of an action. After an error, the form keeps the user's values."""
     question = await visit.handle.run(partial(action, visit))
     subject = await visit.handle.run(partial(forms.subject_of, visit, question))
     if form and form.text("subject") not in ("", subject):
         form = None  # its values are outdated, and would undo the other change
-    warning, error = (error, None) if isinstance(error, Unconfirmed) else (None, error)
+    warning, error = (error, None) if isinstance(error, ConfirmationRequired) else (None, error)
     view = View(
         "question.html", question=question, subject=subject, form=form, error=error, warning=warning
     )
@@ -211,8 +211,8 @@ async def _render_question(
 
 
 async def _submit(
-    visit: Visit, action: Action, form: Form, allowance: audited.Allowance
-) -> Done | View:
+    visit: Visit, action: Action, form: Form, allowance: audited.AuditQuota
+) -> ActionResult | View:
     user = visit.handle.identity.name
     is_limited = not visit.may("manage")  # that right can append to the catalog anyway
     if is_limited:
@@ -220,12 +220,12 @@ async def _submit(
     question = await action(visit)
     await forms.check_answer(visit, question, form)
     result = await question.submit(form)
-    if isinstance(result, Done):
+    if isinstance(result, ActionResult):
         if is_limited and result.audit:
             allowance.count(user)
         result = await audited.record_action(visit, result)
     store_url = visit.store_id and visit.url("/stores/{store}")
-    if isinstance(result, Done) and store_url and visit.options.nodes is not None:
+    if isinstance(result, ActionResult) and store_url and visit.options.nodes is not None:
         # A load balancer may send the next request to a node that does not have the change yet.
         path, separator, _ = result.url.partition("?")
         if f"{path}/".startswith(f"{store_url}/"):

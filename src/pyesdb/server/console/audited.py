@@ -19,7 +19,7 @@ from pyesdb.server.console.visit import Visit
 
 if TYPE_CHECKING:
     from pyesdb.model.events import RecordedEvent
-    from pyesdb.server.console.routes import Done
+    from pyesdb.server.console.routes import ActionResult
 
 FIELDS = ("events", "last_event", "before_version", "version", "position", "new_position")
 """The numeric fields of an entry that the audit page shows."""
@@ -27,7 +27,7 @@ ENTRIES_PER_DAY_MAX = 1000
 _DAY_S = 86_400
 
 
-class Allowance:
+class AuditQuota:
     """Limits the entries of each token, because no store's quota covers the catalog."""
 
     def __init__(self) -> None:
@@ -63,7 +63,7 @@ def subscription(state: b.SubscriptionState, **details: object) -> dict[str, obj
     return details | {"subscription": state.number, "position": state.info.position}
 
 
-async def record_action(visit: Visit, done: Done) -> Done:
+async def record_action(visit: Visit, done: ActionResult) -> ActionResult:
     """Write the entry of a finished action. If that fails, the action's message says so."""
     if done.audit is None:
         return done

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from markupsafe import Markup
 
-from pyesdb.server.console.formats import shown
+from pyesdb.server.console.formats import to_printable
 
 LANE_PX = 22
 STEPS_MIN = 8
@@ -159,7 +159,7 @@ def _chart(shapes: list[str], height: int, description: str) -> Markup:
 
 
 def _title(text: str) -> str:
-    return str(Markup("<title>{}</title>").format(shown(text)))
+    return str(Markup("<title>{}</title>").format(to_printable(text)))
 
 
 def _link(shape: str, title: str, url: str) -> str:

@@ -144,7 +144,7 @@ def _words(terms: list[Term]) -> tuple[str, ...]:
     return tuple(filter(None, words))
 
 
-def spelled(kind: str, name: str) -> str:
+def format_term(kind: str, name: str) -> str:
     """Return the term that selects exactly one type, stream or tag."""
     return f"{kind}:{name if _PLAIN.fullmatch(name) else _quote(name)}"
 

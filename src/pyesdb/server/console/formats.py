@@ -10,7 +10,7 @@ from markupsafe import Markup, escape
 
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.monitoring import Curve
-from pyesdb.model.wording import visible
+from pyesdb.model.wording import printable
 from pyesdb.runtime.telemetry import clock
 
 _TYPE_CHARACTERS_MAX = 24
@@ -18,17 +18,17 @@ _SIZES = ("KiB", "MiB", "GiB", "TiB")
 _UNITS = ((86_400, "d"), (3_600, "h"), (60, "min"), (1, "s"))
 
 
-def shown(value: object) -> object:
+def to_printable(value: object) -> object:
     """Replace control and direction characters by escapes. Templates apply this to every value."""
     if isinstance(value, Markup) or not isinstance(value, (str, Exception)):
         return value
     text = str(value)
-    return text if text.isprintable() else "\n".join(map(visible, text.split("\n")))
+    return text if text.isprintable() else "\n".join(map(printable, text.split("\n")))
 
 
 def bdi(text: object) -> Markup:
     """Return a user's text in an element that keeps its direction from affecting its neighbours."""
-    return Markup("<bdi>{}</bdi>").format(shown(str(text)))
+    return Markup("<bdi>{}</bdi>").format(to_printable(str(text)))
 
 
 def short_type(name: str) -> str:

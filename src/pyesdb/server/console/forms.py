@@ -14,7 +14,7 @@ from pyesdb.model.administration import DescribeStore
 from pyesdb.model.errors import AccessDenied, ConflictError, RequestError
 from pyesdb.server.access.tokens import check_browser
 from pyesdb.server.console import uploads
-from pyesdb.server.console.routes import Done, Form, Question, View
+from pyesdb.server.console.routes import ActionForm, ActionResult, Form, View
 from pyesdb.server.gateway.bodies import body_parts, read_body
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ def check_origin(visit: Visit) -> None:
 
 def check_own_page(visit: Visit) -> None:
     """Raise AccessDenied if the browser reports that another site's page caused the request."""
-    if visit.is_from_elsewhere:
+    if visit.is_cross_origin:
         raise AccessDenied(
             "A page of another site has sent this request, so nothing was done. Use the link or "
             "button in the console."
@@ -70,7 +70,7 @@ def check_started_here(visit: Visit) -> None:
         ) from None
 
 
-async def subject_of(visit: Visit, question: Question) -> str:
+async def subject_of(visit: Visit, question: ActionForm) -> str:
     """Return a digest of what a question is about. Its form sends the digest back."""
     incarnation = None
     if visit.store_id and visit.may("read"):  # this also works for a failed store
@@ -80,7 +80,7 @@ async def subject_of(visit: Visit, question: Question) -> str:
     return sha256(repr((incarnation, question.subject)).encode()).hexdigest()[:32]
 
 
-async def check_answer(visit: Visit, question: Question, form: Form) -> None:
+async def check_answer(visit: Visit, question: ActionForm, form: Form) -> None:
     """Raise an error if the question's subject has changed, or the typed name is wrong."""
     subject = form.text("subject")  # the form of `ui.post` skips the question, and has none
     if subject and subject != await subject_of(visit, question):
@@ -136,9 +136,11 @@ class Submissions:
     """Gives a repeated submission the result of the first one, as after a double click."""
 
     def __init__(self) -> None:
-        self._tasks: dict[UUID, asyncio.Future[Done | View]] = {}
+        self._tasks: dict[UUID, asyncio.Future[ActionResult | View]] = {}
 
-    async def once(self, key: UUID, submit: Callable[[], Awaitable[Done | View]]) -> Done | View:
+    async def once(
+        self, key: UUID, submit: Callable[[], Awaitable[ActionResult | View]]
+    ) -> ActionResult | View:
         """Run a submission, unless it is running or has just succeeded.
 
         It continues if its request is cancelled, because a second click cancels the first request.
@@ -151,7 +153,7 @@ class Submissions:
                 del self._tasks[next(iter(self._tasks))]
         return await asyncio.shield(task)
 
-    def _on_done(self, key: UUID, future: asyncio.Future[Done | View]) -> None:
+    def _on_done(self, key: UUID, future: asyncio.Future[ActionResult | View]) -> None:
         if future.cancelled() or future.exception() is not None:
             self._tasks.pop(key, None)
         else:

@@ -9,7 +9,7 @@ from pyesdb.model import administration as a
 from pyesdb.model import monitoring as m
 from pyesdb.model.errors import PyesdbError
 from pyesdb.server.console.cookies import SESSION_S
-from pyesdb.server.console.routes import Done, View
+from pyesdb.server.console.routes import ActionResult, View
 from pyesdb.server.console.visit import attempt
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ class Frame(NamedTuple):
     trashed: int = 0
 
 
-def leave_message(visit: Visit, done: Done) -> None:
+def leave_message(visit: Visit, done: ActionResult) -> None:
     """Keep the message of an action for the next page."""
     message = [done.message[:_MESSAGE_CHARACTERS_MAX], *(done.offer or ())]
     visit.cookies.set("message", message, _MESSAGE_S)

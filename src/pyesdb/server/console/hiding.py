@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from pyesdb.model.wording import counted
+from pyesdb.model.wording import plural
 
 if TYPE_CHECKING:
     from pyesdb.server.console.routes import Form
@@ -28,7 +28,7 @@ def confirm(form: Form, streams: str, before: Limits, after: Limits) -> None:
             events = (
                 f"all events older than {in_words(new)}"
                 if name == "max_age"
-                else f"all but the newest {counted(new, 'event')}"
+                else f"all but the newest {plural(new, 'event')}"
             )
             sentences.append(f"This hides {events} in {streams}, now and in the future.")
     if sentences:
@@ -39,5 +39,5 @@ def in_words(seconds: float) -> str:
     """Format a duration exactly, with its unit spelled out: "6 minutes"."""
     for length, unit in (86_400, "day"), (3_600, "hour"), (60, "minute"), (1, "second"):
         if seconds % length == 0:
-            return counted(int(seconds // length), unit)
+            return plural(int(seconds // length), unit)
     return f"{seconds:,} seconds"

@@ -16,7 +16,7 @@ REFRESH_S = 5.0
 """The longest wait. Values such as lag and age change without a new event."""
 
 
-async def wait_for_news(visit: Visit) -> None:
+async def wait_for_event(visit: Visit) -> None:
     """Wait until the store has an event after the position in the header `Console-Seen`.
 
     An empty header waits for `REFRESH_S`, and a header that is not a position does not wait.
@@ -28,7 +28,7 @@ async def wait_for_news(visit: Visit) -> None:
     elif position is not None and visit.store_id:
         head = (await visit.handle.backend(visit.store_id)).changes.head
         waiter = AsyncWaiter(asyncio.get_running_loop())
-        head.seen(await visit.ask(q.Head()))
+        head.on_read(await visit.ask(q.Head()))
         head.add(waiter)
         try:
             if head.position <= position:

@@ -63,7 +63,7 @@ async def log_in(handles: Handles, logouts: Logouts, visit: Visit) -> Response:
         if digest is None:
             return await render(visit, View("login.html", error=None))
         identity = await handles.identify(visit.request.scope, digest)
-        if identity.speaks_for_others:
+        if identity.is_peer:
             raise AccessDenied("This token is reserved for the nodes. Use an access token.")
         if _has_ended(handles, logouts, identity.name, ""):
             raise AccessDenied(

@@ -61,7 +61,7 @@ async def panel_at(visit: Visit, position: int, listed: Sequence[int] = ()) -> P
     return Panel(event, type_number, raw_metadata(event), deliveries, *neighbours)
 
 
-async def opened(visit: Visit, listed: Sequence[int]) -> Panel | PyesdbError | None:
+async def load_open_event(visit: Visit, listed: Sequence[int]) -> Panel | PyesdbError | None:
     """Load the event that the parameter `event` names, if there is one."""
     position = visit.number("event")
     return None if position is None else await attempt(panel_at(visit, position, listed))

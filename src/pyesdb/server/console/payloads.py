@@ -14,7 +14,7 @@ from typing import Literal, NamedTuple
 from markupsafe import Markup, escape
 
 from pyesdb.model.encoding import is_json
-from pyesdb.model.wording import visible
+from pyesdb.model.wording import printable
 
 FORMATTED_BYTES_MAX = 32 << 10
 """Formatting runs on the event loop, and a whole MiB would take half a second."""
@@ -44,7 +44,7 @@ def as_text(data: bytes, *, is_whole: bool = True) -> str | None:
     return None if any(byte in data for byte in _BINARY) else text
 
 
-def formatted(data: bytes, content_type: str, *, raw: bool = False) -> Formatted:
+def format_data(data: bytes, content_type: str, *, raw: bool = False) -> Formatted:
     """Format the beginning of data: JSON indented and coloured, text as it is, the rest as hex."""
     start = data[:FORMATTED_BYTES_MAX]
     text = as_text(start, is_whole=len(start) == len(data))
@@ -60,7 +60,7 @@ def formatted(data: bytes, content_type: str, *, raw: bool = False) -> Formatted
         return Formatted(
             "JSON", Markup("".join(_indent_and_highlight(_TOKEN.findall(text)))), len(start)
         )
-    lines = [visible(line.expandtabs(4)) for line in text.replace("\r\n", "\n").split("\n")]
+    lines = [printable(line.expandtabs(4)) for line in text.replace("\r\n", "\n").split("\n")]
     return Formatted("JSON" if has_json else "Text", escape("\n".join(lines)), len(start))
 
 
@@ -77,9 +77,10 @@ def _indent_and_highlight(tokens: list[str]) -> Iterator[str]:
             text = (
                 json.dumps(_decode_string(token), ensure_ascii=False) if "\\u" in token else token
             )
-            yield f'<span class="{"k" if following == ":" else "s"}">{escape(visible(text))}</span>'
+            css_class = "k" if following == ":" else "s"
+            yield f'<span class="{css_class}">{escape(printable(text))}</span>'
         else:
-            yield f'<span class="v">{escape(visible(token))}</span>'
+            yield f'<span class="v">{escape(printable(token))}</span>'
         previous = token
 
 
@@ -106,7 +107,7 @@ def fields(start: bytes, content_type: str, size: int) -> list[tuple[str, str]]:
         ]
         return short_fields[:_FIELDS_MAX]
     if text is not None and is_whole and len(text) <= _VALUE_CHARACTERS_MAX:
-        return [("", visible(text))]
+        return [("", printable(text))]
     return []
 
 
@@ -118,9 +119,12 @@ def members(text: str) -> Iterator[tuple[str, str]]:
         depth -= token in ("}", "]")
         if depth == 0 or (depth == 1 and token == ","):
             if len(member) == 3 and member[2][0] == '"':
-                yield visible(_decode_string(member[0])), visible(_decode_string(member[2])) or '""'
+                yield (
+                    printable(_decode_string(member[0])),
+                    printable(_decode_string(member[2])) or '""',
+                )
             elif len(member) >= 3:
-                yield visible(_decode_string(member[0])), visible("".join(member[2:]))
+                yield printable(_decode_string(member[0])), printable("".join(member[2:]))
             member = []
         else:
             member.append(token)

@@ -14,7 +14,7 @@ SHOWN_MAX = 6
 """The maximum number of results of each kind."""
 
 
-class Place(NamedTuple):
+class SearchResult(NamedTuple):
     """A search result."""
 
     icon: str
@@ -23,7 +23,9 @@ class Place(NamedTuple):
     url: str
 
 
-async def in_store(visit: Visit, store_id: str, text: str, limit: int = SHOWN_MAX) -> list[Place]:
+async def in_store(
+    visit: Visit, store_id: str, text: str, limit: int = SHOWN_MAX
+) -> list[SearchResult]:
     """Return the event that a text names, and up to `limit` streams."""
     if not store_id or not visit.may("read", store_id):
         return []
@@ -34,7 +36,7 @@ async def in_store(visit: Visit, store_id: str, text: str, limit: int = SHOWN_MA
         search = b.StreamSearch(b.StreamRows(limit=limit), text)
         page = await attempt(visit.handle.ask(store_id, search))
     places = [
-        Place(
+        SearchResult(
             "stream",
             row.stream,
             f"Stream in {store_id}",
@@ -45,7 +47,9 @@ async def in_store(visit: Visit, store_id: str, text: str, limit: int = SHOWN_MA
     position = await attempt(_position(visit, store_id, text))
     if isinstance(position, int) and position:
         url = visit.url("/stores/{store}", store=store_id, as_of=position, event=position)
-        places.insert(0, Place("event", f"Position {position:,}", f"Event in {store_id}", url))
+        places.insert(
+            0, SearchResult("event", f"Position {position:,}", f"Event in {store_id}", url)
+        )
     return places
 
 

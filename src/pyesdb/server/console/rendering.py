@@ -41,7 +41,7 @@ def environment() -> jinja2.Environment:
     env = jinja2.Environment(
         loader=jinja2.PackageLoader(_PACKAGE),
         autoescape=True,
-        finalize=formats.shown,
+        finalize=formats.to_printable,
         undefined=jinja2.StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
@@ -51,7 +51,7 @@ def environment() -> jinja2.Environment:
         formats.bdi, formats.verbatim, formats.sentence, formats.number, formats.size,
         formats.duration, formats.ago, formats.age_s, formats.colour, formats.period,
         formats.short_type,
-        wording.counted,
+        wording.plural,
     )  # fmt: skip
     untyped_env: Any = env
     untyped_env.filters |= {function.__name__: function for function in filters}
@@ -60,7 +60,7 @@ def environment() -> jinja2.Environment:
         "charts": charts,
         "formats": formats,
         "payloads": payloads,
-        "term": filter_line.spelled,
+        "term": filter_line.format_term,
         "new_key": uuid4,
     }
     return env

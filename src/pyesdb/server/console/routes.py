@@ -24,7 +24,7 @@ class View:
         self.template, self.values = template, values
 
 
-class Unconfirmed(Exception):
+class ConfirmationRequired(Exception):
     """Returns a form to the user, who must first confirm a consequence of its values."""
 
     def __init__(self, consequence: str) -> None:
@@ -51,12 +51,12 @@ class Form(Values):
 
     def confirm(self, consequence: str) -> None:
         """Raise Unconfirmed, unless the user has read and confirmed exactly this text."""
-        unconfirmed = Unconfirmed(consequence)
+        unconfirmed = ConfirmationRequired(consequence)
         if self.text("confirmed") != unconfirmed.digest:
             raise unconfirmed
 
 
-class Done(NamedTuple):
+class ActionResult(NamedTuple):
     """The result of an action: the page to show next, and a message for it."""
 
     message: str
@@ -85,14 +85,14 @@ class Field(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Question:
+class ActionForm:
     """A form that confirms an action or collects its values. It is a page, or a dialog."""
 
     title: str
     text: str
     """The consequence of the action."""
     button: str
-    submit: Callable[[Form], Awaitable[Done | View]]
+    submit: Callable[[Form], Awaitable[ActionResult | View]]
     back: str
     """The address that "Cancel" leads to."""
     fields: Sequence[Field] = ()
@@ -109,7 +109,7 @@ class Question:
 
 
 Page = Callable[[Visit], Awaitable["View | Response"]]
-Action = Callable[[Visit], Awaitable[Question]]
+Action = Callable[[Visit], Awaitable[ActionForm]]
 P = TypeVar("P", bound=Page)
 A = TypeVar("A", bound=Action)
 

@@ -7,7 +7,7 @@ import re
 from typing import Any
 
 from pyesdb.config import text
-from pyesdb.config.sample import spelled
+from pyesdb.config.sample import format_duration
 from pyesdb.config.settings import BY_NAME
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.server.console import formats
@@ -21,7 +21,7 @@ _FORMATS = {
 }
 
 
-def shown(name: str, value: Any) -> str:
+def format_value(name: str, value: Any) -> str:
     """Format the value of a setting for a page."""
     if value is None:
         return "no limit"
@@ -33,10 +33,10 @@ def shown(name: str, value: Any) -> str:
         case "int":
             return f"{value:,}"
         case _:
-            return editable(name, value) or "none"
+            return to_input_text(name, value) or "none"
 
 
-def editable(name: str, value: Any) -> str:
+def to_input_text(name: str, value: Any) -> str:
     """Return a text that `parse` turns into the same value."""
     if value is None:
         return ""
@@ -51,7 +51,7 @@ def editable(name: str, value: Any) -> str:
 
 def duration_text(seconds: float) -> str:
     """Format a duration for an input, with all its digits."""
-    return spelled(seconds) if seconds % 1 == 0 else f"{seconds:.6f}".rstrip("0") + "s"
+    return format_duration(seconds) if seconds % 1 == 0 else f"{seconds:.6f}".rstrip("0") + "s"
 
 
 def field(name: str, value: Any, *, is_half: bool = False) -> Field:
@@ -61,7 +61,7 @@ def field(name: str, value: Any, *, is_half: bool = False) -> Field:
     return Field(
         name,
         name,
-        editable(name, value),
+        to_input_text(name, value),
         hint.strip(),
         kind="area" if name == "description" else "text",
         choices={"": "Not set"} | {word: word for word in words} if words else None,

@@ -127,7 +127,7 @@ class Visit(Values):
         """The store in the path, or "" for a page about the whole database."""
         self.is_poll = "console-seen" in request.headers
         """True if a live page asks for its update."""
-        self.is_from_elsewhere = request.headers.get("sec-fetch-site", "").endswith("-site")
+        self.is_cross_origin = request.headers.get("sec-fetch-site", "").endswith("-site")
         """True if another origin caused the request. Browsers report it only on TLS or loopback."""
 
     @cached_property

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 _SIZE_MAX = 1 << 60
 """A larger Content-Length could not be encoded. The server refuses this size, too."""
-_ending: set[asyncio.Task[None]] = set()
+_cleanup_tasks: set[asyncio.Task[None]] = set()
 """Keeps the tasks that delete a file alive, because their requests have ended."""
 
 
@@ -38,8 +38,8 @@ def _new_transfer(scope: Scope, handle: Handle) -> bytes:
 
     def end() -> None:
         task = asyncio.create_task(delete_file())
-        _ending.add(task)
-        task.add_done_callback(_ending.discard)
+        _cleanup_tasks.add(task)
+        task.add_done_callback(_cleanup_tasks.discard)
 
     exchange_of(scope).at_end.append(end)
     return transfer

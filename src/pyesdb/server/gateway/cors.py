@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from pyesdb.server.asgi import Application, Receive, Scope, Send
 
 
-def allowing(origins: frozenset[str], application: Application) -> Application:
+def with_cors(origins: frozenset[str], application: Application) -> Application:
     """Return an application that accepts requests from these origins, and answers preflights.
 
     It never allows credentials, so a page must send its own token.

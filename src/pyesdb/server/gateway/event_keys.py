@@ -28,4 +28,4 @@ async def append_with_keys(
     """Like `append_many`, but skip events already stored. Needs `Handle.has_event_keys`."""
     command = with_keys(appending.append_many(store._place, parts, None, command_id, None), keys)
     outcome = await store._submit(command, timeout_s)
-    return appending.appended(command, outcome, store._binding.last.token())
+    return appending.to_result(command, outcome, store._binding.last.token())

@@ -85,20 +85,20 @@ class BaseExchange(ABC):
         if self.traffic is None or self._is_over:
             return
         share = self.traffic.share
-        if share.taken + size > limits.TOKEN_BYTES_MAX:
+        if share.bytes_in_flight + size > limits.TOKEN_BYTES_MAX:
             raise RateLimited(
                 "The requests of this token have too many bytes in flight. Nothing was changed. "
                 "Send fewer large requests at once, or read smaller pages.",
                 retry_after=1.0,
             )
         self._held += size
-        share.taken += size
+        share.bytes_in_flight += size
 
     def release(self, size: int) -> None:
         """Stop counting memory of this request. The end of the request releases the rest."""
         size = min(size, self._held)
         if self.traffic is not None and size > 0:
-            self.traffic.share.taken -= size
+            self.traffic.share.bytes_in_flight -= size
             self._held -= size
 
     def cancel(self, delay_s: float = 0) -> None:

@@ -46,7 +46,7 @@ OBJECTS_ON_LOOP = 100
 
 A small body can hold 1,000 events.
 """
-LAST_WORDS_S = 5.0
+FINAL_ERROR_S = 5.0
 """How long a request may take to send its error after its handle has ended."""
 
 
@@ -78,7 +78,7 @@ class Handle:
         if not self.ended.done():
             self.ended.set_result(self._link.closed)
         for exchange in self.exchanges:
-            exchange.cancel(LAST_WORDS_S)
+            exchange.cancel(FINAL_ERROR_S)
 
     @property
     def is_open(self) -> bool:
@@ -155,7 +155,7 @@ class Handle:
         """Send an administrative request under an id from `calls.keyed.request_id`."""
         return await self._backend.administer_once(request, id_)
 
-    async def give_way(self, spent_s: float = 0.0) -> None:
+    async def yield_to_others(self, spent_s: float = 0.0) -> None:
         """Yield to other clients. Call this between steps of about 100 events.
 
         `spent_s` is work, in seconds, that the cost of the token's calls does not include.
@@ -186,7 +186,8 @@ class Handle:
 
         share.queries.put(work)
         decoded = await asyncio.wrap_future(future)
-        await self.give_way()  # the request's next step encodes a large call on the event loop
+        # the request's next step encodes a large call on the event loop
+        await self.yield_to_others()
         return decoded
 
     def close(self) -> None:

@@ -145,7 +145,7 @@ class _ServerEnd:
             asyncio.get_running_loop().call_soon(self._deliver, message["bytes"])
             await asyncio.sleep(0)
 
-    def take_with(self, take: Callable[[bytes], bool]) -> None:
+    def set_receiver(self, take: Callable[[bytes], bool]) -> None:
         self._take = take
 
     def send_now(self, data: bytes) -> bool:

@@ -19,7 +19,7 @@ _SHARE: ContextVar[Share | None] = ContextVar("pyesdb.share", default=None)
 
 def run_in_steps(share: Share, work: Callable[[], T]) -> T:
     """On a thread: run work whose loops use `in_steps`."""
-    share.give_way()
+    share.yield_to_others()
     context_token = _SHARE.set(share)
     try:
         return work()
@@ -38,5 +38,5 @@ def _iterate_in_steps(share: Share, items: Iterable[T]) -> Iterator[T]:
     for count, item in enumerate(items, 1):
         yield item
         if count % STEP_ITEMS == 0:
-            share.give_way(time.monotonic() - began)
+            share.yield_to_others(time.monotonic() - began)
             began = time.monotonic()

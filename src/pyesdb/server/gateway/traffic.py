@@ -63,7 +63,7 @@ class Traffic:
         async with self._steps:
             if is_long and self.share.is_expensive():
                 await asyncio.sleep(PAUSE_S)
-            await self.share.give_way_on_loop()
+            await self.share.yield_on_loop()
 
     @property
     def is_full(self) -> bool:

@@ -241,7 +241,7 @@ def _too_many(what: str, limit: int) -> LimitExceeded:
     )
 
 
-class _Check:
+class _BodyChecker:
     """Checks one body before it is decoded.
 
     msgspec would use the last of two equal keys. It would also build millions of objects from a
@@ -325,7 +325,7 @@ def decode_body(kind: type[T], body: bytes, *, is_patch: bool = False) -> T:
     (decoder, shape), body = _decoder(kind), body.lstrip(b" \t\r\n")
     try:
         if shape is not None:
-            _Check().check(shape, body, "$")
+            _BodyChecker().check(shape, body, "$")
         try:
             decoded = decoder.decode(body)
         except msgspec.ValidationError:

@@ -66,14 +66,14 @@ class CloudEvent(msgspec.Struct):
 
 def data_fields(data: bytes, content_type: str = encoding.JSON) -> dict[str, Any]:
     """Return the field `data` or `data_base64`. Old data may be labelled as JSON, yet invalid."""
-    if encoding.is_json(content_type) and encoding.not_json(data) is None:
+    if encoding.is_json(content_type) and encoding.json_problem(data) is None:
         return {"data": Raw(data)}
     return {"data_base64": data}
 
 
 def raw_object(stored: bytes) -> Raw:
     """Return stored metadata as a JSON object: as written, or empty if it is not JSON."""
-    return Raw(stored) if stored and encoding.not_json(stored) is None else _EMPTY
+    return Raw(stored) if stored and encoding.json_problem(stored) is None else _EMPTY
 
 
 def event_of(event: RecordedEvent) -> Event:

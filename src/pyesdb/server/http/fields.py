@@ -70,7 +70,7 @@ class Strict(msgspec.Struct, forbid_unknown_fields=True):
     """The base of all input, so that a misspelt field is refused instead of ignored."""
 
 
-def given(body: msgspec.Struct | None) -> dict[str, Any]:
+def sent_fields(body: msgspec.Struct | None) -> dict[str, Any]:
     """Return the fields of a body that are not UNSET."""
     fields = {} if body is None else msgspec.structs.asdict(body)
     return {name: value for name, value in fields.items() if value is not msgspec.UNSET}

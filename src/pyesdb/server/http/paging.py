@@ -44,7 +44,7 @@ def encode_cursor(read: object, state: Any) -> str:
     return urlsafe_b64encode(_checksum(read, encoded) + encoded).decode().rstrip("=")
 
 
-def decoded(read: object, text: str, kind: type[T]) -> T | None:
+def try_decode_cursor(read: object, text: str, kind: type[T]) -> T | None:
     """Return the state in a cursor, or None unless it belongs to the same `read`."""
     try:
         cursor = b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
@@ -57,7 +57,7 @@ def decoded(read: object, text: str, kind: type[T]) -> T | None:
 
 def decode_cursor(read: object, text: str, kind: type[T]) -> T:
     """Return the state in a cursor. Raises RequestError unless it belongs to the same `read`."""
-    state = decoded(read, text, kind)
+    state = try_decode_cursor(read, text, kind)
     if state is None:
         raise RequestError(
             "The parameter 'page' is not a cursor of this read. Send the `next` of the previous "

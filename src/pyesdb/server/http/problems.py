@@ -6,7 +6,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from pyesdb.model import errors as e
-from pyesdb.model.access import masked
+from pyesdb.model.access import mask_secrets
 from pyesdb.model.error_text import message_of
 from pyesdb.model.states import StreamState
 from pyesdb.runtime.telemetry.log import logger
@@ -154,7 +154,7 @@ def _detail(error: e.PyesdbError, key: str | None) -> str:
             "This Idempotency-Key, or this source and id of a CloudEvent, was already used for "
             "another request. Nothing was stored. Use a new one."
         )
-    text = masked(message_of(error).render(TERMS))
+    text = mask_secrets(message_of(error).render(TERMS))
     if isinstance(error, e.Unauthenticated):
         return f"{text.rstrip('.')}. Send a token in the header Authorization: Bearer TOKEN"
     return text

@@ -122,7 +122,7 @@ class Request:
         for count, item in enumerate(items, 1):
             yield item
             if count % STEP_EVENTS == 0:
-                await self.handle.give_way()
+                await self.handle.yield_to_others()
 
     def command_id(self, step: int = 0) -> UUID:
         """Return the command id for the request's key. Make a key if the client sent none."""

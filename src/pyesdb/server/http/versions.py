@@ -39,16 +39,16 @@ class Conditional(Keyed, kw_only=True):
         msgspec.field(default=None, name="If-None-Match")
     )
 
-    async def expected(self, request: Request, given: Expected | None) -> ExpectedVersion:
+    async def expected(self, request: Request, expected: Expected | None) -> ExpectedVersion:
         """Return the version that the headers or the field `expected` demand."""
-        if [given, self.if_match, self.if_none_match].count(None) < 2:
+        if [expected, self.if_match, self.if_none_match].count(None) < 2:
             raise RequestError(
                 "Send only one of `expected`, If-Match and If-None-Match. Nothing was stored."
             )
         if self.if_none_match is not None:
             return StreamState.NO_STREAM
         if self.if_match is None:
-            return expected_of(given)
+            return expected_of(expected)
         if self.if_match == "*":
             return StreamState.EXISTS
         etag = _ETAG.fullmatch(self.if_match)
@@ -79,9 +79,9 @@ class Conditional(Keyed, kw_only=True):
             raise
 
 
-def expected_of(given: Expected | None) -> ExpectedVersion:
+def expected_of(expected: Expected | None) -> ExpectedVersion:
     """Convert the field `expected`."""
-    return given if isinstance(given, int) else StreamState(given or "any")
+    return expected if isinstance(expected, int) else StreamState(expected or "any")
 
 
 async def set_etag(request: Request, version: object) -> None:

@@ -20,7 +20,7 @@ from pyesdb.server.kurrent.request import now
 from pyesdb.server.kurrent.status import Code, Failure, detail, failure_of, stream_deleted
 from pyesdb.server.kurrent.writing import (
     MESSAGE_BYTES_MAX,
-    Proposed,
+    ProposedEvents,
     check_parseable,
     check_writable,
     expected_of,
@@ -87,7 +87,7 @@ def _conflict_fields(error: e.WrongExpectedVersion) -> dict[str, object]:
 
 async def append(request: Request) -> None:
     """Answer the method Append, whose first message names the stream."""
-    target, proposed = (await request.receive(m.AppendRequest)).target, Proposed(request)
+    target, proposed = (await request.receive(m.AppendRequest)).target, ProposedEvents(request)
     while (data := await request.call.receive(MESSAGE_BYTES_MAX)) is not None:
         check_parseable(data)
         proposed.add([m.AppendRequest.FromString(data).event])
@@ -121,7 +121,7 @@ class _Batch:
         self._deadline = (
             None if remaining_s is None else asyncio.get_running_loop().time() + remaining_s
         )
-        self._proposed = Proposed(request)
+        self._proposed = ProposedEvents(request)
         self._events: list[NewEvent] = []
         self._error: Exception | None = None
 

@@ -42,7 +42,7 @@ _DISCOVERY_BYTES_MAX = 1 << 10
 _PREFIX_BYTES = 5
 """A message begins with a flag for compression, and four bytes for its length."""
 _RECEIVES_PER_TURN = 100
-_LAST_WORDS_S = 0.1
+_GRACE_S = 0.1
 """How long a handler may continue after its handle has ended. It only has to send its answers."""
 _TRAILER_CHARACTERS_MAX = 1600
 """Clients refuse trailers above 8 KiB."""
@@ -67,13 +67,13 @@ class Connection(Protocol):
     def admit(self, traffic: Traffic) -> None: ...  # noqa: D102
     def go_away(self) -> None: ...  # noqa: D102
     def open_window(self, call: Call, size: int) -> None: ...  # noqa: D102
-    def forgive(self, sent: int) -> None: ...  # noqa: D102
+    def credit_frames(self, sent: int) -> None: ...  # noqa: D102
     def send_headers(self, call: Call, headers: Headers) -> None: ...  # noqa: D102
     def send_data(self, call: Call, data: memoryview) -> int: ...  # noqa: D102
     def end_call(self, call: Call, trailers: Headers) -> None: ...  # noqa: D102
 
 
-def framed(message: bytes) -> bytes:
+def frame_message(message: bytes) -> bytes:
     """Return a message with its prefix."""
     return len(message).to_bytes(_PREFIX_BYTES) + message
 
@@ -127,7 +127,7 @@ class Call(BaseExchange):
 
     def cancel(self, delay_s: float = 0) -> None:
         """End the call soon, because its handle has ended."""
-        super().cancel(min(delay_s, _LAST_WORDS_S))
+        super().cancel(min(delay_s, _GRACE_S))
 
     def fail(self, failure: Failure) -> None:
         """From another task: cancel the handler, and end the call with this status."""
@@ -159,7 +159,7 @@ class Call(BaseExchange):
 
     @property
     def _share_used(self) -> int:
-        return 0 if self.traffic is None else self.traffic.share.taken
+        return 0 if self.traffic is None else self.traffic.share.bytes_in_flight
 
     def release_answer(self) -> None:
         """Stop counting the last answer, because all its events have been sent."""
@@ -272,11 +272,11 @@ class Call(BaseExchange):
         Several tasks may send at once. Cancel a send only to end the call, because a part of a
         message may have been sent.
         """
-        data = b"".join(map(framed, messages))
+        data = b"".join(map(frame_message, messages))
         async with self._send_lock:
             if rest := self._begin_send(data):
                 await self._send_slowly(rest)
-            self.connection.forgive(len(data))
+            self.connection.credit_frames(len(data))
 
     def _begin_send(self, data: bytes) -> memoryview:
         """Send what the client has room for, and return the rest."""
@@ -286,13 +286,13 @@ class Call(BaseExchange):
         view = memoryview(data)
         return view[self.connection.send_data(self, view) :]
 
-    async def offer(self, messages: list[bytes]) -> bytes:
+    async def try_send(self, messages: list[bytes]) -> bytes:
         """Send messages. If the client stalls, return the unsent bytes.
 
         The caller must then drop its pages, and pass those bytes to `pause`. No other task may send
         on this call.
         """
-        data = b"".join(map(framed, messages))
+        data = b"".join(map(frame_message, messages))
         if rest := self._begin_send(data):
             wait_s = _CROWDED_S if self._share_used > _CROWDED_BYTES else STALLED_S
             with suppress(TimeoutError):
@@ -301,7 +301,7 @@ class Call(BaseExchange):
                         self._has_room.clear()
                         await self._has_room.wait()
                         rest = rest[self.connection.send_data(self, rest) :]
-        self.connection.forgive(len(data) - len(rest))
+        self.connection.credit_frames(len(data) - len(rest))
         return bytes(rest)
 
     async def pause(self, unsent: bytes) -> None:
@@ -310,7 +310,7 @@ class Call(BaseExchange):
         self._is_paused = True  # a prefetched page that arrives now is dropped
         if unsent:
             await self._send_slowly(self._begin_send(unsent))
-            self.connection.forgive(len(unsent))
+            self.connection.credit_frames(len(unsent))
         while self.lacks_room:
             await asyncio.sleep(random.uniform(1, 5) * _CROWDED_S)  # not all readers at once
             self.lacks_room = self._share_used + 2 * ANSWER_BYTES > _PAGES_BYTES_MAX

@@ -100,7 +100,7 @@ class _FrameCounter:
         self._skip, self._head = max(0, offset - len(data)), data[offset:]
         return data[:offset]
 
-    def forgive(self, count: int) -> None:
+    def credit_frames(self, count: int) -> None:
         self.idle = max(0, self.idle - count)
 
 
@@ -278,10 +278,10 @@ class Http2Connection(asyncio.Protocol):
             self._h2.increment_flow_control_window(size, call.stream_id)
             self._flush_soon()
 
-    def forgive(self, sent: int) -> None:
+    def credit_frames(self, sent: int) -> None:
         """Allow the frames with which a client reacts to `sent` bytes: windows, a ping, a reset."""
         if self._is_admitted:
-            self._frames.forgive(8 + sent // 2048)
+            self._frames.credit_frames(8 + sent // 2048)
 
     def _cancel(self, stream_id: int) -> None:
         if entry := self.calls.pop(stream_id, None):
@@ -326,7 +326,7 @@ class Http2Connection(asyncio.Protocol):
             self._unused_max_s = KEEP_ALIVE_S
         if call.traffic is not None:
             self._used_at = self._loop.time()
-            self.forgive(0)
+            self.credit_frames(0)
         elif not (self._is_admitted or self.calls):
             if self._frames.idle > IDLE_FRAMES_UNAUTHENTICATED_MAX // 2:
                 self.go_away()  # a client with a wrong token then sees no other error
@@ -363,7 +363,7 @@ class Http2Connection(asyncio.Protocol):
     def _check(self) -> None:
         """Ping a silent client, and end a connection that is dead, stalled or unused."""
         self._timer = self._loop.call_later(CHECK_S, self._check)
-        self._frames.forgive(IDLE_FRAMES_PER_CHECK)
+        self._frames.credit_frames(IDLE_FRAMES_PER_CHECK)
         now = self._loop.time()
         stuck_s = now - min(self._received_at, self._paused_at or now)
         is_busy = bool(self.calls) and self._is_admitted

@@ -70,7 +70,7 @@ def _id_as_halves(id_: bytes) -> bytes:
     return _field(b"\x0a", _field(b"\x0a", b"\x08" + high + b"\x10" + low))
 
 
-def made_up_event(
+def synthetic_event(
     stream: str, version: int, position: int, type_: str, data: bytes, created_us: int
 ) -> RecordedEvent:
     """Return a synthetic event with JSON data. Its id is the same at each read."""

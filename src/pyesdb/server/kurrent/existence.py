@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from pyesdb.model.appends import Append
 from pyesdb.model.errors import WrongExpectedVersion
 from pyesdb.model.states import StreamState
-from pyesdb.server.kurrent.repeats import Stored, store_once
+from pyesdb.server.kurrent.repeats import StreamEnd, store_once
 
 if TYPE_CHECKING:
     from pyesdb.model.results import StreamInfo
@@ -21,7 +21,7 @@ def exists(info: StreamInfo | None) -> bool:
     return info.state == "active" or (info.state == "deleted" and info.version < 0)
 
 
-async def store_parts(request: Request, parts: list[Append]) -> list[Stored]:
+async def store_parts(request: Request, parts: list[Append]) -> list[StreamEnd]:
     """Like `store_once`, but after a conflict, treat a stream with only metadata as existing."""
     try:
         return await store_once(request, parts)

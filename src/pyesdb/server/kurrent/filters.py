@@ -72,10 +72,10 @@ class Selection(NamedTuple):
         return not self.prefixes or name.startswith(self.prefixes)
 
 
-def selection_of_filter(given: m.Filter) -> Selection:
+def selection_of_filter(message: m.Filter) -> Selection:
     """Return the selection of a client's filter. Raises an error if it cannot be used."""
     field, expression = (
-        ("stream", given.stream) if given.HasField("stream") else ("type", given.type)
+        ("stream", message.stream) if message.HasField("stream") else ("type", message.type)
     )
     if expression.regex:
         _matcher(expression.regex)

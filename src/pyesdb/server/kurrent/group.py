@@ -136,9 +136,11 @@ def requested_group(options: m.SaveGroupOptions) -> Group:
         selection = virtual or Selection()
         if source[:1] in ("", "$") and source != EVENTS and virtual is None:
             reason = "A group needs a stream without a leading $, or $ce-CATEGORY, or $et-TYPE."
-            raise failed(source, options.group, reason)
+            raise failed_status(source, options.group, reason)
     if not options.group or "::" in options.group:
-        raise failed(source, options.group, "A group needs a name without two adjacent colons.")
+        raise failed_status(
+            source, options.group, "A group needs a name without two adjacent colons."
+        )
     settings = _settings_of(options.settings, source, options.group)
     group = Group(source, options.group, min(start, END), settings, selection, uuid4().hex)
     return group if group.has_positions or start >= END else replace(group, first_version=start)
@@ -149,9 +151,13 @@ def _settings_of(message: m.GroupSettings, source: str, group: str) -> Settings:
     fields = {name: getattr(message, name) for name in Settings.__struct_fields__}
     fields["strategy"] = message.strategy or dict(enumerate(names)).get(message.strategy_number)
     if fields["strategy"] not in names:
-        raise failed(source, group, f"The consumer strategy must be one of {', '.join(names)}.")
+        raise failed_status(
+            source, group, f"The consumer strategy must be one of {', '.join(names)}."
+        )
     if 0 < message.history_buffer_size <= message.read_batch_size:
-        raise failed(source, group, "The read batch must be smaller than the history buffer.")
+        raise failed_status(
+            source, group, "The read batch must be smaller than the history buffer."
+        )
     fields["timeout_ms"] = message.timeout_ms or _ms_of(message.timeout_ticks)
     fields["checkpoint_after_ms"] = message.checkpoint_after_ms or _ms_of(
         message.checkpoint_after_ticks
@@ -177,10 +183,10 @@ async def load(store: AsyncStore, source: str, name: str) -> tuple[Group, Subscr
     try:
         info = await store.subscription_info(name_of(source, name))
     except SubscriptionNotFound:
-        raise missing(source, name) from None
+        raise not_found_status(source, name) from None
     group = group_of(info)
     if group is None or group.source != source:
-        raise missing(source, name)
+        raise not_found_status(source, name)
     return group, info
 
 
@@ -191,16 +197,16 @@ def status(code: Code, kind: str, source: str, group: str, what: str, **more: st
     return Failure(code, text, exception=kind, stream_name=source, group_name=group, **more)
 
 
-def missing(source: str, group: str) -> Failure:
+def not_found_status(source: str, group: str) -> Failure:
     """Return the status for a group that does not exist."""
     return status(Code.NOT_FOUND, "does-not-exist", source, group, "does not exist.")
 
 
-def failed(source: str, group: str, reason: str) -> Failure:
+def failed_status(source: str, group: str, reason: str) -> Failure:
     """Return the status for a group that cannot be created or updated."""
     return status(Code.INTERNAL, "failed", source, group, f"failed: '{reason}'", reason=reason)
 
 
-def dropped(group: Group) -> Failure:
+def dropped_status(group: Group) -> Failure:
     """Return the status that asks a client to connect again, for example after an update."""
     return status(Code.CANCELLED, "dropped", group.source, group.group, "was dropped.")

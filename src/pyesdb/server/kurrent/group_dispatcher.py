@@ -30,11 +30,11 @@ from pyesdb.model.errors import (
     WindowFull,
 )
 from pyesdb.model.kurrent_events import LINK
-from pyesdb.model.queries import from_any_copy
+from pyesdb.model.queries import from_any_replica
 from pyesdb.server.calls.shares import SMALL_BYTES, STEP_S
 from pyesdb.server.gateway.exchange import EXCHANGE, SCOPE_KEY, BaseExchange
 from pyesdb.server.kurrent.encoding import source_stream_of, target_of
-from pyesdb.server.kurrent.group import ALL, dropped, load, missing
+from pyesdb.server.kurrent.group import ALL, dropped_status, load, not_found_status
 from pyesdb.server.kurrent.group_queue import Delivery, EventQueue, Reservations
 from pyesdb.server.kurrent.status import Failure, failure_of
 
@@ -100,7 +100,7 @@ class Dispatcher(BaseExchange):
 
     @property
     def _steps(self) -> ConsumerSteps:
-        return self._consumer._started()
+        return self._consumer._require_steps()
 
     @property
     def _is_running(self) -> bool:
@@ -145,7 +145,7 @@ class Dispatcher(BaseExchange):
             self._resize()
             self.distribute()
         else:
-            self.end(dropped(self.group))
+            self.end(dropped_status(self.group))
 
     def end(self, why: Failure) -> None:
         """End the calls of all members. Their events are released, and use no retry."""
@@ -186,7 +186,7 @@ class Dispatcher(BaseExchange):
             self._consumer.nack(event, action, reason=reason)
         if action == "retry" and not self._is_last_attempt(event):
             self._on_requeued(delivery)
-        elif action in ("ack", "skip") and self._steps.kept.in_order:
+        elif action in ("ack", "skip") and self._steps.settings.in_order:
             self._remember_ack(event)
 
     def _settle_late(self, event: DeliveredEvent, action: Action, reason: str) -> None:
@@ -210,20 +210,20 @@ class Dispatcher(BaseExchange):
             del self._acked[next(iter(self._acked))]
 
     def _is_last_attempt(self, event: DeliveredEvent) -> bool:
-        return event.attempt > self._steps.kept.max_retries
+        return event.attempt > self._steps.settings.max_retries
 
     def _requeue(self, position: int) -> None:
         """Return an event to the subscription, without counting this attempt."""
         delivery = self._pop_delivery(position)
         event = delivery.event
         if self._is_running:
-            self._steps.give_back(event, "", 0)
+            self._steps.retry_uncounted(event, "", 0)
             self._on_requeued(delivery)
 
     def _on_requeued(self, delivery: Delivery) -> None:
         """Keep the events that are already claimed from overtaking this event."""
         stream, position = delivery.event.stream, delivery.event.position
-        if self._steps.kept.in_order:
+        if self._steps.settings.in_order:
             self._blocked[stream] = min(position, self._blocked.get(stream, position))
         if self.members and self._has_claimed_ahead:
             queue = self._member_for(delivery.key).queued if delivery.key else self._unassigned
@@ -257,7 +257,7 @@ class Dispatcher(BaseExchange):
 
     def _fail(self, error: Exception) -> None:
         if isinstance(error, SubscriptionRemoved):
-            self.end(missing(self.group.source, self.group.group))
+            self.end(not_found_status(self.group.source, self.group.group))
         else:
             self.end(failure_of(self.handle.ended.result() if self.handle.ended.done() else error))
 
@@ -277,7 +277,7 @@ class Dispatcher(BaseExchange):
                     self.distribute()
                     spent_s += time.perf_counter() - started_at
                     if spent_s > STEP_S:
-                        await self.handle.give_way(spent_s)
+                        await self.handle.yield_to_others(spent_s)
                         spent_s = 0.0
         except Exception as error:
             self._fail(error)  # at once, because members cannot settle while the consumer closes
@@ -414,7 +414,7 @@ class Dispatcher(BaseExchange):
                     member.is_stalled = member.is_sending
                 for position in list(queue.deliveries):
                     self._requeue(position)
-                self._steps.return_ready()
+                self._steps.release_undelivered()
 
     def _check_timeouts(self, member: Member, now: float) -> None:
         timeout_s = self.group.settings.timeout_ms / 1000
@@ -427,10 +427,10 @@ class Dispatcher(BaseExchange):
         while True:
             await asyncio.sleep(RELOAD_S)
             try:
-                with from_any_copy():
+                with from_any_replica():
                     is_current = await self._is_current()
                 if not (is_current or await self._is_current()):  # that replica may have lagged
-                    self.end(dropped(self.group))
+                    self.end(dropped_status(self.group))
             except Failure as failure:
                 self.end(failure)
             except Unavailable:

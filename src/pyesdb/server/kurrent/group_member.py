@@ -124,7 +124,7 @@ class Member:
                     self.is_sending = self.is_stalled = False
                     on_sent()
                     if self.queued.first:
-                        await request.handle.give_way()
+                        await request.handle.yield_to_others()
         except Exception as error:  # noqa: BLE001  (the status has it)
             request.call.fail(failure_of(error))
 

@@ -16,11 +16,11 @@ from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.group import (
     ALL,
     Group,
-    dropped,
-    failed,
+    dropped_status,
+    failed_status,
     group_of,
     load,
-    missing,
+    not_found_status,
     requested_group,
     status,
 )
@@ -111,7 +111,7 @@ class Groups:
                 )
             settings = group.subscription_settings()
             await store.update_subscription(group.name, custom=group.custom(), **settings)
-            self._end(request, previous, dropped(group))
+            self._end(request, previous, dropped_status(group))
 
         await _run_change(request, requested.source, requested.group, update)
 
@@ -122,7 +122,7 @@ class Groups:
         async def delete() -> None:
             group, _ = await load(request.store, source, options.group)
             await request.store.remove_subscription(group.name)
-            self._end(request, group, missing(source, options.group))
+            self._end(request, group, not_found_status(source, options.group))
 
         await _run_change(request, source, options.group, delete)
 
@@ -135,7 +135,7 @@ class Groups:
         request.handle.require(request.store_id, "manage")
         for (store_id, _), dispatchers in self._running.items():
             for dispatcher in dispatchers if store_id == request.store_id else ():
-                dispatcher.end(dropped(dispatcher.group))
+                dispatcher.end(dropped_status(dispatcher.group))
         await request.send(m.Flag())
 
     # -- consuming
@@ -163,7 +163,7 @@ class Groups:
                 count = _settle(dispatcher, member, data)
                 dispatcher.distribute()
                 if count > _IDS_PER_STEP:
-                    await request.handle.give_way()
+                    await request.handle.yield_to_others()
         finally:
             if send_task is not None:
                 send_task.cancel()
@@ -228,7 +228,7 @@ class Groups:
 
         infos = await request.run(describe)
         if source is not None and not infos:
-            raise missing(source, "")
+            raise not_found_status(source, "")
         await request.send(m.GroupInfos(infos=infos))
 
     async def _describe(
@@ -266,7 +266,7 @@ async def _run_change(
     try:
         await request.run(change)
     except SubscriptionNotFound:
-        raise missing(source, group) from None
+        raise not_found_status(source, group) from None
     await request.send(m.Flag())
 
 
@@ -304,7 +304,7 @@ async def _position_before(request: Request, group: Group) -> int:
     if group.has_positions:
         if await request.is_past_head(group.start - group.is_virtual):
             reason = f"The store has no position {group.start}. Is it from another database?"
-            raise failed(group.source, group.group, reason)
+            raise failed_status(group.source, group.group, reason)
         return max(0, group.start - 1)
     read = request.store.read(group.source, from_version=group.start, limit=1, missing_ok=True)
     async with read:

@@ -9,7 +9,7 @@ from pyesdb.model import errors as e
 from pyesdb.model.durations import SECONDS_MAX, to_us
 from pyesdb.model.kurrent_events import DELETED
 from pyesdb.model.states import ExpectedVersion, StreamState
-from pyesdb.server.kurrent.encoding import made_up_event
+from pyesdb.server.kurrent.encoding import synthetic_event
 from pyesdb.server.kurrent.request import END
 from pyesdb.server.kurrent.status import Code, Failure
 from pyesdb.server.kurrent.writing import check_writable, code_of
@@ -35,7 +35,9 @@ async def read_metadata(request: Request, name: str) -> RecordedEvent | None:
         return None
     data = encoding.encode(_document_of(info), "metadata")
     # Before format 3, changes of metadata were not counted.
-    return made_up_event(name, max(0, info.revision - 1), 0, "$metadata", data, to_us(info.updated))
+    return synthetic_event(
+        name, max(0, info.revision - 1), 0, "$metadata", data, to_us(info.updated)
+    )
 
 
 def _document_of(info: StreamInfo) -> dict[str, Any]:

@@ -19,13 +19,13 @@ from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.gateway.steps import in_steps
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.existence import exists, store_parts
-from pyesdb.server.kurrent.repeats import Stored
+from pyesdb.server.kurrent.repeats import StreamEnd
 from pyesdb.server.kurrent.request import END
 from pyesdb.server.kurrent.status import SIZE_SETTINGS, Code, Failure, detail, failure_of
 from pyesdb.server.kurrent.writing import (
     MESSAGE_BYTES_MAX,
     STATES,
-    Proposed,
+    ProposedEvents,
     check_parseable,
     check_writable,
     code_of,
@@ -152,7 +152,7 @@ def _check_count(streams: int) -> None:
 async def append_session(request: Request) -> None:
     """Answer the method AppendSession, which has one message for each stream."""
     checks: Checks = {}
-    proposed, streams = Proposed(request), list[str]()
+    proposed, streams = ProposedEvents(request), list[str]()
     while (data := await _receive(request)) is not None:
         message = m.SessionRequest.FromString(data)
         stream = check_stream(message.stream)
@@ -222,9 +222,9 @@ async def append_records(request: Request) -> None:
         raise _typed_failure(Code.FAILED_PRECONDITION, name, text, body) from None
 
 
-async def _receive_records(request: Request) -> tuple[Checks, Proposed]:
+async def _receive_records(request: Request) -> tuple[Checks, ProposedEvents]:
     data = await _receive(request) or b""
-    message, proposed = m.RecordsRequest.FromString(data), Proposed(request)
+    message, proposed = m.RecordsRequest.FromString(data), ProposedEvents(request)
     _check_count(len(message.checks))
     proposed.add(message.records)
     request.call.hold(_PART_BYTES * len(message.checks))
@@ -255,7 +255,7 @@ async def _append(request: Request, events: Events, checks: Checks) -> None:
 
     parts = await request.handle.work(build_parts, 0, len(events) + len(checks))
     results = await request.run(lambda: store_parts(request, parts))
-    last: dict[str | None, Stored] = {}
+    last: dict[str | None, StreamEnd] = {}
     for part, result in zip(parts, results, strict=True):
         if part.events:  # a later part may consist of events that were stored before
             last[part.stream] = max(result, last.get(part.stream, result))

@@ -17,7 +17,7 @@ from pyesdb.server.calls.shares import STEP_S
 from pyesdb.server.gateway.exchange import PART_BYTES
 from pyesdb.server.gateway.fetching import CATCHING_UP_S, fetch
 from pyesdb.server.kurrent import messages as m
-from pyesdb.server.kurrent.encoding import Encoder, made_up_event
+from pyesdb.server.kurrent.encoding import Encoder, synthetic_event
 from pyesdb.server.kurrent.filters import Selection, selection_of_filter, selection_of_stream
 from pyesdb.server.kurrent.metadata import METADATA_PREFIX, read_metadata
 from pyesdb.server.kurrent.request import END, now
@@ -39,7 +39,7 @@ CHECKPOINT_CHECK_S = 1.0
 _LIMIT_MAX = 10_000
 """A read of `$all` for more events passes no limit to the store, and so learns the store's head."""
 _DEFAULT_WINDOW = 32
-_FIRST_EVENT = made_up_event("$store", 0, 0, "$StoreCreated", b"", 0)
+_FIRST_EVENT = synthetic_event("$store", 0, 0, "$StoreCreated", b"", 0)
 
 
 async def read(request: Request) -> None:
@@ -148,16 +148,16 @@ class _Reader(ABC):
     @abstractmethod
     async def subscribe(self) -> None: ...
 
-    def say(self, **fields: object) -> None:
+    def queue_response(self, **fields: object) -> None:
         self._responses.append(m.ReadResponse(**fields).SerializeToString())
 
-    def say_not_found(self) -> None:
-        self.say(not_found={"stream": {"name": self.stream}})
+    def queue_not_found(self) -> None:
+        self.queue_response(not_found={"stream": {"name": self.stream}})
 
     def confirm(self) -> None:
         if not self.has_begun:
             self.has_begun = True
-            self.say(confirmation={"text": str(uuid4())})
+            self.queue_response(confirmation={"text": str(uuid4())})
 
     async def emit(self, event: RecordedEvent) -> None:
         if self._encoder.must_resolve(event):
@@ -170,12 +170,12 @@ class _Reader(ABC):
         self.advance(event)
         if self._size >= PART_BYTES:
             await self.flush()
-            await self.request.handle.give_way()
+            await self.request.handle.yield_to_others()
 
     async def flush(self) -> None:
         responses, self._responses, self._size = self._responses, [], 0
         if responses:
-            self._unsent = await self.request.call.offer(responses)
+            self._unsent = await self.request.call.try_send(responses)
             if self._unsent:
                 raise _StalledError
 
@@ -191,7 +191,7 @@ class _Reader(ABC):
         if follower.caught_up:
             self.request.call.release_answer()
         else:
-            await self.request.handle.give_way()
+            await self.request.handle.yield_to_others()
         events: list[RecordedEvent] = []
         await fetch(follower, wait_s, events.append)
         return events
@@ -239,10 +239,10 @@ class _StreamReader(_Reader):
         try:
             await self._emit_stored(events, self.count)
         except (StreamNotFound, StreamDeleted):
-            self.say_not_found()
+            self.queue_not_found()
             return
         if self.options.control.compatibility and self._last_version is not None:
-            self.say(last_revision=self._last_version)
+            self.queue_response(last_revision=self._last_version)
 
     async def _emit_stored(self, events: AsyncEvents, limit: int | None) -> None:
         """Send the events of a read. After a pause, send the rest of the interrupted read instead.
@@ -267,7 +267,7 @@ class _StreamReader(_Reader):
     async def _read_metadata(self) -> None:
         event, start = await read_metadata(self.request, self.stream), self.start or 0
         if event is None:
-            self.say_not_found()
+            self.queue_not_found()
         elif self.count and (
             event.version <= start if self.options.backwards else event.version >= start
         ):
@@ -299,7 +299,7 @@ class _StreamReader(_Reader):
         first = 0 if self.start is None else min(self.start + 1, END)
         events = self.store.read(self.stream, from_version=first, missing_ok=True)
         await self._emit_stored(events, None)
-        self.say(caught_up={"time": now(), "revision": self._last_version})
+        self.queue_response(caught_up={"time": now(), "revision": self._last_version})
         self.is_live, self._position = True, self._head
 
     async def _check_tombstone(self) -> None:
@@ -353,7 +353,7 @@ class _AllReader(_Reader):
             is_selected = self._selection.matches(event)
             self._testing_s += time.perf_counter() - started_at
             if self._testing_s > STEP_S:
-                await self.request.handle.give_way(self._testing_s)
+                await self.request.handle.yield_to_others(self._testing_s)
                 self._testing_s = 0.0
             if not is_selected:
                 self.advance(event)
@@ -366,7 +366,7 @@ class _AllReader(_Reader):
             return
         info, first = await self.store.info(), _FIRST_EVENT
         data = msgspec.json.encode({"store": info.store_id, "incarnation": info.incarnation})
-        await self.emit(made_up_event(first.stream, 0, 0, first.type, data, to_us(info.created)))
+        await self.emit(synthetic_event(first.stream, 0, 0, first.type, data, to_us(info.created)))
 
     async def read(self) -> None:
         backwards, start = self.options.backwards, self.start or 0
@@ -393,7 +393,7 @@ class _AllReader(_Reader):
         if self.count and backwards and start:
             await self._emit_first_event()
         if self._is_virtual and self._is_whole and 0 < self.count == min(self.options.count, END):
-            self.say_not_found()
+            self.queue_not_found()
 
     async def subscribe(self) -> None:
         await self._check_start()
@@ -424,12 +424,12 @@ class _AllReader(_Reader):
     def _queue_checkpoint(self, position: int, interval: int) -> None:
         """Send a checkpoint if the last one is at least `interval` positions old."""
         if position - self._checkpoint >= interval:
-            self.say(checkpoint={"commit": position, "prepare": position, "time": now()})
+            self.queue_response(checkpoint={"commit": position, "prepare": position, "time": now()})
             self._checkpoint = position
 
     def _queue_caught_up(self, position: int) -> None:
         if self._is_virtual:
-            self.say(caught_up={"time": now(), "revision": position})
+            self.queue_response(caught_up={"time": now(), "revision": position})
         else:
             log_position = {"commit": position, "prepare": position}
-            self.say(caught_up={"time": now(), "position": log_position})
+            self.queue_response(caught_up={"time": now(), "position": log_position})

@@ -27,11 +27,11 @@ if TYPE_CHECKING:
 _UNCOUNTED = StreamState.ANY, StreamState.EXISTS
 """The expected states that do not determine the revisions of the new events."""
 
-Stored = tuple[int | None, int | None]
+StreamEnd = tuple[int | None, int | None]
 """The revision and the position of a stream's last event, if it has one."""
 
 
-async def store_once(request: Request, parts: list[Append]) -> list[Stored]:
+async def store_once(request: Request, parts: list[Append]) -> list[StreamEnd]:
     """Store an append atomically, and return a result for each part. Parts with events come first.
 
     Nothing here may wait before the command is sent, because batches must keep their order.
@@ -49,7 +49,7 @@ async def store_once(request: Request, parts: list[Append]) -> list[Stored]:
     return _results(await append_with_keys(request.store, parts, keys))
 
 
-async def store_without_keys(request: Request, parts: Sequence[Append]) -> list[Stored]:
+async def store_without_keys(request: Request, parts: Sequence[Append]) -> list[StreamEnd]:
     """Like `store_once`, in a cluster before machine version 4. It recognizes only whole appends.
 
     KurrentDB recognizes a repeated append by the ids of its events alone. A store also compares
@@ -69,7 +69,7 @@ async def store_without_keys(request: Request, parts: Sequence[Append]) -> list[
 
 async def _store_with_command_id(
     store: AsyncStore, parts: Sequence[Append], written: Sequence[Append]
-) -> list[Stored]:
+) -> list[StreamEnd]:
     """Deduplicate by command id, where a read cannot do it. `written` is a prefix of `parts`.
 
     A store also records a refusal, for the command id and the content, and it may be out of date.
@@ -87,7 +87,7 @@ async def _store_with_command_id(
         if result is None or result == "not applied":  # this node's replica may lag
             text = "The append may have been stored: repeat it with the same event ids."
             raise Failure(Code.ABORTED, text) from None
-    checks: list[Stored] = [(None, None)] * (len(parts) - len(written))
+    checks: list[StreamEnd] = [(None, None)] * (len(parts) - len(written))
     return _results(result)[: len(written)] + checks
 
 
@@ -116,14 +116,14 @@ async def _append(
     )
 
 
-def _results(result: AppendResult | AppendManyResult) -> list[Stored]:
+def _results(result: AppendResult | AppendManyResult) -> list[StreamEnd]:
     parts = (result,) if isinstance(result, AppendResult) else result.results
     return [(part.version, part.position) for part in parts]
 
 
-async def _find_stored(request: Request, parts: Sequence[Append]) -> list[Stored] | None:
+async def _find_stored(request: Request, parts: Sequence[Append]) -> list[StreamEnd] | None:
     """Return the results if each stream has these event ids after its expected revision."""
-    results: list[Stored] = []
+    results: list[StreamEnd] = []
     next_revisions: dict[str | None, int] = {}
     for part in parts:
         if not part.events:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from google.protobuf.message import DecodeError
 
 from pyesdb.model import errors as e
-from pyesdb.model.access import masked
+from pyesdb.model.access import mask_secrets
 from pyesdb.model.error_text import message_of
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.kurrent import messages as m
@@ -77,7 +77,7 @@ def failure_of(error: BaseException) -> Failure:
     if isinstance(error, Failure):
         return error
     if isinstance(error, e.PyesdbError):
-        return _failure_of_store(error, masked(message_of(error).render(TERMS)))
+        return _failure_of_store(error, mask_secrets(message_of(error).render(TERMS)))
     if isinstance(error, DecodeError):
         return Failure(Code.INVALID_ARGUMENT, "The request is not a valid message of this method.")
     logger.error("a call of a KurrentDB client failed", exc_info=error)

@@ -58,11 +58,11 @@ def check_parseable(event: bytes) -> None:
         raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, len(event))
 
 
-def uuid_of(given: m.Uuid) -> UUID:
+def uuid_of(message: m.Uuid) -> UUID:
     """Return an id that a client sent in either form."""
-    if given.HasField("halves"):
-        return UUID(int=(given.halves.high % 2**64) << 64 | given.halves.low % 2**64)
-    return parse_uuid(given.text)
+    if message.HasField("halves"):
+        return UUID(int=(message.halves.high % 2**64) << 64 | message.halves.low % 2**64)
+    return parse_uuid(message.text)
 
 
 def parse_uuid(text: str) -> UUID:
@@ -73,7 +73,7 @@ def parse_uuid(text: str) -> UUID:
         raise Failure(Code.INVALID_ARGUMENT, f"The id {text!r:.60} is not a UUID.") from None
 
 
-class Proposed:
+class ProposedEvents:
     """The encoded events of one append. They count in the token's share until `release`."""
 
     def __init__(self, request: Request) -> None:

@@ -33,7 +33,7 @@ WORDS_MAX = 10
 _WORST_FIRST = ("failed", "nodes", "disk", "parked", "limit", "behind")
 _STATUS_ORDER = (StoreStatus.FAILED, StoreStatus.STARTING, StoreStatus.FROZEN, StoreStatus.RUNNING)
 
-_STORE_FIGURE: dict[m.StoreOrder, Callable[[SampledStore], float]] = {
+_STORE_SORT_VALUES: dict[m.StoreOrder, Callable[[SampledStore], float]] = {
     "id": lambda _: 0,
     "status": lambda store: _STATUS_ORDER.index(store.status),
     "rate": lambda store: store.rate or 0,
@@ -43,7 +43,7 @@ _STORE_FIGURE: dict[m.StoreOrder, Callable[[SampledStore], float]] = {
     "lag": lambda store: store.lag_s,
     "last_event": lambda store: _last_event(store),  # noqa: PLW0108  (defined below)
 }
-_SUBSCRIPTION_FIGURE: dict[m.SubscriptionOrder, Callable[[SampledSubscription], float]] = {
+_SUBSCRIPTION_SORT_VALUES: dict[m.SubscriptionOrder, Callable[[SampledSubscription], float]] = {
     "attention": lambda subscription: (
         _severity(subscription.attention[0])[0] if subscription.attention else len(_WORST_FIRST)
     ),
@@ -121,7 +121,7 @@ class Lists:
         is_fresh = sampler.refresh(stores)
         with sampler.mutex:
             stores = _filter_stores(stores, request)
-            sort_value = _STORE_FIGURE[request.sort]
+            sort_value = _STORE_SORT_VALUES[request.sort]
             keyed = (((sort_value(store), store.record.store_id, ""), store) for store in stores)
             page, next_page = page_of(keyed, request)
         if not is_fresh:
@@ -251,7 +251,7 @@ class Lists:
     def subscriptions(self, request: m.ListSubscriptionRows) -> m.SubscriptionList:
         """Return a page of subscriptions."""
         sampler, stores = self._sampler, self._visible_stores(request.store_id)
-        words, sort_value = _search_words(request.search), _SUBSCRIPTION_FIGURE[request.sort]
+        words, sort_value = _search_words(request.search), _SUBSCRIPTION_SORT_VALUES[request.sort]
         is_fresh = sampler.refresh(stores)
         keyed: list[tuple[Key, tuple[SampledStore, str]]] = []
         with sampler.mutex:

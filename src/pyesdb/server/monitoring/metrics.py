@@ -49,7 +49,7 @@ _GAUGES: dict[str, tuple[str, Callable[[StoreFigures], float]]] = {
 """The gauges of each store."""
 
 
-class _Calls:
+class _CallStatistics:
     """The count, total duration and failures of one kind of call."""
 
     __slots__ = ("count", "failed", "seconds")
@@ -81,9 +81,9 @@ class Meter:
         self.connected: set[ListedClient] = set()
         self.connections = 0
         """The number of connections since the start."""
-        self.stores: dict[str, dict[str, _Calls]] = {}
+        self.stores: dict[str, dict[str, _CallStatistics]] = {}
         self.latency: dict[str, list[int]] = {}
-        self.calls: dict[str, _Calls] = {}
+        self.calls: dict[str, _CallStatistics] = {}
         self.backups = backups
         """When the newest backup of each store began; None without scheduled backups."""
         self.unreachable: int | None = None
@@ -106,7 +106,7 @@ class Meter:
             record(self._tracer, operation, store_id, traceparent, seconds, code)
         calls = self.calls.get(operation)
         if calls is None:
-            calls = self.calls[operation] = _Calls()
+            calls = self.calls[operation] = _CallStatistics()
             self.latency[operation] = [0] * (len(_BOUNDS) + 1)
         self.latency[operation][bisect_left(_BOUNDS, seconds)] += 1
         calls.count += 1
@@ -121,7 +121,7 @@ class Meter:
             store_calls = self.stores[store_id] = {}
         calls = store_calls.get(operation)
         if calls is None:
-            calls = store_calls[operation] = _Calls()
+            calls = store_calls[operation] = _CallStatistics()
         calls.count += 1
         calls.seconds += seconds
         if code:
@@ -160,7 +160,7 @@ def answer(
         meter.forget({store.store_id for store in stores})
         clients = len(meter.connected)
         census = take_census(database.node.periods, database.node.catalog)
-        budget = database.node.opened.budget
+        budget = database.node.open_stores.budget
     encode, content_type = choose_encoder(accept)
     metrics: Any = Metrics(
         meter, stores, str(database), clients=clients, census=census, budget=budget

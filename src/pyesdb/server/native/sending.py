@@ -34,7 +34,7 @@ DIRECT = "pyesdb.direct"
 class Direct(Protocol):
     """A connection that receives and sends messages on the event loop, without a task."""
 
-    def take_with(self, take: Callable[[bytes], bool]) -> None:
+    def set_receiver(self, take: Callable[[bytes], bool]) -> None:
         """Register `take` to receive each message first.
 
         If `take` returns False, the message is delivered through ASGI.
@@ -57,16 +57,16 @@ class Sender:
         self.direct: Direct | None = None
         self.calls: dict[int, ClientCall] = {}
         """The unanswered calls, by their number on this connection."""
-        self.room = asyncio.Event()
+        self.may_receive = asyncio.Event()
         """Set while the server may receive more from this client."""
-        self.room.set()
+        self.may_receive.set()
         self.out: deque[bytes] = deque()
         self._unflushed: list[bytes] = []
         self._reports: dict[Report, None] = {}
         self._has_output = asyncio.Event()
-        self._owed = 0
+        self._unread_bytes = 0
         """Bytes of answers that the client has not read."""
-        self._sending: float | None = None
+        self._sending_since: float | None = None
         """When the server began to wait for the client to read."""
         self._unsent = 0
         """The number of unsent bytes at the last check."""
@@ -74,18 +74,19 @@ class Sender:
     @property
     def is_slow(self) -> bool:
         """See `Reply`."""
-        return self._owed >= limits.CLIENT_UNREAD_BYTES_MAX or (
-            self._owed > 0 and self._client.share.owed >= limits.TOKEN_UNREAD_BYTES_MAX
+        return self._unread_bytes >= limits.CLIENT_UNREAD_BYTES_MAX or (
+            self._unread_bytes > 0
+            and self._client.share.unread_bytes >= limits.TOKEN_UNREAD_BYTES_MAX
         )
 
     @property
     def is_idle(self) -> bool:
         """See `Reply`."""
-        return self.direct is not None and not self._owed
+        return self.direct is not None and not self._unread_bytes
 
     def result(self, call: ClientCall, encoded: bytes, applied: int) -> None:
         """See `Reply`. A long answer is sent in parts, because messages have a size limit."""
-        n, max_bytes = call.sent.n, m.ANSWER_BYTES_MAX
+        n, max_bytes = call.message.n, m.ANSWER_BYTES_MAX
         del self.calls[n]
         offset = 0
         while len(encoded) - offset > max_bytes:
@@ -97,12 +98,12 @@ class Sender:
 
     def error(self, call: ClientCall, error: PyesdbError) -> None:
         """See `Reply`."""
-        del self.calls[call.sent.n]
-        self._unflushed.append(failure(call.sent.n, error))
+        del self.calls[call.message.n]
+        self._unflushed.append(failure(call.message.n, error))
 
     def progress(self, call: ClientCall, done: int, total: int) -> None:
         """See `Reply`."""
-        self._unflushed.append(m.encode(m.Progress(call.sent.n, done, total)))
+        self._unflushed.append(m.encode(m.Progress(call.message.n, done, total)))
 
     def changed(self, report: Report) -> None:
         """See `Reply`."""
@@ -112,9 +113,9 @@ class Sender:
     def flush(self) -> None:
         """See `Reply`. Small answers bypass the buffer if it is empty."""
         messages, self._unflushed = self._unflushed, []
-        if not self.room.is_set():
+        if not self.may_receive.is_set():
             self.check_room()
-        is_small = messages and not self._owed and sum(map(len, messages)) <= SMALL_BYTES
+        is_small = messages and not self._unread_bytes and sum(map(len, messages)) <= SMALL_BYTES
         if not (is_small and self.direct is not None and self.direct.send_now(m.frame(messages))):
             for message in messages:
                 self.put(message)
@@ -123,22 +124,24 @@ class Sender:
         """Add a message to the buffer."""
         if not self._client.closed:
             self.out.append(message)
-            self._count_owed(len(message))
+            self._count_unread(len(message))
             self._has_output.set()
 
     def check_room(self) -> None:
         """Pause receiving if the client is not reading or exceeds its limits. Otherwise resume."""
-        if self._caller.is_overloaded or self._owed >= limits.CLIENT_UNREAD_BYTES_MAX:
-            self.room.clear()
+        if self._caller.is_overloaded or self._unread_bytes >= limits.CLIENT_UNREAD_BYTES_MAX:
+            self.may_receive.clear()
         else:
-            self.room.set()
+            self.may_receive.set()
 
     def is_stuck(self, now: float) -> bool:
         """True if the client has read nothing for too long. A partial read counts as progress."""
         previous, self._unsent = self._unsent, self.direct.unsent_bytes() if self.direct else 0
-        if self._sending is not None and self._unsent < previous:
-            self._sending = now
-        return self._sending is not None and now > self._sending + limits.CLIENT_READ_MAX_S
+        if self._sending_since is not None and self._unsent < previous:
+            self._sending_since = now
+        return (
+            self._sending_since is not None and now > self._sending_since + limits.CLIENT_READ_MAX_S
+        )
 
     async def write(self, send: Callable[[bytes], Awaitable[None]]) -> None:
         """Send the buffered messages until cancelled.
@@ -147,12 +150,12 @@ class Sender:
         """
         while True:
             frame, size = await self._next_frame()
-            self._sending = self._client.loop.time()
+            self._sending_since = self._client.loop.time()
             await send(frame)
             if size > SMALL_BYTES:  # a send blocks until the client has read the previous frame
                 await send(m.frame([]))
-            self._sending = None
-            self._was_read(size)
+            self._sending_since = None
+            self._on_read(size)
 
     async def _next_frame(self) -> tuple[bytes, int]:
         """Return the next frame, and the size of the answers in it."""
@@ -167,18 +170,18 @@ class Sender:
             messages.append(self.out.popleft())
         return m.frame(messages), size
 
-    def _was_read(self, size: int) -> None:
-        self._count_owed(-size)
+    def _on_read(self, size: int) -> None:
+        self._count_unread(-size)
         self.check_room()
         self._caller.resume()
 
-    def _count_owed(self, size: int) -> None:
-        self._owed += size
-        self._client.share.owed += size
+    def _count_unread(self, size: int) -> None:
+        self._unread_bytes += size
+        self._client.share.unread_bytes += size
 
     def close(self) -> None:
         """Stop counting this connection's unread bytes against the token's share."""
-        self._count_owed(-self._owed)
+        self._count_unread(-self._unread_bytes)
 
 
 def failure(n: int, error: PyesdbError) -> bytes:

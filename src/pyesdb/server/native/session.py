@@ -12,7 +12,7 @@ import msgspec
 from pyesdb.model import limits
 from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
 from pyesdb.server.asgi import Receive, Scope, Send, address_of, status_of
-from pyesdb.server.calls.call import stopping
+from pyesdb.server.calls.call import shutdown_error
 from pyesdb.server.calls.caller import Observer
 from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.native.sending import DIRECT, Sender, failure
@@ -67,14 +67,14 @@ class Session(Observer):
             await send({"type": "websocket.accept"})
             sender.direct = scope.get("state", {}).get(DIRECT)
             if sender.direct is not None:
-                sender.direct.take_with(self._handle_directly)
+                sender.direct.set_receiver(self._handle_directly)
             writing = sender.write(lambda data: send({"type": "websocket.send", "bytes": data}))
             tasks += asyncio.create_task(self._read(receive)), asyncio.create_task(writing)
-            await asyncio.wait([*tasks, caller.over], return_when=asyncio.FIRST_COMPLETED)
-            for future in [*tasks, caller.over]:
+            await asyncio.wait([*tasks, caller.ended], return_when=asyncio.FIRST_COMPLETED)
+            for future in [*tasks, caller.ended]:
                 error = future.exception() if future.done() else None
                 if isinstance(error, PyesdbError):
-                    await _close_with_error(send, caller.client.shown(error))
+                    await _close_with_error(send, caller.client.redact_error(error))
                     break
         finally:
             sender.close()
@@ -93,15 +93,15 @@ class Session(Observer):
     async def _receive(self, data: bytes) -> None:
         """Handle a message of any size. Waits while the client does not read its answers."""
         self._receiving = True
-        await self.sender.room.wait()
+        await self.sender.may_receive.wait()
         turn_end = time.perf_counter() + TURN_S
         for group in _split_into_groups(_decode_messages(data)):
             if time.perf_counter() > turn_end:
-                await self.caller.client.share.give_way_on_loop()
+                await self.caller.client.share.yield_on_loop()
                 turn_end = time.perf_counter() + TURN_S
             self._handle_messages(group)
         self.sender.check_room()
-        await self.sender.room.wait()
+        await self.sender.may_receive.wait()
         self._receiving = False
 
     def _handle_directly(self, data: bytes) -> bool:
@@ -109,7 +109,7 @@ class Session(Observer):
         is_small = len(data) <= SMALL_BYTES and m.count(data) <= AT_ONCE
         if self._receiving or not (is_small or data.startswith(_LIST_OF_ONE)):
             return False
-        if not self.sender.room.is_set() or self.caller.over.done():
+        if not self.sender.may_receive.is_set() or self.caller.ended.done():
             return False
         try:
             self._handle_messages(_decode_messages(data))
@@ -135,7 +135,7 @@ class Session(Observer):
             self._start_calls(batch)
 
     def _start_calls(self, batch: dict[int, m.Call]) -> None:
-        if batch and not self.caller.over.done():  # else the client resends after reconnecting
+        if batch and not self.caller.ended.done():  # else the client resends after reconnecting
             calls = self.caller.start_all(list(batch.values()), self.sender)
             self.sender.calls.update(zip(batch, calls, strict=True))
         batch.clear()
@@ -149,7 +149,7 @@ class Session(Observer):
             case m.Hello():
                 self.caller.client.version = message.version[:40]
                 if message.caller is not None:
-                    self.caller.speak_for(message.caller)
+                    self.caller.adopt_identity(message.caller)
                 self._protocol = min(message.protocol, m.PROTOCOL)
                 self.cluster_changed()
             case _:
@@ -176,7 +176,7 @@ class Session(Observer):
 
     def leave(self) -> None:
         """Ask the client to reconnect once its calls are answered."""
-        self.sender.put(failure(0, stopping()))
+        self.sender.put(failure(0, shutdown_error()))
 
 
 def _decode_messages(data: bytes) -> list[m.ToServer]:

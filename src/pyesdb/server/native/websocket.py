@@ -25,7 +25,7 @@ FRAGMENTS_MAX = 4096
 """The maximum number of fragments in a message."""
 _LINGER_S = 10.0
 """How long a client may take to read the last message."""
-_ALIVE_S = 1.0
+_PROGRESS_PING_S = 1.0
 """How often the server pings a client that is sending a long message.
 
 The client's own pings are queued after that message.
@@ -44,11 +44,11 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         self.conn.debug = False  # the debug log of the handshake would contain the token
         self._incoming = Frames(masked=True)
         self._take: Callable[[bytes], bool] | None = None
-        self._heard = False
+        self._has_received = False
         """True if anything was received since the last keepalive ping."""
         self._ping_timer: TimerHandle | None = None
 
-    def take_with(self, take: Callable[[bytes], bool]) -> None:
+    def set_receiver(self, take: Callable[[bytes], bool]) -> None:
         """See `sending.Direct`."""
         self._take = take
 
@@ -72,11 +72,13 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
 
     def data_received(self, data: bytes) -> None:
         """Handle bytes from the client."""
-        self._heard = True
+        self._has_received = True
         for is_whole, part in self._incoming.split(data):
             if not is_whole:
                 if self._ping_timer is None and self._take and len(part) > CONTROL_BYTES_MAX:
-                    self._ping_timer = self.loop.call_later(_ALIVE_S, self._send_progress_ping)
+                    self._ping_timer = self.loop.call_later(
+                        _PROGRESS_PING_S, self._send_progress_ping
+                    )
                 super().data_received(part)
             elif self.conn.state in (State.CLOSING, State.CLOSED):
                 return
@@ -98,7 +100,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
 
     def send_keepalive_ping(self) -> None:
         """Send a ping, and start tracking whether the client sends anything in response."""
-        self._heard = False
+        self._has_received = False
         super().send_keepalive_ping()
 
     def keepalive_timeout(self) -> None:
@@ -108,7 +110,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
 
         While reading is paused, `Session.check_progress` decides whether to close the connection.
         """
-        if self._heard or self.read_paused:
+        if self._has_received or self.read_paused:
             self.stop_keepalive()
             super().start_keepalive()
         else:

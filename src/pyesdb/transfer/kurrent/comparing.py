@@ -6,7 +6,7 @@ import pyesdb
 from pyesdb.transfer.kurrent.positions import old_position_of
 from pyesdb.transfer.kurrent.source import KurrentSource
 
-_NAMED_MAX = 100
+_WARNINGS_MAX = 100
 
 
 def compare_streams(
@@ -17,7 +17,7 @@ def compare_streams(
     for stream in streams:
         if difference := _difference_of_stream(store, source, name, stream):
             count += 1
-            if count <= _NAMED_MAX:
+            if count <= _WARNINGS_MAX:
                 warnings.append(f"Stream {stream!r} differs: {difference} here.")
     if count:
         warnings.append(

@@ -10,11 +10,11 @@ _GENERATION = "imported"
 """Marks a group that no client has updated."""
 
 
-def import_group(store: pyesdb.Store, source: str, given: Any) -> ImportedGroup:
-    """Create or update one group, or say why not. `given` is the client's `SubscriptionInfo`."""
-    stream, checkpoint = given.event_source, given.last_checkpointed_event_position
+def import_group(store: pyesdb.Store, source: str, info: Any) -> ImportedGroup:
+    """Create or update one group, or say why not. `info` is the client's `SubscriptionInfo`."""
+    stream, checkpoint = info.event_source, info.last_checkpointed_event_position
     start = (
-        _parse_position(given.start_from)
+        _parse_position(info.start_from)
         if _parse_position(checkpoint) is None
         else _parse_position(checkpoint)
     )
@@ -27,15 +27,15 @@ def import_group(store: pyesdb.Store, source: str, given: Any) -> ImportedGroup:
             reason += f", at commit position {after}"
     elif stream.startswith("$"):
         reason = "The revisions of its system stream do not carry over. Create it again"
-    elif given.parked_message_count:
+    elif info.parked_message_count:
         reason = "It has parked events. Replay them, and repeat the import"
-    elif given.connections or given.total_in_flight_messages:
+    elif info.connections or info.total_in_flight_messages:
         reason = "It has consumers. Stop them, and repeat the import"
     elif start is None:
         reason = "It began at the end of its stream, and has no checkpoint. Create it again"
     else:
-        reason = _create(store, given, start)
-    return ImportedGroup(stream, given.group_name, checkpoint, not reason, reason and f"{reason}.")
+        reason = _create(store, info, start)
+    return ImportedGroup(stream, info.group_name, checkpoint, not reason, reason and f"{reason}.")
 
 
 def _parse_position(text: str) -> int | None:

@@ -20,19 +20,21 @@ from pyesdb.transfer.kurrent import positions
 from pyesdb.transfer.kurrent.comparing import compare_streams
 from pyesdb.transfer.kurrent.groups import import_group
 from pyesdb.transfer.kurrent.source import KurrentSource, SourceStream
-from pyesdb.transfer.kurrent.streams import PLACEHOLDER, TargetStreams, changed
+from pyesdb.transfer.kurrent.streams import PLACEHOLDER, TargetStreams, target_changed_error
 from pyesdb.transfer.results import ImportedGroup, ImportResult
-from pyesdb.transfer.supply import Arrival
+from pyesdb.transfer.supply import SourceEvent
 
-_KNOWN_MAX = 262_144
+_CACHED_STREAMS_MAX = 262_144
 """Streams whose states are kept in memory."""
 _TOMBSTONE_REVISION_MIN = 2**31 - 1
 """A tombstone has the highest revision, which had 32 bits in early releases."""
-_ACL = "$acl was not copied, because tokens have rights on whole stores. Streams that have one"
-_IGNORED = (
+_ACL_WARNING = (
+    "$acl was not copied, because tokens have rights on whole stores. Streams that have one"
+)
+_METADATA_WARNING = (
     "The settings in invalid stream metadata were not copied. Streams that have such metadata"
 )
-_GAP = (
+_GAP_WARNING = (
     f"Empty, visible {PLACEHOLDER} events replace the revisions that a scavenge has removed from "
     "the middle of a stream. Streams that have such a gap"
 )
@@ -121,7 +123,7 @@ class _Import:
                     on_progress(event.commit_position, head)
         self._store_batch()
         if not self._source.logs_metadata():
-            for event, _ in positions.imported(self._store, self._name):
+            for event, _ in positions.imported_events(self._store, self._name):
                 self._mark_changed(event.stream)
         self._copy_stream_states(head)
         self._store_batch()
@@ -143,7 +145,7 @@ class _Import:
     def _check_source(self, head: int) -> None:
         """Check that the source has the last imported event, or that its absence is explained."""
         is_same = head >= (self._recorded or 0)
-        imported_events = positions.imported(self._store, self._name, backwards=True)
+        imported_events = positions.imported_events(self._store, self._name, backwards=True)
         last = next((pair for pair in imported_events if pair[0].type != PLACEHOLDER), None)
         if is_same and last is not None:
             event, old_position = last
@@ -209,7 +211,7 @@ class _Import:
         if self._changed_streams.get(stream) is not None:
             self._changed_streams[stream] = None
 
-    def _convert(self, event: Any) -> Arrival:
+    def _convert(self, event: Any) -> SourceEvent:
         """Convert an event. If the store would refuse it, store the events before it and raise."""
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
         tag, limit = positions.tag_of(self._name, old), self._limits.max_event_bytes
@@ -236,7 +238,7 @@ class _Import:
             )
             error.args = (text,)
             raise
-        return Arrival(old, stream, converted, size, revision)
+        return SourceEvent(old, stream, converted, size, revision)
 
     def _prepare(self, event: Any, state: SourceStream) -> bool:
         """Make the target's stream ready for an event. Return False to leave the event out."""
@@ -261,7 +263,7 @@ class _Import:
                 self._hidden += 1  # `$all` has this revision twice, and the stream shows the other
                 return False
             self._store_batch()
-            raise changed(stream)
+            raise target_changed_error(stream)
         if info is not None and (info.max_count or info.max_age):
             # a limit that the source has lifted would hide the new events for good
             self._target.update_metadata(info, self._source.metadata(stream).document)
@@ -294,7 +296,7 @@ class _Import:
             )
         self._target.check(info)
         self._target.fill(stream, next_revision, revision, old)
-        self._streams_by_warning[_GAP].add(stream)
+        self._streams_by_warning[_GAP_WARNING].add(stream)
         return state
 
     def _store_batch(self) -> None:
@@ -340,11 +342,11 @@ class _Import:
             if state.first is not None and not (info and has_revision and info.state == "active"):
                 self._absent.add(stream)
             metadata = {} if state.state == "tombstoned" else self._read_metadata(stream)
-            self._target.follow(stream, state, metadata)
+            self._target.apply_state(stream, state, metadata)
             self._next_revisions.pop(stream, None)
         self._changed_streams.clear()
         self._copied_position = position
-        if len(self._states) > _KNOWN_MAX:
+        if len(self._states) > _CACHED_STREAMS_MAX:
             self._states.clear()
             self._next_revisions.clear()
 
@@ -352,9 +354,9 @@ class _Import:
         """Return the metadata of a stream, and record a warning for what will not be copied."""
         metadata = self._source.metadata(stream)
         if metadata.document.get("$acl"):
-            self._streams_by_warning[_ACL].add(stream)
+            self._streams_by_warning[_ACL_WARNING].add(stream)
         if metadata.has_ignored_settings:
-            self._streams_by_warning[_IGNORED].add(stream)
+            self._streams_by_warning[_METADATA_WARNING].add(stream)
         return metadata.document
 
     def _import_groups(self) -> tuple[tuple[ImportedGroup, ...], list[str]]:

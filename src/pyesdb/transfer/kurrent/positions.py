@@ -27,7 +27,7 @@ def head_of(store: pyesdb.Store) -> int:
     return store.read_all(backwards=True, limit=1, consistency="linearizable").head
 
 
-def imported(
+def imported_events(
     store: pyesdb.Store,
     source: str,
     *,
@@ -73,7 +73,7 @@ def position_from_kurrentdb(
     low, high = 0, head  # a binary search: old positions grow with the new ones
     while low < high:
         middle = (low + high) // 2
-        candidate = next(imported(store, source, after=middle, before=high + 1), None)
+        candidate = next(imported_events(store, source, after=middle, before=high + 1), None)
         if candidate is not None and candidate[1] <= commit_position:
             low = candidate[0].position
         else:

@@ -40,7 +40,7 @@ class TargetStreams:
             last = self._store.read(info.stream, backwards=True, limit=1).first()
             if last is None or old_position_of(last, self._source) is not None:
                 return
-        raise changed(info.stream)
+        raise target_changed_error(info.stream)
 
     def hide_before(self, stream: str, revision: int, old_position: int) -> None:
         """Hide the events below a revision, and let the next event get at least that revision."""
@@ -66,7 +66,7 @@ class TargetStreams:
             self.check(info)
             self._store.set_stream_metadata(info.stream, **settings, missing_ok=True)
 
-    def follow(self, stream: str, source: SourceStream, metadata: dict[str, Any]) -> None:
+    def apply_state(self, stream: str, source: SourceStream, metadata: dict[str, Any]) -> None:
         """Apply the state of the source's stream, unless the target's stream already has it."""
         store, info = self._store, self.info(stream)
         last = -1 if info is None else info.version
@@ -86,7 +86,7 @@ class TargetStreams:
             store.set_stream_metadata(stream, **settings, before_version=first, missing_ok=True)
 
 
-def changed(stream: str) -> TargetChanged:
+def target_changed_error(stream: str) -> TargetChanged:
     """Return the error for a stream that another program has changed."""
     return TargetChanged(
         f"Stream {stream!r} of the target was written or deleted by another program, so it cannot "

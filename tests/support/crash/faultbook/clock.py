@@ -73,7 +73,7 @@ def other_process(scene: Scene) -> None:
     assert scene.child(ahead) == 0
     scene.open()
     assert scene.append("aged", 3)
-    scene.db._backend.node.opened.expire()
+    scene.db._backend.node.open_stores.expire()
     runtime = scene.db.store("aged")._store().runtime
     runtime.expire(10)
     assert len(scene.read("aged")) == 9

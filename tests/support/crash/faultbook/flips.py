@@ -237,7 +237,7 @@ def lock_file(scene: Scene) -> None:
         while not (scene.directory / "held").exists():
             time.sleep(0.001)
         # with a name that does not fit, the holder may be a process that upgrades the directory
-        directory.PATIENCE_S = 0.01
+        directory.UPGRADE_WAIT_S = 0.01
         try:
             for place in range(path.stat().st_size):
                 flip(path, place)

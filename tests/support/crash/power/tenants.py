@@ -116,7 +116,7 @@ class Writer:
             if is_survivor and self._own["has done all phases"]:
                 self._arm()
             busy = Random(f"{self._job['seed']} cycle {cycle}").choice(stores)
-            self._grow_and_shrink(busy, node_of(database).opened.resize)
+            self._grow_and_shrink(busy, node_of(database).open_stores.resize)
             self._own["has done all phases"] = all(self._phases.completed[p] for p in PHASES)
             assert self._own["has done all phases"] or cycle < 20, self._phases.completed
 

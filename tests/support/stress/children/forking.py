@@ -112,7 +112,7 @@ while time.monotonic() < end:
     if len(running) > 3:
         reap([running.pop(0)])
     if chance.random() < 0.1:  # as if nobody had used them: their files close
-        db._backend.node.opened.close_idle(time.monotonic() + 3600)
+        db._backend.node.open_stores.close_idle(time.monotonic() + 3600)
 for thread in threads:
     thread.join()
 db.close()  # while children go on

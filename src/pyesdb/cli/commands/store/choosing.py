@@ -31,7 +31,7 @@ def store_or_filter(command: F) -> F:
 
 
 @dataclass(frozen=True)
-class ChosenStores:
+class StoreSelection:
     """The stores of a command line: `ids`, or else the stores that match the filters."""
 
     ids: Sequence[str]
@@ -45,7 +45,7 @@ class ChosenStores:
             raise click.UsageError("specify either STORE_ID, or --prefix and --tag (one or both)")
 
     @classmethod
-    def of(cls, store_id: str | None, prefix: str | None, tags: Sequence[str]) -> "ChosenStores":
+    def of(cls, store_id: str | None, prefix: str | None, tags: Sequence[str]) -> "StoreSelection":
         """Take the parameters that `store_or_filter` adds."""
         return cls(() if store_id is None else (store_id,), prefix, tags)
 

@@ -78,7 +78,7 @@ def backup(
         )
     with _open_source() as db, progress(f"backing up {store_id}") as bar:
         info = db.backup_store(store_id, path, on_progress=bar.at)
-    show.say(
+    show.print_result(
         f"{info.store_id} up to position {info.position:,}: {info.bytes:,} bytes in {info.path}",
         Backup.of(info, store=info.store_id),
     )
@@ -122,8 +122,8 @@ def _back_up_all(directory: str, keep: int, every: float | None) -> int:
             report_warning(warning, RuntimeWarning, as_json=current().json)
         if missing := [row.store_id for row in rows if row.info is None]:
             names = ", ".join(missing[:5]) + (", ..." if len(missing) > 5 else "")
-            summary = f"{len(missing):,} of {people.counted(len(rows), 'store')} without a backup"
-            click.echo(people.visible(f"{summary}: {names}"), err=True)
+            summary = f"{len(missing):,} of {people.plural(len(rows), 'store')} without a backup"
+            click.echo(people.printable(f"{summary}: {names}"), err=True)
         if every is None:
             return exits.FAILED if any(row.error for row in rows) else exits.OK
         time.sleep(every)
@@ -146,7 +146,7 @@ def _catalog_warning(db: pyesdb.Database) -> str:
 
 def _print_row(row: "BackedUp") -> None:
     text = row.error or (f"{row.info.bytes:,} bytes in {row.info.path}" if row.info else "")
-    show.say(
+    show.print_result(
         f"{row.store_id}: {text}{' (unchanged)' if row.unchanged else ''}",
         Backup(
             store=row.store_id,
@@ -224,9 +224,9 @@ def _print_catalog(work: "Restore") -> None:
 
     def say(message: str, **fields: object) -> None:
         if as_json:
-            click.echo(show.encoded({"code": "restored", **fields, "as_of": written}), err=True)
+            click.echo(show.to_json({"code": "restored", **fields, "as_of": written}), err=True)
         else:
-            click.echo(people.visible(message))
+            click.echo(people.printable(message))
 
     for name, settings in outcome.templates.items():
         say(f"template {name} is restored", template=name, settings=settings)
@@ -240,8 +240,8 @@ def _print_catalog(work: "Restore") -> None:
 
 def _print_restored(store: pyesdb.Store) -> None:
     info, stats = store.info(), store.stats()
-    show.say(
-        f"{info.store_id} is {info.status}: {people.counted(stats.events, 'event')} up to position "
+    show.print_result(
+        f"{info.store_id} is {info.status}: {people.plural(stats.events, 'event')} up to position "
         f"{stats.position:,}",
         Restored.of(stats, store=info.store_id, incarnation=info.incarnation, status=info.status),
     )
@@ -267,8 +267,8 @@ def copy(source: str, target: str, as_of: int | datetime | None) -> None:
             warn_of_position(as_of, db.store_stats(source).position)
         store = db.copy_store(source, target, select=selector, as_of=as_of)
         stats = store.stats()
-    show.say(
-        f"{target} has {people.counted(stats.events, 'event')} of {source}",
+    show.print_result(
+        f"{target} has {people.plural(stats.events, 'event')} of {source}",
         Copied.of(stats, store=target, source=source),
     )
 

@@ -10,14 +10,14 @@ import click
 
 from pyesdb import StoreNotFound, StoreStatus
 from pyesdb.cli import exits
-from pyesdb.cli.commands.store.choosing import ChosenStores, store_or_filter
+from pyesdb.cli.commands.store.choosing import StoreSelection, store_or_filter
 from pyesdb.cli.options.completing import removed_ids, template_names
 from pyesdb.cli.options.settings import (
     current,
     database,
     database_options,
-    given_settings,
     setting_options,
+    settings_from_options,
 )
 from pyesdb.cli.options.values import DURATION, DURATION_WITH_UNIT
 from pyesdb.cli.output import show, text
@@ -43,7 +43,7 @@ def recover(store_id: str, as_: str | None) -> None:
     """Take a removed store out of the trash, unchanged."""
     with database() as db:
         info = db.recover_store(store_id, as_=as_).info()
-    show.say(
+    show.print_result(
         f"{info.store_id} is {info.status}",
         Recovered.of(info, store=info.store_id),
     )
@@ -73,7 +73,7 @@ def erase(store_id: str, incarnation: int | None, missing_ok: bool, yes: bool) -
     summary = f"{what} is erased from the trash"
     if not erased:
         summary = f"{what} is removed from the trash, but {text.not_erased(store_id)}"
-    show.say(summary, Removed(store=store_id, removed=True, purged=True, erased=erased))
+    show.print_result(summary, Removed(store=store_id, removed=True, purged=True, erased=erased))
 
 
 @click.command(cls=show.JsonCommand, prints=Trashed)
@@ -104,8 +104,8 @@ def update(
     The value `none` resets a setting to its inherited value. --tag selects stores, whereas --tags
     replaces their tags.
     """
-    stores = ChosenStores.of(store_id, prefix, with_tags)
-    settings = given_settings(clearing=True)
+    stores = StoreSelection.of(store_id, prefix, with_tags)
+    settings = settings_from_options(clearing=True)
     if not settings and template is None:
         raise click.UsageError("specify at least one setting, like --timeout 30, or --template")
     template_change: dict[str, Any] = (
@@ -119,7 +119,7 @@ def update(
         }
         texts = [f"{k}={text.setting(k, row.value)} ({row.origin})" for k, row in rows.items()]
         texts += [f"template={name or 'none'}" for name in template_change.values()]
-        show.say(
+        show.print_result(
             f"{store_id}: {', '.join(texts)}",
             StoreSettings(store=store_id, settings=rows, **template_change),
         )
@@ -133,7 +133,7 @@ def update(
 @database_options
 def freeze(store_id: str | None, prefix: str | None, with_tags: Sequence[str]) -> int:
     """Make a store read-only."""
-    return _set_status(ChosenStores.of(store_id, prefix, with_tags), StoreStatus.FROZEN)
+    return _set_status(StoreSelection.of(store_id, prefix, with_tags), StoreStatus.FROZEN)
 
 
 @click.command(cls=show.JsonCommand, prints=StoreState)
@@ -141,13 +141,13 @@ def freeze(store_id: str | None, prefix: str | None, with_tags: Sequence[str]) -
 @database_options
 def thaw(store_id: str | None, prefix: str | None, with_tags: Sequence[str]) -> int:
     """Let a frozen store accept writes again."""
-    return _set_status(ChosenStores.of(store_id, prefix, with_tags), StoreStatus.RUNNING)
+    return _set_status(StoreSelection.of(store_id, prefix, with_tags), StoreStatus.RUNNING)
 
 
-def _set_status(stores: ChosenStores, status: StoreStatus) -> int:
+def _set_status(stores: StoreSelection, status: StoreStatus) -> int:
     def change(store_id: str) -> None:
         (db.freeze_store if status is StoreStatus.FROZEN else db.thaw_store)(store_id)
-        show.say(f"{store_id} is {status}", StoreState(store=store_id, status=status))
+        show.print_result(f"{store_id} is {status}", StoreState(store=store_id, status=status))
 
     with database() as db:
         return stores.for_each(db, change)

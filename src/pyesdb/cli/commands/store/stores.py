@@ -8,15 +8,15 @@ from msgspec import UNSET
 
 import pyesdb
 from pyesdb.cli import exits
-from pyesdb.cli.commands.store.choosing import ChosenStores, store_or_filter
+from pyesdb.cli.commands.store.choosing import StoreSelection, store_or_filter
 from pyesdb.cli.failures import Failures
 from pyesdb.cli.options.completing import template_names
 from pyesdb.cli.options.settings import (
     current,
     database,
     database_options,
-    given_settings,
     setting_options,
+    settings_from_options,
     store_argument,
 )
 from pyesdb.cli.options.values import DURATION
@@ -54,12 +54,12 @@ def store() -> None:
 @database_options
 def create(store_id: str, exist_ok: bool, template: str | None) -> None:
     """Create an event store, and the database if there is none."""
-    settings = given_settings()
+    settings = settings_from_options()
     check_store_id(store_id)
     with database(create=template is None) as db:
         new_store = db.create_store(store_id, exist_ok=exist_ok, template=template, **settings)
         info = new_store.info()
-    show.say(
+    show.print_result(
         f"{info.store_id} is {info.status}",
         Store.of(info, store=info.store_id),
     )
@@ -85,7 +85,7 @@ def remove(store_id: str, missing_ok: bool, purge: bool, yes: bool) -> None:
     summary = f"{store_id} is {'erased' if erased else 'in the trash'}"
     if purge and not erased:
         summary = f"{store_id} is removed permanently, but {text.not_erased(store_id)}"
-    show.say(summary, Removed(store=store_id, removed=True, purged=purge, erased=erased))
+    show.print_result(summary, Removed(store=store_id, removed=True, purged=purge, erased=erased))
 
 
 @store.command("list", cls=show.JsonCommand, prints=Store)
@@ -127,7 +127,7 @@ def status(store_id: str) -> None:
     """Print the status of a store, one word like running or frozen."""
     with database(read_only=True) as db:
         store_status = db.get_store_status(store_id)
-    show.say(str(store_status), StoreState(store=store_id, status=store_status))
+    show.print_result(str(store_status), StoreState(store=store_id, status=store_status))
 
 
 @store.command(cls=show.JsonCommand, prints=StoreSettings)
@@ -148,7 +148,7 @@ def config(store_id: str) -> None:
         ((k, text.setting(k, v), store_config.origin(k)) for k, v in effective.items()),
     )
     if store_config.data_dir:
-        click.echo(text.visible(f"data_dir: {store_config.data_dir}"))
+        click.echo(text.printable(f"data_dir: {store_config.data_dir}"))
 
 
 @store.command(cls=show.JsonCommand, prints=Scavenged)
@@ -168,7 +168,7 @@ def scavenge(
 
     The store stays in use meanwhile.
     """
-    stores = ChosenStores.of(store_id, prefix, with_tags)
+    stores = StoreSelection.of(store_id, prefix, with_tags)
     with database() as db:
         return stores.for_each(db, lambda chosen_id: _scavenge(db, chosen_id, rewrite))
 
@@ -176,10 +176,10 @@ def scavenge(
 def _scavenge(db: pyesdb.Database, store_id: str, rewrite: bool | None) -> None:
     with progress(f"scavenging {store_id}") as bar:
         result = db.store(store_id).scavenge(on_progress=bar.at, rewrite=rewrite)
-    removed = text.counted(result.events, "event")
+    removed = text.plural(result.events, "event")
     summary = f"{store_id}: {removed} removed, {result.bytes:,} bytes freed"
     if result.held_by:
-        names = ", ".join(text.visible(name) for name in result.held_by)
+        names = ", ".join(text.printable(name) for name in result.held_by)
         summary += (
             f"; subscriptions still need hidden events: {names} (let their consumers handle "
             "these events, or see `pyesdb sub status`, `sub discard`, `sub remove`)"
@@ -191,7 +191,7 @@ def _scavenge(db: pyesdb.Database, store_id: str, rewrite: bool | None) -> None:
             "; traces of removed events are left in the store's files: run it again with "
             "--rewrite, while no backup or long read is running"
         )
-    show.say(
+    show.print_result(
         summary,
         Scavenged.of(result, store=store_id),
     )

@@ -8,8 +8,8 @@ from pyesdb.cli.options.settings import (
     current,
     database,
     database_options,
-    given_settings,
     setting_options,
+    settings_from_options,
 )
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Template, TemplateRemoved
@@ -29,12 +29,12 @@ def template() -> None:
 @database_options
 def save(name: str) -> None:
     """Save NAME with exactly these settings. Stores that use it get the new values."""
-    settings = given_settings()
+    settings = settings_from_options()
     check_template_name(name)
     with database(create=True) as db:
         db.save_template(name, **settings)
         saved = db.templates()[name]
-    show.say(f"{name}: {_text(saved)}", Template(template=name, settings=saved))
+    show.print_result(f"{name}: {_text(saved)}", Template(template=name, settings=saved))
 
 
 @template.command("list", cls=show.JsonCommand, prints=Template)
@@ -74,7 +74,7 @@ def remove(name: str) -> None:
     """Remove a template. The stores created with it keep its last values."""
     with database() as db:
         db.remove_template(name)
-    show.say(f"{name} is removed", TemplateRemoved(template=name, removed=True))
+    show.print_result(f"{name} is removed", TemplateRemoved(template=name, removed=True))
 
 
 def _text(settings: pyesdb.StoreSettings) -> str:

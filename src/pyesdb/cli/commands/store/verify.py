@@ -7,7 +7,7 @@ import click
 
 import pyesdb
 from pyesdb.cli import exits
-from pyesdb.cli.commands.store.choosing import ChosenStores, filter_options
+from pyesdb.cli.commands.store.choosing import StoreSelection, filter_options
 from pyesdb.cli.options.completing import store_ids
 from pyesdb.cli.options.settings import current, database, database_options, is_remote
 from pyesdb.cli.output import show, text
@@ -31,7 +31,7 @@ def verify(
     """
     if everything + bool(store_ids) + (prefix is not None or bool(with_tags)) != 1:
         raise click.UsageError("specify store ids, or --all, or --prefix and --tag (one or both)")
-    stores = None if everything else ChosenStores(store_ids, prefix, with_tags)
+    stores = None if everything else StoreSelection(store_ids, prefix, with_tags)
     verdicts: list[bool] = []
 
     def check(store_id: str) -> None:
@@ -41,7 +41,7 @@ def verify(
         verdicts.append(result.ok)
 
     with database(read_only=True) as db:
-        stores = stores or ChosenStores(list(db.list_stores(system=True)), None, ())
+        stores = stores or StoreSelection(list(db.list_stores(system=True)), None, ())
         return stores.for_each(db, check) or (exits.OK if all(verdicts) else exits.FAILED)
 
 
@@ -69,8 +69,8 @@ def _show(store_id: str, result: pyesdb.VerifyResult) -> None:
     )
     advice = ""
     for problem in result.problems:
-        click.echo(text.visible(f"  {problem.where}: {problem.what}"))
+        click.echo(text.printable(f"  {problem.where}: {problem.what}"))
     for problem in result.problems:
         if problem.advice != advice:
             advice = problem.advice
-            click.echo(text.visible(f"  what to do: {advice}"))
+            click.echo(text.printable(f"  what to do: {advice}"))

@@ -26,7 +26,7 @@ from pyesdb.engine.node.replication import StoreElsewhere
 from pyesdb.engine.sqlite import archive, backup, cipher, files, new_file, other_programs
 from pyesdb.engine.sqlite.backup import FileSnapshot, Progress
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.store.checking.repair import repaired
+from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.leftovers import cleaned_here
 from pyesdb.engine.store.reading.answers import applied
 from pyesdb.engine.store.runtime import StoreRuntime
@@ -129,7 +129,7 @@ def is_current(context: RequestContext, request: CompareBackup) -> bool:
         new = _manifest(
             node, store_id, snapshot, old.bytes, old.sha256, encrypted=bool(snapshot.key)
         )
-        if snapshot.key and not (old.key and old.key.fits(snapshot.key)):
+        if snapshot.key and not (old.key and old.key.matches(snapshot.key)):
             return False
     if replica.barrier_run.is_unchanged(old.seq, old.chain, new.seq):
         new = replace(new, seq=old.seq, chain=old.chain)
@@ -177,8 +177,8 @@ def write_backup(node: Node, store_id: str, file: Path, on_progress: Progress | 
             info = _write(node, store_id, snapshot, file, on_progress)
         except Corrupt:
             # If the replica's checksums are valid, the damage is in the backup.
-            if replica is not None and other_programs.misfits(replica.path):
-                replica.give_up_copy("a backup cannot read all of its pages")
+            if replica is not None and other_programs.find_mismatches(replica.path):
+                replica.mark_replica_damaged("a backup cannot read all of its pages")
             raise
         snapshot.check()
     return info
@@ -209,7 +209,7 @@ def snapshot_of(node: Node, store_id: str) -> FileSnapshot:
     runtime.ask(applied)  # checks the log too: a copy of a damaged log would hide the damage
     runtime.check_log()
     if not node.strictly_read_only:
-        repaired(runtime.path)  # the backup reads every page, also those no read has checked
+        try_repair(runtime.path)  # the backup reads every page, also those no read has checked
     snapshot = FileSnapshot(
         runtime.path, read_only=node.strictly_read_only, keys=node.keys.of(store_id)
     )
@@ -218,18 +218,20 @@ def snapshot_of(node: Node, store_id: str) -> FileSnapshot:
     return snapshot
 
 
-def copy_of(node: Node, moment: FileSnapshot, target: Path, on_progress: Progress | None) -> None:
+def copy_snapshot(
+    node: Node, snapshot: FileSnapshot, target: Path, on_progress: Progress | None
+) -> None:
     """Copy a snapshot of a store's file, without the data that was removed from the store.
 
     Usually a scavenge has cleaned the file; otherwise the copy is written twice.
     """
-    backup.run_steps(moment.copy(target), on_progress)
-    meta: dict[str, Any] = moment.identity
-    reclaimed = moment.all("reclaimed")[0][0]
+    backup.run_steps(snapshot.copy(target), on_progress)
+    meta: dict[str, Any] = snapshot.identity
+    reclaimed = snapshot.all("reclaimed")[0][0]
     # in a cluster, CLEAN describes the file of the node that ran the scavenge
-    cleaned = cleaned_here(moment.path) if node.replication else meta.get(CLEAN, 0)
+    cleaned = cleaned_here(snapshot.path) if node.replication else meta.get(CLEAN, 0)
     if reclaimed + meta.get(FORGOTTEN, 0) != cleaned:
-        backup.clean(target, moment.key)
+        backup.clean(target, snapshot.key)
 
 
 def check_identity(identity: Mapping[str, object], runtime: StoreRuntime) -> None:
@@ -260,8 +262,8 @@ def _write(
     removed: Record | None = None,
 ) -> BackupInfo:
     """Write a complete, durable backup under a temporary name."""
-    copy_of(node, snapshot, part, on_progress)
-    digest, encrypted = archive.Digest(part), archive.encrypted(part)
+    copy_snapshot(node, snapshot, part, on_progress)
+    digest, encrypted = archive.Digest(part), archive.is_encrypted(part)
     manifest = _manifest(
         node, store_id, snapshot, digest.bytes, digest.sha256, encrypted=encrypted, removed=removed
     )

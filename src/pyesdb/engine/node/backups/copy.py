@@ -8,8 +8,8 @@ from datetime import datetime
 from typing import Any
 
 from pyesdb.engine.node import reconcile
-from pyesdb.engine.node.backups.backup import check_identity, copy_of, snapshot_of
-from pyesdb.engine.node.catalog.catalog import missing
+from pyesdb.engine.node.backups.backup import check_identity, copy_snapshot, snapshot_of
+from pyesdb.engine.node.catalog.catalog import not_found_error
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.lifecycle.stores import check_free, create_from_draft, keeping_default
 from pyesdb.engine.node.node import Node
@@ -18,7 +18,7 @@ from pyesdb.engine.node.recovery.drafts import Draft
 from pyesdb.engine.sqlite import backup, cipher, files
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.store.checking.repair import repaired
+from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.offline import extract, fork
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers
@@ -64,7 +64,7 @@ def _settings(node: Node, source: str, draft: Draft) -> dict[str, Any]:
     """The source's own settings and template; a copy of a frozen store is not frozen."""
     record = node.catalog.get(source)
     if record is None:
-        raise missing(source, record)
+        raise not_found_error(source, record)
     data = {"settings": record.settings, "server": record.server, "draft": draft.name}
     return data if record.template is None else data | {"template": record.template}
 
@@ -73,7 +73,7 @@ def _clone(node: Node, source: str, draft: Draft, as_of: AsOf) -> Key | None:
     """Copy the file under the same key, and remove the events after `as_of`."""
     with closing(snapshot_of(node, source)) as snapshot:
         key = snapshot.key
-        copy_of(node, snapshot, draft.file, None)
+        copy_snapshot(node, snapshot, draft.file, None)
     if key is not None:
         cipher.write_check(draft.file, cipher.new_check(key))
     keys: Keys = lambda: [key] if key else []  # noqa: E731
@@ -102,7 +102,7 @@ def _split(
     identity = {"database": node.database, "store": source, "incarnation": 0}
     files.create(draft.file, identity, key)
     runtime.ask(answers.applied)  # checks the log too, or commits after damage would be left out
-    repaired(runtime.path)
+    try_repair(runtime.path)
     with (
         closing(Reader(runtime.path, read_only=False, keys=node.keys.of(source))) as reader,
         typed_errors(runtime.path),

@@ -13,12 +13,12 @@ from functools import partial
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.full_disk import append_event
-from pyesdb.engine.node.locking import while_quiet
+from pyesdb.engine.node.locking import run_without_writers
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite import cipher, rekeying, replace_directory
 from pyesdb.engine.sqlite.cipher import KeyCheck
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.store.checking.repair import repaired
+from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.reading.answers import applied
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.errors import (
@@ -38,7 +38,7 @@ def rekey_store(node: Node, store_id: str, timeout_s: float) -> bool:
     Returns False if the store has that key already. Raises StoreNotFound, InvalidConfig (no key is
     offered), AccessDenied (no offered key opens the file), Unavailable (the store is busy).
     """
-    node.writable()
+    node.check_writable()
     if store_id == SYSTEM:
         raise RequestError(f"the catalog, {SYSTEM}, keeps the key that it was created with")
     runtime = node.runtime(check_store_id(store_id))
@@ -49,11 +49,11 @@ def rekey_store(node: Node, store_id: str, timeout_s: float) -> bool:
             "by the old one, and keep both until this call has returned"
         )
     check = cipher.read_check(runtime.path)
-    if check is not None and check.fits(offered[0]):
+    if check is not None and check.matches(offered[0]):
         return False
     deadline = time.monotonic() + timeout_s
     action = partial(_replace_file, node, runtime, check, offered[0])
-    replaced = while_quiet(node, runtime, deadline, action)
+    replaced = run_without_writers(node, runtime, deadline, action)
     if replaced:
         _record_rekey(node, store_id, runtime.incarnation)
     return replaced
@@ -71,7 +71,7 @@ def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key
     with typed_errors(folder):
         new_path = replace_directory.begin(folder) / runtime.path.name
         keys = node.keys.of(runtime.store_id)
-        repaired(runtime.path)
+        try_repair(runtime.path)
         rekeying.rewrite(runtime.path, keys, new_path, key)
         # Verify that the new file has the same history and that the offered keys open it.
         if rekeying.summary(runtime.path, keys) != rekeying.summary(new_path, keys):

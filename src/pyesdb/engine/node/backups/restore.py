@@ -51,7 +51,7 @@ def restore_backup(context: RequestContext, request: RestoreBackup) -> str:
         backup.back_to_wal(draft.file, keys)
         reconcile.hook("draft filled")
         cluster_version = node.machine() if node.replication else None
-        unpacking.prove(source, manifest, draft.file, keys, progress, cluster_version)
+        unpacking.verify_backup(source, manifest, draft.file, keys, progress, cluster_version)
         data |= drafts.encrypt(node, draft, store_id, key)
         draft.sync()
         reconcile.hook("draft proved")
@@ -97,7 +97,7 @@ def _settings(node: Node, manifest: Manifest) -> dict[str, Any]:
     if node.temporary:  # ":memory:" is deleted at exit, so it needs no fsync
         own.pop("durability", None)
         data["server"] = {**server, "durability": "os"}
-    return data | {"settings": table.checked(own)}
+    return data | {"settings": table.check_settings(own)}
 
 
 def _layers(node: Node, manifest: Manifest) -> list[dict[str, Any]]:
@@ -113,7 +113,7 @@ def _layers(node: Node, manifest: Manifest) -> list[dict[str, Any]]:
             # a node that does not know the setting leaves it among the others
             value = layer.pop(setting, getattr(manifest, setting).get(name))
             if value is not None and setting not in unsupported_settings(node):
-                layer |= table.checked({setting: value})
+                layer |= table.check_settings({setting: value})
             elif value is not None:
                 dropped.add(setting)
         layers.append(layer)

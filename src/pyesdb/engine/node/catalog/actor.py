@@ -18,7 +18,7 @@ _request: ContextVar[str] = ContextVar("pyesdb_request", default="")
 
 
 @lru_cache(maxsize=1)
-def _fixed(pid: int) -> dict[str, Any]:
+def _process_identity(pid: int) -> dict[str, Any]:
     try:
         user = getpass.getuser()
     except (KeyError, OSError):
@@ -37,7 +37,7 @@ def actor() -> dict[str, Any]:
     For a client of a server, the actor is its token, address and program, and "server" describes
     this process.
     """
-    reason, client, process = _reason.get(), _client.get(), _fixed(os.getpid())
+    reason, client, process = _reason.get(), _client.get(), _process_identity(os.getpid())
     metadata = {"actor": process} if client is None else {"actor": client, "server": process}
     request = _request.get()
     return (
@@ -73,6 +73,6 @@ def without_request() -> AbstractContextManager[None]:
     return set_to(_request, "")
 
 
-def because(reason: str) -> AbstractContextManager[None]:
+def with_reason(reason: str) -> AbstractContextManager[None]:
     """Add a reason, such as the name of a policy, to the catalog events of this block."""
     return set_to(_reason, reason)

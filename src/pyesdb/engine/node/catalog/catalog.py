@@ -28,8 +28,8 @@ from pyesdb.engine.node.catalog import first_event
 from pyesdb.engine.node.catalog.actor import actor
 from pyesdb.engine.node.catalog.nodes import PREFIX as NODE_PREFIX
 from pyesdb.engine.node.catalog.nodes import ZONE_PREFIX, NodeRecord, ZoneRecord
-from pyesdb.engine.node.catalog.nodes import following as following_node
-from pyesdb.engine.node.catalog.tokens import ACCESS_STREAM, TokenRecord, following
+from pyesdb.engine.node.catalog.nodes import next_record as following_node
+from pyesdb.engine.node.catalog.tokens import ACCESS_STREAM, TokenRecord, next_record
 from pyesdb.engine.node.catalog.tokens import PREFIX as TOKEN_PREFIX
 from pyesdb.engine.node.directory import REBUILD
 from pyesdb.engine.node.replication import PlacementRules
@@ -121,7 +121,7 @@ class Record(msgspec.Struct, frozen=True):
         """Whether it can be recovered."""
         return self.last == REMOVED and not self.purge
 
-    def gone(self) -> str:
+    def absence_reason(self) -> str:
         """Why the store does not exist, as the text of an error."""
         store = f"store {self.store_id!r}"
         if self.in_trash:
@@ -248,7 +248,7 @@ class Fold:
         elif event.stream.startswith(TOKEN_PREFIX):
             self.guarded = True
             name = event.stream.removeprefix(TOKEN_PREFIX)
-            token = following(self.tokens.get(name), event)
+            token = next_record(self.tokens.get(name), event)
             if token is not None:
                 self.tokens[name] = token
         elif event.stream == ACCESS_STREAM:
@@ -402,10 +402,10 @@ def _template(name: str, previous: Template | None, event: RecordedEvent) -> Tem
     return Template(name, event.version, event.position, event.json()["settings"], removed=False)
 
 
-def missing(store_id: str, record: Record | None) -> StoreNotFound:
+def not_found_error(store_id: str, record: Record | None) -> StoreNotFound:
     """The error for a store that does not exist."""
     if record is not None:
-        return StoreNotFound(record.gone())
+        return StoreNotFound(record.absence_reason())
     create = f": create_store({store_id!r}) creates it, list_stores() shows the existing stores"
     return StoreNotFound(f"there is no store {store_id!r}" + advice(create, "create_store"))
 
@@ -455,7 +455,7 @@ def append_together(
     ]
     command = append_events(uuid7_bytes(), parts, condition, many=len(parts) > 1)
     try:
-        with readable(), first_event.appending():
+        with catalog_errors(), first_event.appending():
             outcome = system.submit(command, 15.0)
     except OutcomeUnknown as error:  # callers have no command id to repeat the append with
         raise OutcomeUnknown(
@@ -471,7 +471,7 @@ def append_together(
 
 
 @contextmanager
-def readable() -> Generator[None]:
+def catalog_errors() -> Generator[None]:
     """Replace the advice in an error about a damaged catalog, which differs from a store's."""
     try:
         yield
@@ -668,7 +668,7 @@ class Catalog:
         # each change of a period queries the catalog several times.
         more = self._place_by is None or not self._system.applier.ends_at(self._seen)
         while more:
-            with readable():
+            with catalog_errors():
                 events = self._system.ask(self._read_next_page)
             for event in events:
                 self._fold.add(event)

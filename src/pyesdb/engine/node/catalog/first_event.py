@@ -36,7 +36,7 @@ def is_pending() -> bool:
 
 
 @contextmanager
-def apart() -> Generator[None]:
+def outside_request() -> Generator[None]:
     """Wrap appends that complete earlier changes, which any call may do as a side effect.
 
     These events do not carry the request's id, because they do not prove that it was executed.

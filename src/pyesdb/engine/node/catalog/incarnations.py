@@ -32,6 +32,6 @@ def avoid(catalog: Catalog, system: StoreRuntime, incarnation: int) -> None:
 
     This matters for the catalogs of earlier releases, which all begin at position 1.
     """
-    with first_event.apart():
+    with first_event.outside_request():
         while 0 < incarnation - catalog.count()[1] <= _NEAR:
             append_to_catalog(system, _SKIPPED_STREAM, ANY, _SKIPPED, {})

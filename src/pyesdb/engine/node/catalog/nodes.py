@@ -31,6 +31,6 @@ class ZoneRecord(msgspec.Struct, frozen=True):
     zone: str = ""
 
 
-def following(event: RecordedEvent) -> NodeRecord:
+def next_record(event: RecordedEvent) -> NodeRecord:
     """The state of a node after an event of its stream."""
     return NodeRecord(event.version, event.type == DRAINED)

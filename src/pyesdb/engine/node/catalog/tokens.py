@@ -38,7 +38,7 @@ def token_stream(name: str) -> str:
     return PREFIX + name
 
 
-def following(known: TokenRecord | None, event: RecordedEvent) -> TokenRecord | None:
+def next_record(previous: TokenRecord | None, event: RecordedEvent) -> TokenRecord | None:
     """The state of a token after an event of its stream."""
     data: dict[str, Any] = event.json()
     created = event._created  # pyright: ignore[reportPrivateUsage]
@@ -52,9 +52,11 @@ def following(known: TokenRecord | None, event: RecordedEvent) -> TokenRecord | 
             data.get("calls_per_second"),
             created,
         )
-    if known is None:
+    if previous is None:
         return None
     if event.type == ROTATED:
         digest = bytes.fromhex(data["sha256"])
-        return msgspec.structs.replace(known, version=event.version, digest=digest, created=created)
-    return msgspec.structs.replace(known, version=event.version, removed=event.type == REMOVED)
+        return msgspec.structs.replace(
+            previous, version=event.version, digest=digest, created=created
+        )
+    return msgspec.structs.replace(previous, version=event.version, removed=event.type == REMOVED)

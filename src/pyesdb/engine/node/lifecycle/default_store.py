@@ -18,11 +18,11 @@ import msgspec
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import catalog as c
-from pyesdb.engine.node.locking import locked, while_quiet
+from pyesdb.engine.node.locking import locked, run_without_writers
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite import files, replace_directory
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.store.checking.repair import repaired
+from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers
 from pyesdb.model.errors import (
@@ -40,7 +40,7 @@ from pyesdb.runtime.telemetry.log import logger
 _UNUSED = StoreStats(events=0, streams=0, bytes=0, position=0, snapshots=0, subscriptions=0)
 
 
-def taken(store_id: str, default: str) -> StoreAlreadyExists:
+def id_taken_error(store_id: str, default: str) -> StoreAlreadyExists:
     """The error for an id that is taken; it names a remedy that works for this store."""
     if store_id == default:
         return StoreAlreadyExists(
@@ -52,7 +52,7 @@ def taken(store_id: str, default: str) -> StoreAlreadyExists:
     )
 
 
-def used(node: Node, record: c.Record) -> bool:
+def is_used(node: Node, record: c.Record) -> bool:
     """Whether a store has ever stored an event, a stream, a subscription or a cursor.
 
     A freeze, a setting or a template counts as use, too. A store whose file was lost counts as
@@ -68,7 +68,7 @@ def used(node: Node, record: c.Record) -> bool:
     if record.frozen or record.settings or record.template is not None:
         return True
     try:
-        repaired(path)
+        try_repair(path)
         with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
             identity = files.identity_of(reader.connection)
             return identity.get("incarnation") != record.incarnation or _has_content(reader)
@@ -100,7 +100,7 @@ def replace(
     if node.exclusive and node.layout.file(record.store_id).exists():
         try:
             _leave_shared_stream(node, record, deadline)
-            position = while_quiet(node, node.runtime(record.store_id), deadline, action)
+            position = run_without_writers(node, node.runtime(record.store_id), deadline, action)
         except StoreRemoved:  # another call was faster
             return None
     else:
@@ -109,7 +109,7 @@ def replace(
         for runtime in node.runtimes():
             if (runtime.store_id, runtime.incarnation) == (record.store_id, record.incarnation):
                 node.close_removed(record)
-        removed(node, keep_s)
+        on_removed(node, keep_s)
     return position
 
 
@@ -121,11 +121,11 @@ def _leave_shared_stream(node: Node, record: c.Record, deadline: float) -> None:
         periods.end(node.runtime(record.store_id), deadline)
 
 
-def removed(node: Node, keep_s: float) -> None:
+def on_removed(node: Node, keep_s: float) -> None:
     """Start the expiry of the trash, which must follow a removal."""
     if not keep_s:
         node.expire_trash()
-    node.start_duties()
+    node.start_periodic_tasks()
 
 
 def _replace_unused(
@@ -136,7 +136,7 @@ def _replace_unused(
     with typed_errors(folder):
         # Without this, a store that is between two directories counts as lost.
         replace_directory.finish(folder)
-    if used(node, record):  # checked again under the lock: all commits are visible now
+    if is_used(node, record):  # checked again under the lock: all commits are visible now
         return None
     data: dict[str, object] = {
         "incarnation": record.incarnation,

@@ -42,7 +42,7 @@ def existing(node: Node, store_id: str) -> c.Record:
     check_store_id(store_id)
     record = node.catalog.get(store_id)
     if record is None or not record.exists:
-        raise c.missing(store_id, record)
+        raise c.not_found_error(store_id, record)
     return record
 
 
@@ -112,7 +112,7 @@ def _stale_since(node: Node, store_id: str, incarnation: int, created: datetime)
 
 def _system_info(node: Node) -> StoreInfo:
     read = AllRead(node.system, q.ReadAll(limit=1, system=True))
-    with c.readable():
+    with c.catalog_errors():
         first = read.open()
     created = first[0].created if first else to_datetime(0)
     return StoreInfo(
@@ -142,16 +142,16 @@ def list_stores(context: RequestContext, request: a.ListStores) -> dict[str, Sto
     return stores
 
 
-def audit(node: Node, wanted: a.Audit) -> q.Page:
+def audit(node: Node, request: a.Audit) -> q.Page:
     """The next lifecycle events: what was done, when, by which user and from which host."""
     node.check()
-    store_id = wanted.store_id
+    store_id = request.store_id
     selector = None
     if store_id is not None:
         selector = select.stream(c.store_stream(store_id)) | select.stream(ACTION_PREFIX + store_id)
-    query = q.ReadAll(after=wanted.after, before=wanted.before, select=selector, system=True)
+    query = q.ReadAll(after=request.after, before=request.before, select=selector, system=True)
     read = AllRead(node.system, query, page=AUDIT_PAGE)
-    with c.readable():
+    with c.catalog_errors():
         events = read.open()
     return q.Page(events, read.version, read.head, read.next_state())
 
@@ -188,7 +188,7 @@ def templates(node: Node) -> dict[str, StoreSettings]:
 
 
 def _changed_stores(context: RequestContext, request: a.ChangedStores) -> StoreReport:
-    context.node.writable()  # the watch needs the stores' lock files
+    context.node.check_writable()  # the watch needs the stores' lock files
     return context.node.watch.report(request, context.visible)
 
 

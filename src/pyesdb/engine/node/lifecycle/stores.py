@@ -11,7 +11,7 @@ from pyesdb.engine.machine.state import FIRST_VERSION_RECORDED_SINCE
 from pyesdb.engine.node import full_disk, reconcile
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.full_disk import append_event
-from pyesdb.engine.node.lifecycle.default_store import removed, replace, taken, used
+from pyesdb.engine.node.lifecycle.default_store import id_taken_error, is_used, on_removed, replace
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.lifecycle.max_stores import append_new_store
 from pyesdb.engine.node.lifecycle.repeated import RequestEvent
@@ -91,7 +91,7 @@ def _create_local_replica(node: Node, store_id: str) -> None:
     record = node.catalog.get(store_id)
     if record and record.ready and node.replication and node.replication.keeps(record.incarnation):
         with suppress(PyesdbError):  # the store exists, and the reconciler tries again
-            replica_files.make_copy(node, record, time.monotonic() + _TIMEOUT_S)
+            replica_files.create_replica(node, record, time.monotonic() + _TIMEOUT_S)
 
 
 def create_from_draft(context: RequestContext, store_id: str, data: dict[str, Any]) -> None:
@@ -103,7 +103,7 @@ def create_from_draft(context: RequestContext, store_id: str, data: dict[str, An
     node, default = context.node, context.default
     created = _record_creation(node, store_id, data, context.max_stores, default)
     if isinstance(created, c.Record):
-        raise taken(store_id, default)
+        raise id_taken_error(store_id, default)
     reconcile.hook("noted StoreCreated")
     _finish_creation(node, store_id, created)
     wait_for_copies(node, store_id, created)
@@ -128,7 +128,7 @@ def check_free(node: Node, store_id: str, default: str) -> None:
     """Raise StoreAlreadyExists before long work starts, if the id is taken."""
     record = node.catalog.get(store_id)
     if record is not None and record.exists and not _is_replaceable(node, record, default):
-        raise taken(store_id, default)
+        raise id_taken_error(store_id, default)
 
 
 def _is_replaceable(node: Node, record: c.Record, default: str) -> bool:
@@ -143,7 +143,7 @@ def _is_replaceable(node: Node, record: c.Record, default: str) -> bool:
         if latest is None or latest.incarnation != record.incarnation or not latest.ready:
             return True  # it was replaced meanwhile, so changes for this record are refused
         catch_up(node, latest)
-    if not used(node, record):
+    if not is_used(node, record):
         return True
     if node.reconciler is not None:  # the replica may have been created only for this check
         node.reconciler.check_again(default)
@@ -167,7 +167,7 @@ def _record_creation(
         version = -1 if record is None else record.version
         if "draft" not in data and node.keys.for_new(store_id) is not None:
             data = {**data, "encrypted": True}
-        data = {**data, "begins": node.begins(store_id, data)}
+        data = {**data, "begins": node.initial_control(store_id, data)}
         if (machine := node.system.applier.next_machine) >= FIRST_VERSION_RECORDED_SINCE:
             data["machine"] = machine
         change = (c.store_stream(store_id), version, c.CREATED, data)
@@ -220,12 +220,12 @@ def _finish_creation(node: Node, store_id: str, incarnation: int) -> None:
         reconcile.reconcile(node, store_id, time.monotonic() + _TIMEOUT_S)
     except PyesdbError as error:
         record = node.catalog.get(store_id)
-        if record is None or record.last != c.CREATED or _give_up(node, record, error):
+        if record is None or record.last != c.CREATED or _record_failure(node, record, error):
             raise
     _check_created(node, store_id, incarnation)
 
 
-def _give_up(node: Node, record: c.Record, error: PyesdbError) -> bool:
+def _record_failure(node: Node, record: c.Record, error: PyesdbError) -> bool:
     """Record that a creation failed; False if another process has finished it meanwhile."""
     try:
         append_event(node, record, c.CREATE_FAILED, {"reason": str(error)})
@@ -243,7 +243,7 @@ def _check_created(node: Node, store_id: str, incarnation: int) -> None:
     if record is not None and record.incarnation != incarnation:
         return
     if record is None or record.last in (c.CREATED, c.CREATE_FAILED):
-        raise StoreFailed(message_of(c.missing(store_id, record)))
+        raise StoreFailed(message_of(c.not_found_error(store_id, record)))
 
 
 def remove_store(context: RequestContext, request: a.RemoveStore) -> None:
@@ -262,7 +262,7 @@ def remove_store(context: RequestContext, request: a.RemoveStore) -> None:
         if purge:  # another node may have answered meanwhile, and the id may be in use again
             existed = purging.purge(node, store_id, position) or existed
     if not existed and not request.missing_ok:
-        raise c.missing(store_id, node.catalog.get(store_id))
+        raise c.not_found_error(store_id, node.catalog.get(store_id))
 
 
 def _resume_removal(node: Node, request: a.RemoveStore, event: RequestEvent) -> None:
@@ -283,14 +283,14 @@ def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
         if record is None or not record.exists:
             return False, position
         replica_files.check_here(node, record)  # it is sealed through its log before this returns
-        _make_short_copy(node, record)
+        _create_replica_from_log(node, record)
         if not reconcile.matches(node, record):  # a later rename could bring its directory back
             try:
                 reconcile.reconcile(node, store_id, time.monotonic() + _TIMEOUT_S)
             except PyesdbError as error:
                 if record.last != c.CREATED:
                     raise
-                if _give_up(node, record, error):  # otherwise it could never be removed
+                if _record_failure(node, record, error):  # otherwise it could never be removed
                     return True, position
             continue
         folder = node.layout.folder(store_id)
@@ -308,11 +308,11 @@ def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
             continue
         reconcile.hook("noted StoreRemoved")
         reconcile.reconcile(node, store_id, time.monotonic() + _TIMEOUT_S)
-        removed(node, keep_s)
+        on_removed(node, keep_s)
         return True, position
 
 
-def _make_short_copy(node: Node, record: c.Record) -> None:
+def _create_replica_from_log(node: Node, record: c.Record) -> None:
     """Create this node's replica, which sealing needs, if the store's log has all entries.
 
     Fetching a replica would take too long, and a store that is being removed may have none left.
@@ -367,7 +367,7 @@ def recover_store(context: RequestContext, request: a.RecoverStore) -> str:
         if trashed is None:
             if record is not None and record.exists:
                 raise StoreAlreadyExists(f"store {store_id!r} exists, and none is in the trash")
-            raise c.missing(store_id, record)
+            raise c.not_found_error(store_id, record)
         if _finish_removal(node, target_record) or _finish_removal(node, record):
             continue
         try:
@@ -395,7 +395,7 @@ def _finish_removal(node: Node, record: c.Record | None) -> bool:
 
 def _id_taken(target: str, default: str) -> StoreAlreadyExists:
     if target == default:
-        return taken(target, default)
+        return id_taken_error(target, default)
     return StoreAlreadyExists(
         f"store {target!r} exists"
         + advice(": use recover_store(as_=...) to recover the store under another id", "recover_as")

@@ -57,7 +57,7 @@ def _missing_events(node: Node, request: RestoreCatalog) -> Iterator[c.Change]:
 
 def _supported_settings(node: Node, settings: Mapping[str, Any]) -> dict[str, Any]:
     """The settings of a template that this kind of database supports."""
-    usable = table.checked(settings)
+    usable = table.check_settings(settings)
     for name in unsupported_settings(node):
         usable.pop(name, None)
     if node.replication is not None and usable.get("durability") == "os":

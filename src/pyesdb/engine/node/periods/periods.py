@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from pyesdb.config.settings import EVERY
+from pyesdb.config.settings import SETTINGS
 from pyesdb.engine.log import sharing
 from pyesdb.engine.log.periods import LogRecord, Period, PeriodLog
 from pyesdb.engine.machine.periods import PERIODS_SINCE
@@ -47,7 +47,7 @@ class Periods:
         """By incarnation. A store that was recovered under another id may briefly have two."""
         self._replication = replication
         self._configure = configure
-        self.awake_max: int = EVERY["max_awake_stores"].default
+        self.awake_max: int = SETTINGS["max_awake_stores"].default
         self.raft_group: str = "auto"
         """The default for stores without a `raft_group` setting."""
         self.records = LogRecords(system, catalog.streamless, catalog.id_of)

@@ -16,7 +16,7 @@ from pyesdb.runtime.concurrency.relay import Relay
 from pyesdb.runtime.concurrency.timer import timer
 
 if TYPE_CHECKING:
-    from pyesdb.engine.log.contract import Log, Standing
+    from pyesdb.engine.log.contract import Log, LogStatus
     from pyesdb.engine.node.log_records import LogRecords
     from pyesdb.engine.node.replication import Replication
     from pyesdb.engine.store.runtime import StoreRuntime
@@ -68,7 +68,7 @@ class StoreSource:
 
     def due(self) -> list[Command]:
         """See `log.periods.PeriodSource`."""
-        return self.runtime.applier.due()
+        return self.runtime.applier.required_commands()
 
     def is_abandoned(self, period: Period) -> bool:
         """See `log.periods.PeriodSource`."""
@@ -98,9 +98,9 @@ class StoreSource:
         self._records.catch_up(on_done)
 
     @property
-    def standing(self) -> Standing:
+    def status(self) -> LogStatus:
         """See `log.periods.PeriodSource`."""
-        return self._catalog_log.standing
+        return self._catalog_log.status
 
     def later(self, delay_s: float, function: Callable[[], None]) -> None:
         """See `log.periods.PeriodSource`."""

@@ -34,8 +34,8 @@ from pyesdb.engine.node.directory import (
 )
 from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.node.rebuild import salvage
-from pyesdb.engine.node.rebuild.salvage import Old
-from pyesdb.engine.node.rebuild.survey import Found, Survey, survey
+from pyesdb.engine.node.rebuild.salvage import OldCatalog
+from pyesdb.engine.node.rebuild.survey import StoreFile, Survey, survey
 from pyesdb.engine.node.registry import closed_here
 from pyesdb.engine.sqlite import files, replace_directory
 from pyesdb.engine.sqlite.errors import typed_errors
@@ -96,7 +96,7 @@ def rebuild_catalog(base: Path, keys: KeySource | None) -> Rebuilt:
 
 
 def _refuse_intact_catalog(
-    layout: Layout, identity: Identity, keyring: Keyring, scan: Survey, old: Old
+    layout: Layout, identity: Identity, keyring: Keyring, scan: Survey, old: OldCatalog
 ) -> None:
     """Refuse to replace a catalog that is undamaged and knows every store that exists."""
     path = layout.file(SYSTEM)
@@ -106,9 +106,9 @@ def _refuse_intact_catalog(
         raise RequestError(f"the catalog, {path}, is intact, so it is not replaced")
 
 
-def _refuse_empty_rebuild(layout: Layout, marker: Marker, scan: Survey, old: Old) -> None:
+def _refuse_empty_rebuild(layout: Layout, marker: Marker, scan: Survey, old: OldCatalog) -> None:
     """Refuse when no directory has a store of this database: the new catalog would be empty."""
-    if scan.stores or not scan.left:
+    if scan.stores or not scan.skipped:
         return
     if scan.foreign:
         also = ", and so is the catalog" if old.database in scan.foreign else ""
@@ -118,8 +118,8 @@ def _refuse_empty_rebuild(layout: Layout, marker: Marker, scan: Survey, old: Old
             "another database. Put the original file back"
         )
     raise RequestError(
-        f"no store in {layout.stores} can be read ({scan.left[0][1]}): restore backups into a new "
-        "directory, or move these stores to another place and keep them, then try again"
+        f"no store in {layout.stores} can be read ({scan.skipped[0][1]}): restore backups into a "
+        "new directory, or move these stores to another place and keep them, then try again"
     )
 
 
@@ -164,7 +164,7 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
         tuple(store_file.store_id for store_file in stores if not store_file.removed),
         tuple(f"{store_file.store_id}.{store_file.incarnation}" for store_file in in_trash),
         tuple(sorted(old.templates)),
-        tuple(scan.left),
+        tuple(scan.skipped),
         old_catalog_path,
         tuple(
             store_file.store_id
@@ -175,7 +175,7 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
     )
 
 
-def _has_newer_settings(store: Found, old: Old) -> bool:
+def _has_newer_settings(store: StoreFile, old: OldCatalog) -> bool:
     """Whether a store was changed after the newest readable event about its settings."""
     record = old.records.get(store.incarnation)
     if record is None:
@@ -200,14 +200,14 @@ def _install(layout: Layout, draft: Path) -> str:
 # -- events of the new catalog
 
 
-def _as_removed(store: Found, old: Old) -> Found:
+def _as_removed(store: StoreFile, old: OldCatalog) -> StoreFile:
     """An erased store counts as removed, even if the erasure had not moved its files yet."""
     return (
         msgspec.structs.replace(store, removed=True) if store.incarnation in old.erased else store
     )
 
 
-def _changes(stores: list[Found], old: Old) -> Iterator[list[c.Change]]:
+def _changes(stores: list[StoreFile], old: OldCatalog) -> Iterator[list[c.Change]]:
     """The events of each stream. Under one id, removed stores come first."""
     if old.guarded:  # tokens are not copied, because the event of a removal may be unreadable
         yield [(tokens.ACCESS_STREAM, -1, tokens.REQUIRED, {})]
@@ -224,7 +224,7 @@ def _changes(stores: list[Found], old: Old) -> Iterator[list[c.Change]]:
     yield from streams.values()
 
 
-def _lifecycle_events(store: Found, old: Old) -> Iterator[tuple[str, dict[str, Any]]]:
+def _lifecycle_events(store: StoreFile, old: OldCatalog) -> Iterator[tuple[str, dict[str, Any]]]:
     """The events that record a store's lifecycle in the new catalog."""
     record = old.records.get(store.incarnation)
     trashed_as = "" if record is None else record.trashed_as
@@ -237,7 +237,7 @@ def _lifecycle_events(store: Found, old: Old) -> Iterator[tuple[str, dict[str, A
         yield c.ERASED, {}  # the next open deletes it
 
 
-def _record(store: Found, record: c.Record | None, old: Old) -> dict[str, Any]:
+def _record(store: StoreFile, record: c.Record | None, old: OldCatalog) -> dict[str, Any]:
     """The record of a store for its first event.
 
     The newer source wins: the file may have a change whose event was lost, and the old catalog one
@@ -263,7 +263,7 @@ def _record(store: Found, record: c.Record | None, old: Old) -> dict[str, Any]:
     return data
 
 
-def _settings(store: Found, record: c.Record, template: c.Template | None) -> dict[str, Any]:
+def _settings(store: StoreFile, record: c.Record, template: c.Template | None) -> dict[str, Any]:
     """The store's own settings: its old record's settings, overridden by a newer file."""
     is_template_lost = record.template is not None and template is None
     settings = store.settings | record.settings if is_template_lost else dict(record.settings)
@@ -288,13 +288,13 @@ def _write_catalog(
 ) -> None:
     outcomes: list[Outcome] = []
     with closing(Applier(path, "os")) as applier:
-        connection = files.draft(path, identity, keyring.for_new(SYSTEM))
+        connection = files.create_staging(path, identity, keyring.for_new(SYSTEM))
         begin_after(connection, position, now_us())
         applier.adopt(connection)
         commands = [_command(stream) for stream in changes]
         for start in range(0, len(commands), _BATCH_SIZE):
             outcomes += applier.commit(commands[start : start + _BATCH_SIZE])[1]
-        files.finish_draft(connection)
+        files.finish_staging(connection)
     if refused := commit.refusals(outcomes):
         raise Internal(f"the catalog cannot be rebuilt ({refused[0]}): please report this")
 

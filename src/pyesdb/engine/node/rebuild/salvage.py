@@ -13,7 +13,7 @@ from pyesdb.engine.node.catalog.catalog import Fold, Record, Template
 from pyesdb.engine.node.rebuild.survey import TEMPORARY, add_advice
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import FAILURES
-from pyesdb.engine.store.checking.repair import repaired
+from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.read import OneConnection, build
 from pyesdb.model.errors import PyesdbError
@@ -26,7 +26,7 @@ _PAGE = 50
 _DAMAGE_ERRORS = (PyesdbError, *FAILURES, KeyError, ValueError, TypeError, AttributeError)
 
 
-class Old(msgspec.Struct, frozen=True):
+class OldCatalog(msgspec.Struct, frozen=True):
     """Records by incarnation, templates by name, erased incarnations, and the highest position."""
 
     records: dict[int, Record]
@@ -39,7 +39,7 @@ class Old(msgspec.Struct, frozen=True):
     """True if a readable event shows that the database has had an access token."""
 
 
-def read(path: Path, keys: Keys, database: str) -> Old:
+def read(path: Path, keys: Keys, database: str) -> OldCatalog:
     """The readable content of a catalog; empty if there is no file.
 
     Raises AccessDenied, NewerFormat, Unavailable, when it is unknown whether the file is damaged.
@@ -59,7 +59,7 @@ def read(path: Path, keys: Keys, database: str) -> Old:
             logger.warning("%s: event %d is unusable: %s", path, event.position, error)
     records = [*fold.trash.values(), *fold.records.values()]
     records.sort(key=_exists)  # a store that was recovered under another id has two records
-    return Old(
+    return OldCatalog(
         {record.incarnation: record for record in records},
         {name: template for name, template in fold.templates.items() if not template.removed},
         fold.erased | {record.incarnation for record in records if record.purge},
@@ -76,7 +76,7 @@ def _exists(record: Record) -> bool:
 def _content(path: Path, keys: Keys) -> tuple[dict[str, Any], list[RecordedEvent]]:
     """The identity of a catalog and its events."""
     try:
-        repaired(path)
+        try_repair(path)
         reader = Reader(path, read_only=False, keys=keys)
     except TEMPORARY as error:  # the catalog may be undamaged
         add_advice(error, path.parent)

@@ -16,7 +16,7 @@ from pyesdb.engine.node.directory import Layout
 from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.sqlite import cipher
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.store.checking.repair import repaired
+from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.errors import (
     AccessDenied,
@@ -34,7 +34,7 @@ TEMPORARY = (AccessDenied, NewerFormat, Unavailable)
 """Errors that may go away."""
 
 
-class Found(msgspec.Struct, frozen=True):
+class StoreFile(msgspec.Struct, frozen=True):
     """A store that exists: its id and the content of its file."""
 
     store_id: str
@@ -54,8 +54,8 @@ class Survey:
 
     def __init__(self, database: str) -> None:
         self._database = database
-        self.stores: list[Found] = []
-        self.left: list[tuple[str, str]] = []
+        self.stores: list[StoreFile] = []
+        self.skipped: list[tuple[str, str]] = []
         self.foreign: set[str] = set()
         """Ids of the other databases whose stores were found."""
 
@@ -71,22 +71,22 @@ class Survey:
             add_advice(error, path)
             raise
         except (Fault, RequestError, msgspec.MsgspecError, KeyError) as error:
-            self.left.append((str(path), str(error)))
+            self.skipped.append((str(path), str(error)))
         else:
             self.stores.append(candidate)
 
-    def _examine(self, path: Path, store_id: str, keyring: Keyring, *, trashed: bool) -> Found:
+    def _examine(self, path: Path, store_id: str, keyring: Keyring, *, trashed: bool) -> StoreFile:
         with typed_errors(path):
             if not path.exists():
                 raise RequestError(f"it has no {path.name}")
-            repaired(path)
+            try_repair(path)
             with closing(Reader(path, read_only=False, keys=keyring.of(store_id))) as reader:
                 meta: dict[str, Any] = dict(reader.all("meta"))
                 first = reader.all("all_forwards", 0, POSITION_MAX, 1)
         if meta.get("database") != self._database:
             self.foreign.add(str(meta.get("database")))
             raise RequestError("it belongs to another database")
-        return Found(
+        return StoreFile(
             store_id,
             meta["incarnation"],
             meta.get("revision", 0),

@@ -81,7 +81,7 @@ def _delete_set_aside(node: Context, store_id: str) -> None:
 def expire(node: Context) -> None:
     """Erase the expired stores in the trash, unless they are recovered first."""
     now = now_us()
-    with full_disk.using_reserve(node.layout), first_event.apart():
+    with full_disk.using_reserve(node.layout), first_event.outside_request():
         for record in node.catalog.trash():
             try:
                 _erase(node, record, now, _PERIODIC_TIMEOUT_S)

@@ -12,9 +12,9 @@ from typing import Any
 
 from pyesdb.engine.node.catalog.catalog import TEXT_SETTINGS, with_texts
 from pyesdb.engine.node.context import Context
-from pyesdb.engine.node.locking import while_quiet
+from pyesdb.engine.node.locking import run_without_writers
 from pyesdb.engine.node.recovery import drafts
-from pyesdb.engine.sqlite.compacting import Compacting
+from pyesdb.engine.sqlite.compacting import Compactor
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.commands import Redact, with_digest
 from pyesdb.model.encoding import encode
@@ -81,8 +81,8 @@ def _erase_old_bytes(node: Context, *, rewrite: bool = False) -> bool:
     system = node.system
     deadline = time.monotonic() + _TIMEOUT_S
 
-    with closing(Compacting(system.path, node.keys.of(SYSTEM))) as file:
-        if rewrite or not file.gives_back:
+    with closing(Compactor(system.path, node.keys.of(SYSTEM))) as file:
+        if rewrite or not file.can_release_pages:
             with drafts.new_draft(node) as draft:
-                while_quiet(node, system, deadline, lambda: file.rewrite(draft.file))
-        return while_quiet(node, system, deadline, file.empty_log)
+                run_without_writers(node, system, deadline, lambda: file.rewrite(draft.file))
+        return run_without_writers(node, system, deadline, file.empty_log)

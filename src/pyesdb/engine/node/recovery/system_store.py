@@ -35,7 +35,7 @@ def make_system(node: Context, path: Path, begins: int = 0) -> None:
             return
         has_stores = any(not name.startswith(".") for name in os.listdir(node.layout.stores))
         if has_stores and node.replication is None:  # else its shared log has everything
-            raise lost(path)
+            raise catalog_lost_error(path)
         identity = {"database": node.database, "store": SYSTEM, "incarnation": 0}
         after = random_beginning() if node.replication is None else begins
         reconcile.make_file(node.layout, identity, node.keys.for_new(SYSTEM), after)
@@ -43,7 +43,7 @@ def make_system(node: Context, path: Path, begins: int = 0) -> None:
     locked(node, SYSTEM, time.monotonic() + _TIMEOUT_S, make)
 
 
-def lost(path: Path) -> StoreFailed:
+def catalog_lost_error(path: Path) -> StoreFailed:
     """The error for a catalog that is missing or belongs to another database."""
     return StoreFailed(
         f"the catalog, {path}, is missing or was replaced, or {MARKER} belongs to another "

@@ -22,17 +22,17 @@ def unpack(source: Path, target: Path) -> Manifest:
 
     backup.run_steps(archive.extract(source, manifest, target), None)
     backup.back_to_wal(target, no_keys)
-    prove(source, manifest, target, no_keys, None)
+    verify_backup(source, manifest, target, no_keys, None)
     return manifest
 
 
-def prove(
+def verify_backup(
     source: Path,
     manifest: Manifest,
     path: Path,
     keys: Keys,
     progress: Progress | None,
-    of_cluster: int | None = None,
+    cluster_version: int | None = None,
 ) -> None:
     """Verify pages, indexes, digests and counters, and that the history matches the manifest.
 
@@ -50,9 +50,9 @@ def prove(
             f"{source} has machine version {machine}, but this pyesdb supports only up to "
             f"{MACHINE_VERSION}: upgrade pyesdb"
         )
-    if of_cluster is not None and int(machine) > of_cluster:
+    if cluster_version is not None and int(machine) > cluster_version:
         raise NewerFormat(
-            f"the backup has machine version {machine}, but this cluster has {of_cluster}. "
+            f"the backup has machine version {machine}, but this cluster has {cluster_version}. "
             "Nothing was restored. Run `pyesdb cluster upgrade` when all nodes have the new "
             "release"
         )

@@ -28,12 +28,12 @@ from pyesdb.engine.node.directory import (
     this_process,
     wait_for_upgrade,
 )
-from pyesdb.engine.node.recovery.system_store import lost
+from pyesdb.engine.node.recovery.system_store import catalog_lost_error
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.locks import LockFile, command_of
 from pyesdb.engine.store.copied_directory import CopyCheck
 from pyesdb.engine.store.offline import commit
-from pyesdb.model.commands import RaiseMachine, required
+from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import DatabaseLocked
 from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.telemetry.log import logger
@@ -108,11 +108,13 @@ def _upgrade(node: Context, lock: LockFile) -> None:
         keys = node.keys.of(SYSTEM)
         CopyCheck(path, node.lock_file(SYSTEM), keys).check()
         durability = table.effective(node.base, SYSTEM, {}, {}, {}).durability
-        command = required(RaiseMachine, (node.database, 0), MACHINE_VERSION, MACHINE_VERSION)
+        command = catalog_command(
+            RaiseMachine, (node.database, 0), MACHINE_VERSION, MACHINE_VERSION
+        )
         commit.commit_into(path, [command], keys, durability=durability)
         reconcile.hook("catalog upgraded")
     elif any(not name.startswith(".") for name in os.listdir(node.layout.stores)):
-        raise lost(path)
+        raise catalog_lost_error(path)
     set_format(node.base, node.database)
     reconcile.hook("directory upgraded")
     logger.info("%s was upgraded: older releases can no longer open it", node.base)

@@ -12,10 +12,10 @@ from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.periods.periods import log_of
 from pyesdb.engine.node.reconcile import trash_folder
 from pyesdb.engine.node.replicas.files import (
+    idle_state,
     is_here,
     is_under_former_id,
     list_copies,
-    resting_state,
     running_state,
 )
 from pyesdb.model.administration import AbandonSharedStream, AbandonStream, ListCopies
@@ -84,24 +84,24 @@ def _last_state(node: Context, record: Record) -> CopyState | None:
         last = log_of(runtime).last_offered()
         state = running_state(node, runtime, request) if is_idle else None
     elif is_here(node, record):
-        state = resting_state(node, record, durable=True)
+        state = idle_state(node, record, durable=True)
     else:
         in_trash = list_copies(node, request)
         state = next(
             (replica for replica in in_trash if replica.incarnation == record.incarnation), None
         )
-        if state is None and not _is_anywhere(node, record):
+        if state is None and not _has_replica(node, record):
             return None
     if state is not None and state.chain:
         return state
-    if last is None and (cached := resting_state(node, record)):
+    if last is None and (cached := idle_state(node, record)):
         last = cached.entry
     if last is None:
         raise Unavailable(f"the copy of store {record.store_id!r} cannot be read, or is moving")
     return CopyState(record.store_id, record.incarnation, last, "", "it cannot be read")
 
 
-def _is_anywhere(node: Context, record: Record) -> bool:
+def _has_replica(node: Context, record: Record) -> bool:
     """Whether this node has a replica, also one that a recovery has not moved into place yet.
 
     The places are checked in the order in which another thread may move the replica meanwhile.

@@ -22,7 +22,7 @@ from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.recovery import unpacking
 from pyesdb.engine.node.recovery.system_store import make_system
 from pyesdb.engine.sqlite import files
-from pyesdb.engine.store.checking.repair import repaired
+from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.offline import commit
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from pyesdb.engine.node.context import Context
     from pyesdb.engine.node.replication import Replication
 
-_AGAIN_S = 0.5
+_RETRY_S = 0.5
 _OUTDATED = "outdated"
 """An empty file beside the catalog, which disappears when the folder is replaced."""
 
@@ -57,7 +57,7 @@ def renew_catalog(node: Context, timeout_s: float) -> bool:
         return False
     path = node.layout.file(SYSTEM)
     if path.exists():
-        is_intact = bool(repaired(path))
+        is_intact = bool(try_repair(path))
         try:
             if is_intact and _copy_if_outdated(node, replication, path):
                 return False
@@ -123,7 +123,7 @@ def _fetch_unless_replayable(node: Context, replication: Replication, deadline: 
             if time.monotonic() >= deadline:
                 raise
             logger.debug("the catalog cannot be copied yet: %s", error)
-            time.sleep(_AGAIN_S)
+            time.sleep(_RETRY_S)
             continue
         with suppress(Unavailable):
             return _first_entry(replication, node.layout.file(SYSTEM)) > 0

@@ -33,7 +33,7 @@ from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers, progress
 from pyesdb.model.administration import ListCopies
-from pyesdb.model.commands import Seal, required
+from pyesdb.model.commands import Seal, catalog_command
 from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import (
     Corrupt,
@@ -71,7 +71,7 @@ def check_here(node: Context, record: c.Record) -> None:
         )
 
 
-def make_copy(node: Context, record: c.Record, deadline: float) -> None:
+def create_replica(node: Context, record: c.Record, deadline: float) -> None:
     """Create this node's replica of a store that another node has created, unless it exists.
 
     The replica is built from the log if that still has the first entry, and otherwise copied from
@@ -256,7 +256,7 @@ def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float
     Its period ends, too, because a replica in the trash follows no log.
     """
     store = node.database, record.incarnation
-    command = required(Seal, store, record.removal, sealed=True, revision=record.removal)
+    command = catalog_command(Seal, store, record.removal, sealed=True, revision=record.removal)
     try:
         if runtime.peek(answers.sealing) < record.removal:  # a repetition would wake the store
             with suppress(StoreRemoved):  # another seal was first, and its period has ended
@@ -285,7 +285,9 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
         return
     if runtime.peek(answers.sealing) < record.recovered:
         store = node.database, record.incarnation
-        command = required(Seal, store, record.recovered, sealed=False, revision=record.recovered)
+        command = catalog_command(
+            Seal, store, record.recovered, sealed=False, revision=record.recovered
+        )
         deadline = time.monotonic() + runtime.config.timeout
         while True:
             try:
@@ -303,18 +305,18 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
     runtime.unsealed = record.recovered
 
 
-def list_copies(node: Context, wanted: ListCopies) -> list[CopyState]:
+def list_copies(node: Context, request: ListCopies) -> list[CopyState]:
     """List this node's replicas, of some stores or of all. The reconciler fetches missing ones."""
-    ids = wanted.store_ids if wanted.store_id is None else (wanted.store_id,)
-    states = [running_state(node, node.system, wanted)] if ids is None or SYSTEM in ids else []
+    ids = request.store_ids if request.store_id is None else (request.store_id,)
+    states = [running_state(node, node.system, request)] if ids is None or SYSTEM in ids else []
     records = node.catalog.records().values() if ids is None else map(node.catalog.get, ids)
     local_states = [
-        _replica_state(node, record, wanted) for record in records if record and record.ready
+        _replica_state(node, record, request) for record in records if record and record.ready
     ]
     states += [_check_chain(node, copy) for copy in local_states if copy is not None]
-    if wanted.removed:
-        for id_ in [None] if wanted.store_ids is None else wanted.store_ids:
-            states += _trashed_replicas(node, id_, durable=wanted.durable)
+    if request.removed:
+        for id_ in [None] if request.store_ids is None else request.store_ids:
+            states += _trashed_replicas(node, id_, durable=request.durable)
     return states
 
 
@@ -331,7 +333,7 @@ def _replica_state(node: Context, record: c.Record, request: ListCopies) -> Copy
     runtime = node.running(record.store_id)
     is_idle = runtime is None or not (runtime.open or runtime.halted or runtime.problem)
     if is_idle and may_lack_runtime(node, record.incarnation):
-        state = resting_state(node, record, durable=request.durable)
+        state = idle_state(node, record, durable=request.durable)
         if state is not None:
             return replace(state, kept=_is_kept(node, record.incarnation))
     if not node.layout.file(record.store_id).exists():
@@ -339,13 +341,13 @@ def _replica_state(node: Context, record: c.Record, request: ListCopies) -> Copy
     if not is_here(node, record):
         return None
     try:
-        with node.opened.visit(record.store_id):
+        with node.open_stores.visit(record.store_id):
             return running_state(node, node.runtime(record.store_id, 0), request)
     except PyesdbError as error:
         return _unreadable(record.store_id, record.incarnation, error)
 
 
-def resting_state(node: Context, record: c.Record, *, durable: bool = False) -> CopyState | None:
+def idle_state(node: Context, record: c.Record, *, durable: bool = False) -> CopyState | None:
     """The state of a replica without a runtime; None if it is missing or cannot be read."""
     try:
         return _cached_state(node, record, node.layout.file(record.store_id), durable=durable)
@@ -449,12 +451,12 @@ def set_aside(node: Context, store_id: str, incarnation: int) -> None:
     node.close_removed(record, error)  # a call may have opened it meanwhile
 
 
-def running_state(node: Context, runtime: StoreRuntime, wanted: ListCopies) -> CopyState:
+def running_state(node: Context, runtime: StoreRuntime, request: ListCopies) -> CopyState:
     """The state of a replica with a runtime. It has no chain if the file cannot be read."""
     try:
         state = runtime.peek(progress.last, is_brief=True)
-        marks = runtime.peek(progress.marks, is_brief=True) if wanted.marks else {}
-        if wanted.durable:
+        marks = runtime.peek(progress.marks, is_brief=True) if request.marks else {}
+        if request.durable:
             runtime.sync()
     except PyesdbError as error:
         return _unreadable(runtime.store_id, runtime.incarnation, error)

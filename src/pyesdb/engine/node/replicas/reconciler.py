@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pyesdb.engine.node.context import Context
     from pyesdb.engine.store.runtime import StoreRuntime
 
-_AGAIN_S = 5.0
+_RETRY_S = 5.0
 """The pause before a failed step is retried."""
 _RUNNING_S = 1.0
 """The minimum time between two checks of the unsettled replicas."""
@@ -51,13 +51,13 @@ class Reconciler:
         """The position in the catalog up to which changes were queued."""
         self._queued: OrderedDict[str, None] = OrderedDict()
         """The ids to reconcile. The last one is next, so that no new change waits for a backlog."""
-        self._asked: SimpleQueue[str] = SimpleQueue()
+        self._requested_ids: SimpleQueue[str] = SimpleQueue()
         """The ids that other threads have added."""
         self._unfinished: set[str] = set()
         """The ids to try again later."""
-        self._known: dict[str, c.Record] = {}
+        self._reconciled: dict[str, c.Record] = {}
         """The records that are reconciled."""
-        self._kept: dict[str, StoreRuntime] = {}
+        self._unsettled: dict[str, StoreRuntime] = {}
         """The unsettled replicas. The node has only weak references to them."""
         self._settled: dict[int, int] = {}
         """The last entry of each settled replica in a shared stream, by incarnation."""
@@ -86,24 +86,24 @@ class Reconciler:
         head = self._node.system.changes.head
         while not self._stopped:
             head.add(self._waiter)
-            remaining_s = self._checked_at + min(_RUNNING_S, _AGAIN_S) - time.monotonic()
+            remaining_s = self._checked_at + min(_RUNNING_S, _RETRY_S) - time.monotonic()
             try:
                 self.reconcile_all(only_changed=remaining_s > 0)
             except DatabaseClosed:
                 return
             except Exception as error:  # noqa: BLE001  (this thread must continue)
                 logger.warning("the replicas could not be reconciled with the catalog: %r", error)
-            self._waiter.wait(remaining_s if remaining_s > 0 else _AGAIN_S)
+            self._waiter.wait(remaining_s if remaining_s > 0 else _RETRY_S)
         head.discard(self._waiter)
 
     def check_again(self, store_id: str) -> None:
         """Reconcile a store although its record has not changed. Any thread may call this."""
-        self._asked.put(store_id)
+        self._requested_ids.put(store_id)
         self._waiter.wake()
 
     def unsettled(self) -> list[StoreRuntime]:
         """Return the replicas that are not known to be settled. Any thread may call this."""
-        return list(self._node.noticed.union(self._kept.copy().values()))
+        return list(self._node.pending_replicas.union(self._unsettled.copy().values()))
 
     def _on_entry(self, incarnation: int) -> None:
         """Give a settled replica a runtime if its log has changed. It never blocks a thread."""
@@ -112,7 +112,7 @@ class Reconciler:
             self._settled.pop(incarnation, None)
             store_id = self._node.catalog.id_of(incarnation)
             if runtime := self._node.running(store_id):
-                self._node.noticed.add(runtime)
+                self._node.pending_replicas.add(runtime)
             else:
                 self.check_again(store_id)
 
@@ -143,7 +143,7 @@ class Reconciler:
         A failed attempt is left to its retry. Otherwise two nodes that lack the same store would
         trigger each other without a pause, because each attempt lists the other node's replicas.
         """
-        if record.store_id in self._known and self._keeps(record):
+        if record.store_id in self._reconciled and self._keeps(record):
             self.check_again(record.store_id)
 
     def _on_logs_changed(self, incarnations: set[int]) -> None:
@@ -172,15 +172,15 @@ class Reconciler:
         if is_first:  # stores with streams come first, because they have entries to apply
             changed.sort(key=lambda record: bool(self._records.of(record.incarnation).periods))
         ids = [record.store_id for record in changed]
-        while not self._asked.empty():
-            ids.append(self._asked.get())
+        while not self._requested_ids.empty():
+            ids.append(self._requested_ids.get())
         for store_id in ids:
             self._queued[store_id] = None
             self._queued.move_to_end(store_id)
         return self._queued.popitem()[0] if self._queued else None
 
     def _visit(self, store_id: str) -> None:
-        self._known.pop(store_id, None)
+        self._reconciled.pop(store_id, None)
         self._unfinished.add(store_id)
         record = self._node.catalog.get(store_id)
         if record is not None and _is_being_created(record):
@@ -188,7 +188,7 @@ class Reconciler:
         try:
             if record is not None:
                 self._reconcile(record)
-                self._known[store_id] = record
+                self._reconciled[store_id] = record
         except (StoreNotFound, StoreRemoved):  # its record has changed meanwhile
             return
         except DatabaseClosed:
@@ -200,42 +200,42 @@ class Reconciler:
 
     def _check_running(self) -> None:
         """Replace the replicas that cannot continue, and drop those that have settled."""
-        for runtime in self._node.noticed.copy():
+        for runtime in self._node.pending_replicas.copy():
             if runtime is self._node.running(runtime.store_id):
-                self._kept[runtime.store_id] = runtime
+                self._unsettled[runtime.store_id] = runtime
             else:
                 self._unfinished.add(runtime.store_id)
-            self._node.noticed.discard(runtime)
-        for store_id, runtime in list(self._kept.items()):
+            self._node.pending_replicas.discard(runtime)
+        for store_id, runtime in list(self._unsettled.items()):
             if runtime.ended is not None:  # it was set aside
-                del self._kept[store_id]
+                del self._unsettled[store_id]
                 self._unfinished.add(store_id)
-            elif record := self._known.get(store_id):
+            elif record := self._reconciled.get(store_id):
                 self._settle(record)
-        for store_id, runtime in list(self._kept.items()):
+        for store_id, runtime in list(self._unsettled.items()):
             if runtime.ended is None and runtime.problem and not runtime.halted:
                 runtime.follow()  # its file could not be opened
-            record = self._known.get(store_id)
+            record = self._reconciled.get(store_id)
             if record and runtime.problem and self._has_lost_file(record):
                 self._on_missing(record)
             elif runtime.needs_copy and record and record.ready and not self._stopped:
                 try:
                     replica_files.renew(self._node, record, time.monotonic() + replica_files.STEP_S)
-                    self._kept[store_id] = self._node.runtime(store_id, replica_files.STEP_S)
+                    self._unsettled[store_id] = self._node.runtime(store_id, replica_files.STEP_S)
                 except Exception as error:  # noqa: BLE001  (as above)
                     logger.warning("store %s cannot be copied yet: %r", store_id, error)
 
     def _release(self) -> None:
         """Delete the replicas that this node should not keep, if the other nodes have them."""
-        for store_id in list(self._kept):
-            record = self._known.get(store_id)
+        for store_id in list(self._unsettled):
+            record = self._reconciled.get(store_id)
             if record is None or self._stopped or self._keeps(record):
                 continue
             try:
                 if replica_files.release(
                     self._node, record, time.monotonic() + replica_files.STEP_S
                 ):
-                    del self._kept[store_id]
+                    del self._unsettled[store_id]
             except DatabaseClosed:
                 raise
             except Exception as error:  # noqa: BLE001  (as above)
@@ -264,7 +264,7 @@ class Reconciler:
         """
         runtime = self._node.running(record.store_id)
         if runtime is None:
-            state = replica_files.resting_state(self._node, record)
+            state = replica_files.idle_state(self._node, record)
             return state.entry if state is not None and state.is_clean else None
         if runtime.incarnation != record.incarnation or runtime.halted or runtime.problem:
             return None
@@ -276,9 +276,9 @@ class Reconciler:
 
         An active store keeps its files open, because it will probably get another entry soon.
         """
-        runtime = self._kept.pop(store_id, None)
+        runtime = self._unsettled.pop(store_id, None)
         if runtime and runtime.is_idle_at(time.monotonic()):
-            self._node.opened.close(runtime, was_used=runtime.was_used)
+            self._node.open_stores.close(runtime, was_used=runtime.was_used)
 
     def _has_lost_file(self, record: c.Record) -> bool:
         """Whether the file of a store has disappeared while the store has a runtime."""
@@ -311,7 +311,9 @@ class Reconciler:
                     node, record
                 )
                 if is_new:
-                    replica_files.make_copy(node, record, time.monotonic() + replica_files.STEP_S)
+                    replica_files.create_replica(
+                        node, record, time.monotonic() + replica_files.STEP_S
+                    )
                 if (is_new and replica_files.is_empty(node, record)) or self._settle(record):
                     self._drop_runtime(record.store_id)
                     return
@@ -323,9 +325,9 @@ class Reconciler:
                     raise
                 replica_files.renew(node, record, time.monotonic() + replica_files.STEP_S)
                 runtime = node.runtime(record.store_id, replica_files.STEP_S)
-            self._kept[record.store_id] = runtime
+            self._unsettled[record.store_id] = runtime
             return
-        self._kept.pop(record.store_id, None)
+        self._unsettled.pop(record.store_id, None)
         self._settled.pop(record.incarnation, None)
         node.file_states.forget(record.incarnation)
         reconcile.reconcile(node, record.store_id, time.monotonic() + replica_files.STEP_S)

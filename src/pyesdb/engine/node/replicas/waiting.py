@@ -48,6 +48,6 @@ def wait_for_copies(node: Context, store_id: str, incarnation: int) -> None:
 def catch_up(node: Context, record: c.Record) -> None:
     """Apply all of a store's entries on this node, because its content shows whether it is used."""
     if not replica_files.is_here(node, record):
-        replica_files.make_copy(node, record, time.monotonic() + _COPIES_S)
+        replica_files.create_replica(node, record, time.monotonic() + _COPIES_S)
     with suppress(StoreNotFound, StoreRemoved):  # it was replaced meanwhile
         node.runtime(record.store_id).catch_up(_CATCH_UP_S)

@@ -18,7 +18,7 @@ from os.path import dirname
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from pyesdb.engine.node.upkeep.inotify import Notices
+from pyesdb.engine.node.upkeep.inotify import DirectoryWatcher
 from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.runtime.telemetry.clock import now_us
 
@@ -77,7 +77,7 @@ class Detector(Generic[K]):
         """
         self._linger_s, self._notices_above = linger_s, notices_above
         self._files: dict[K, _Files] = {}
-        self._notices = Notices[K]()
+        self._notices = DirectoryWatcher[K]()
         self._rotation: dict[K, None] = {}
         """The least recently polled store comes first."""
         self._rotated_at = -math.inf

@@ -21,7 +21,7 @@ _NOTICE = Struct("iIII")
 """The number of the watch, what happened, a cookie, and the size of the name that follows."""
 
 
-class Notices(Generic[T]):
+class DirectoryWatcher(Generic[T]):
     """Directories that are watched until their next change, each on behalf of some keys."""
 
     def __init__(self) -> None:

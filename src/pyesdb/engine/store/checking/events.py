@@ -11,7 +11,7 @@ import msgspec
 
 from pyesdb.engine.machine.append import payload_rows, stored_digest
 from pyesdb.engine.machine.state import State, decode_state
-from pyesdb.engine.machine.tidy import indexed
+from pyesdb.engine.machine.tidy import indexed_paths
 from pyesdb.engine.sqlite.errors import FAILURES
 from pyesdb.engine.sqlite.statements import statement
 from pyesdb.engine.store.checking.problems import COPY, REINDEX, RESTORE, Findings, OnStep
@@ -50,10 +50,10 @@ class EventCheck:
     """One pass over all events up to a position."""
 
     def __init__(
-        self, reader: Reader, found: Findings, until: int, clock: int, begins: int = 0
+        self, reader: Reader, findings: Findings, until: int, clock: int, begins: int = 0
     ) -> None:
         self.reader = reader
-        self.found = found
+        self.findings = findings
         self.until = until
         self.clock = clock
         self.tally = Tally()
@@ -120,7 +120,7 @@ class EventCheck:
         self._follows_damage = True
         self._after = high
         where = f"position {start + 1}" if high <= start + 1 else f"positions {start + 1}-{high}"
-        self.found.add("unreadable events", where, "the events cannot all be read", RESTORE)
+        self.findings.add("unreadable events", where, "the events cannot all be read", RESTORE)
 
     def _is_readable(self, after: int) -> bool:
         cursor = self.reader.connection.cursor()
@@ -138,7 +138,7 @@ class EventCheck:
         first, last = self._after, rows[-1][POSITION]
         pruned = {row[0]: row[1:] for row in self._query("verify_pruned_of", first, last)}
         payloads: list[tuple[str, str, int]] = []
-        self.paths = indexed(dict(self._query("meta")))
+        self.paths = indexed_paths(dict(self._query("meta")))
         previous, partial = first, self._follows_damage
         for group in _group_by_append(rows):
             scavenged = self._check_append(group, pruned.get(group[-1][POSITION]), partial=partial)
@@ -158,7 +158,7 @@ class EventCheck:
             return self.reader.all(name, *args)
         except FAILURES as error:
             self.tally.complete = False
-            self.found.add(
+            self.findings.add(
                 f"unreadable: {name}",
                 f"positions {self._after + 1}-{self.until}",
                 f"{_TABLES_BY_STATEMENT.get(name, 'a table')} cannot be read there ({error})",
@@ -175,17 +175,17 @@ class EventCheck:
             original_count = end - first + 1
             if recorded_digest != digest:
                 message = "the digest differs from the one that a scavenge recorded"
-                self.found.add("pruned", self._location(group), message, RESTORE)
+                self.findings.add("pruned", self._location(group), message, RESTORE)
         records = self._records(group)
         self.tally.bytes += sum(map(encoded_bytes, records)) + array_bytes(original_count)
         if partial:
             return 0
         if digest is None:
             message = "the end of this append is missing"
-            self.found.add("no digest", self._location(group), message, RESTORE)
+            self.findings.add("no digest", self._location(group), message, RESTORE)
         elif not _is_one_append(group) or expected_digest != _digest_of(group, records):
             message = "the events are not what was appended: their digest differs"
-            self.found.add("digest", self._location(group), message, RESTORE)
+            self.findings.add("digest", self._location(group), message, RESTORE)
         return original_count - len(group)
 
     def _location(self, group: list[Row]) -> str:
@@ -200,7 +200,7 @@ class EventCheck:
         records: list[Record] = []
         for row in group:
             if row[TYPE] is None:
-                self.found.add(
+                self.findings.add(
                     "type", f"position {row[POSITION]}", "the name of its type is missing", RESTORE
                 )
             records.append(
@@ -213,7 +213,9 @@ class EventCheck:
         try:
             return tuple(decode_json(row[TAGS], "tags")) if row[TAGS] else ()
         except (PyesdbError, TypeError):
-            self.found.add("tags", f"position {row[POSITION]}", "its tags are not a list", RESTORE)
+            self.findings.add(
+                "tags", f"position {row[POSITION]}", "its tags are not a list", RESTORE
+            )
             return ()
 
     def _check_gap(self, before: int, after: int, lost: int) -> None:
@@ -223,7 +225,7 @@ class EventCheck:
             return
         pruned = self._query("verify_gone", before, after)
         if pruned and pruned[0][0] != missing - lost:
-            self.found.add(
+            self.findings.add(
                 "missing events",
                 f"positions {before + 1}-{after - 1}",
                 f"{missing - lost - pruned[0][0]} events are missing, and no scavenge removed them",
@@ -233,14 +235,16 @@ class EventCheck:
     def _check_order(self, row: Row) -> None:
         position, created, entry = row[POSITION], row[CREATED], row[ENTRY]
         if not self._last_created <= created <= self.clock:
-            self.found.add("created", f"position {position}", "`created` is not in order", RESTORE)
+            self.findings.add(
+                "created", f"position {position}", "`created` is not in order", RESTORE
+            )
         self._last_created = max(self._last_created, min(created, self.clock))
         if entry is None:
             return
         try:
             state = decode_state(entry)
         except msgspec.MsgspecError as error:
-            self.found.add("entry", f"position {position}", f"its state: {error}", RESTORE)
+            self.findings.add("entry", f"position {position}", f"its state: {error}", RESTORE)
             return
         previous = self._state
         if (
@@ -250,7 +254,7 @@ class EventCheck:
             or state.commands <= previous.commands
             or state.streams < previous.streams
         ):
-            self.found.add(
+            self.findings.add(
                 "entry",
                 f"position {position}, entry {state.seq}",
                 f"the state of the entry does not follow that of entry {previous.seq}",
@@ -275,18 +279,18 @@ class EventCheck:
                 message = f"version {version - 1} is missing before it"
             else:
                 message = f"version {version - 1} comes after it, at position {previous_position}"
-            self.found.add("versions", location, message, RESTORE)
+            self.findings.add("versions", location, message, RESTORE)
 
     def _check_indexes(self, first: int, last: int, payloads: list[tuple[str, str, int]]) -> None:
         for name in ("verify_not_by_stream", "verify_not_by_type"):
             for (position,) in self._query(name, first, last):
                 index = name.removeprefix("verify_not_")
-                self.found.add(
+                self.findings.add(
                     f"index event_{index}", f"position {position}, index event_{index}",
                     "the event is not in the index", COPY,
                 )  # fmt: skip
         for position, tag in self._query("verify_not_by_tag", first, last):
-            self.found.add(
+            self.findings.add(
                 "index event_tag", f"position {position}, index event_tag",
                 f"the event is not found by its tag {tag!r}", COPY,
             )  # fmt: skip
@@ -295,7 +299,7 @@ class EventCheck:
                 key for row in payloads for key in self._query("verify_payload_row", *row)
             }
             for path, _, position in sorted(set(payloads) - index_rows):
-                self.found.add(
+                self.findings.add(
                     "index event_payload", f"position {position}, index event_payload",
                     f"the event is not found by its {path!r}", REINDEX,
                 )  # fmt: skip

@@ -11,7 +11,7 @@ from pathlib import Path
 from pyesdb.engine.sqlite.advice import remedy_for
 from pyesdb.model.results import Problem
 
-KEPT = 25
+LISTED_MAX = 25
 """Problems of one kind that are listed. Further ones are only counted."""
 
 RESTORE = (
@@ -61,7 +61,7 @@ class Findings:
     def add(self, kind: str, place: str, what: str, advice: str) -> None:
         """Add a problem. `kind` groups problems of one cause; `place` is a place in the file."""
         count = self._counts[kind] = self._counts.get(kind, 0) + 1
-        if count <= KEPT:
+        if count <= LISTED_MAX:
             if advice in (RESTORE, COPY, COUNTERS, IDENTITY):  # these would replace the store
                 advice = remedy_for(self.path, advice)
             self._advice[kind] = advice
@@ -71,9 +71,11 @@ class Findings:
     def problems(self) -> tuple[Problem, ...]:
         """Return the listed problems, and a summary for each kind that has more than KEPT."""
         summaries = [
-            Problem(str(self.path), f"{count - KEPT:,} more like it: {kind}", self._advice[kind])
+            Problem(
+                str(self.path), f"{count - LISTED_MAX:,} more like it: {kind}", self._advice[kind]
+            )
             for kind, count in self._counts.items()
-            if count > KEPT
+            if count > LISTED_MAX
         ]
         return (*self._problems, *summaries)
 

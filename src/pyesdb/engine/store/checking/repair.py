@@ -27,7 +27,7 @@ from typing import TypeVar
 
 from pyesdb.engine.sqlite import files, other_programs, tail
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.sqlite.other_programs import Misfit, Pages
+from pyesdb.engine.sqlite.other_programs import Mismatch, Pages
 from pyesdb.engine.store.checking.events import EventCheck
 from pyesdb.engine.store.checking.problems import RESTORE, Findings
 from pyesdb.engine.store.checking.state import checked_head, last_state
@@ -53,17 +53,17 @@ _outcomes: dict[Path, tuple[Stamp, Pages]] = {}
 os.register_at_fork(after_in_child=_locks.clear)
 
 
-def repairing(path: Path, action: Callable[[], T]) -> T:
+def run_with_repair(path: Path, action: Callable[[], T]) -> T:
     """Run an action on a store's file. If it finds repairable damage, repair and run it again."""
     try:
         return action()
     except Corrupt:
-        if not repaired(path):
+        if not try_repair(path):
             raise
     return action()
 
 
-def repaired(path: Path, *, read_only: bool = False) -> Pages:
+def try_repair(path: Path, *, read_only: bool = False) -> Pages:
     """Repair a file if possible. A result other than 0 means that all checksums are valid now.
 
     Raises Unavailable if the file could be repaired, but may not be changed here.
@@ -93,7 +93,7 @@ def _stamp(path: Path) -> Stamp:
     return stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns
 
 
-def _exclude_pages_in_log(path: Path, misfits: dict[int, Misfit]) -> dict[int, Misfit]:
+def _exclude_pages_in_log(path: Path, misfits: dict[int, Mismatch]) -> dict[int, Mismatch]:
     """The pages that SQLite does not read from the log.
 
     A power cut in a checkpoint leaves torn pages in the file. The log has them intact, and the next
@@ -106,7 +106,7 @@ def _exclude_pages_in_log(path: Path, misfits: dict[int, Misfit]) -> dict[int, M
     return {number: page for number, page in misfits.items() if number not in logged}
 
 
-def _are_foreign_pages(path: Path, misfits: dict[int, Misfit], *, read_only: bool) -> bool:
+def _are_foreign_pages(path: Path, misfits: dict[int, Mismatch], *, read_only: bool) -> bool:
     """Whether all of these pages belong to tables or indexes of another program."""
     open_file = files.open_without_log if read_only else files.open_without_checkpoint
     with suppress(PyesdbError), typed_errors(path), closing(open_file(path, checked=False)) as file:
@@ -115,7 +115,7 @@ def _are_foreign_pages(path: Path, misfits: dict[int, Misfit], *, read_only: boo
 
 
 def _repair(path: Path, *, read_only: bool) -> Pages:
-    misfits = other_programs.misfits(path)
+    misfits = other_programs.find_mismatches(path)
     if not misfits:
         return Pages.FIT
     is_bit_rot = all(page.byte_changed() for page in misfits.values())
@@ -137,8 +137,8 @@ def _repair(path: Path, *, read_only: bool) -> Pages:
         return Pages.DAMAGED
     # the evidence comes last, so that an interrupted repair can be completed
     last = {evidence: misfits.pop(evidence)}
-    other_programs.fit(path, misfits)
-    other_programs.fit(path, last)
+    other_programs.write_checksums(path, misfits)
+    other_programs.write_checksums(path, last)
     logger.warning(
         "%s: another SQLite program wrote %d pages without their checksums. The data was "
         "verified as intact, and the checksums were written. To avoid this, open the file of a "
@@ -148,12 +148,12 @@ def _repair(path: Path, *, read_only: bool) -> Pages:
     )
     return (
         Pages.DAMAGED
-        if _exclude_pages_in_log(path, other_programs.misfits(path))
+        if _exclude_pages_in_log(path, other_programs.find_mismatches(path))
         else Pages.REPAIRED
     )
 
 
-def _examine(path: Path, misfits: dict[int, Misfit]) -> tuple[str, int]:
+def _examine(path: Path, misfits: dict[int, Mismatch]) -> tuple[str, int]:
     """Return why these pages cannot be proven intact, or "" if they can.
 
     Also returns the number of a page that proves that another program wrote to the file.
@@ -189,7 +189,7 @@ class _Proof:
     """Compares the content of pages with the digests and rows that were recorded with it."""
 
     def __init__(
-        self, path: Path, reader: Reader, misfits: dict[int, Misfit], logged: set[int]
+        self, path: Path, reader: Reader, misfits: dict[int, Mismatch], logged: set[int]
     ) -> None:
         self._path = path
         self._reader = reader

@@ -10,38 +10,38 @@ from pyesdb.engine.store.checking.problems import RESTORE, Findings
 from pyesdb.engine.store.reader import Reader
 
 
-def ask(reader: Reader, found: Findings, name: str) -> list[tuple[Any, ...]]:
+def ask(reader: Reader, findings: Findings, name: str) -> list[tuple[Any, ...]]:
     """The rows of a statement about the store as a whole. If they cannot be read, add a problem."""
     try:
         return reader.all(name)
     except FAILURES as error:
-        found.unreadable = True
+        findings.unreadable = True
         message = f"the store's counters ({name}) cannot be read ({error})"
-        found.add("unreadable", "", message, RESTORE)
+        findings.add("unreadable", "", message, RESTORE)
         return []
 
 
-def last_state(reader: Reader, found: Findings) -> State:
+def last_state(reader: Reader, findings: Findings) -> State:
     """Return the newest state. An unreadable state is reported as a problem."""
 
     def decode(value: object) -> State:
         try:
             return decode_state(value)
         except msgspec.MsgspecError as error:
-            found.add("state", "the last state", f"it cannot be read: {error}", RESTORE)
+            findings.add("state", "the last state", f"it cannot be read: {error}", RESTORE)
             return State()
 
-    return newest_state(lambda name: ask(reader, found, name), decode)
+    return newest_state(lambda name: ask(reader, findings, name), decode)
 
 
-def checked_head(reader: Reader, state: State, found: Findings) -> int:
+def checked_head(reader: Reader, state: State, findings: Findings) -> int:
     """Compare the last state with the head that readers see; returns the later of the two."""
-    if any(_position(value) != stored for value, stored in ask(reader, found, "state_row")):
-        found.add("head", "table state", "its head differs from the one in its value", RESTORE)
-    ((head,),) = ask(reader, found, "head") or [(state.position,)]
+    if any(_position(value) != stored for value, stored in ask(reader, findings, "state_row")):
+        findings.add("head", "table state", "its head differs from the one in its value", RESTORE)
+    ((head,),) = ask(reader, findings, "head") or [(state.position,)]
     if head != state.position:
         message = f"the last position is {head}, but the last entry has {state.position}"
-        found.add("head", "the last state", message, RESTORE)
+        findings.add("head", "the last state", message, RESTORE)
     return max(head, state.position)
 
 

@@ -12,7 +12,7 @@ import msgspec
 from pyesdb.engine.machine.append import payload_rows
 from pyesdb.engine.machine.state import ACTIVE, DELETED, TOMBSTONED
 from pyesdb.engine.machine.subscriptions import decode_clauses, decode_rules
-from pyesdb.engine.machine.tidy import indexed, unfinished_indexes
+from pyesdb.engine.machine.tidy import indexed_paths, unfinished_indexes
 from pyesdb.engine.sqlite.errors import FAILURES
 from pyesdb.engine.sqlite.statements import statement
 from pyesdb.engine.store.checking.problems import (
@@ -43,9 +43,9 @@ statement, and are checked here page by page."""
 class TableCheck:
     """Checks all tables except the events, up to the bounds that `verify` read at its start."""
 
-    def __init__(self, reader: Reader, found: Findings, on_step: OnStep, until: int) -> None:
+    def __init__(self, reader: Reader, findings: Findings, on_step: OnStep, until: int) -> None:
         self.reader = reader
-        self.found = found
+        self.findings = findings
         self.on_step = on_step
         self.until = until
         self.complete = True
@@ -75,7 +75,7 @@ class TableCheck:
     def _report_unreadable(self, name: str, error: BaseException) -> None:
         self.complete = False
         table = name.removeprefix("verify_")
-        self.found.add(
+        self.findings.add(
             f"unreadable: {table}",
             f"while reading {table}",
             f"a page cannot be read ({error}); the rows after it were not checked",
@@ -96,7 +96,7 @@ class TableCheck:
                 continue
             for (message,) in messages:
                 if message != "ok":
-                    self.found.add(f"table {table}", f"table {table}", str(message), RESTORE)
+                    self.findings.add(f"table {table}", f"table {table}", str(message), RESTORE)
             self.on_step(0)
 
     def _has_table(self, table: str) -> bool:
@@ -119,17 +119,17 @@ class TableCheck:
         if row[3] is None:
             name = self.reader.stream_name(row[0])
             place = f"index event_by_stream, stream {name}, version {row[1]}, position {row[2]}"
-            self.found.add("index event_by_stream", place, "there is no such event", COPY)
+            self.findings.add("index event_by_stream", place, "there is no such event", COPY)
 
     def _check_type_index_row(self, row: Row) -> None:
         if row[2] is None:
             place = f"index event_by_type, type {row[0]}, position {row[1]}"
-            self.found.add("index event_by_type", place, "there is no such event", COPY)
+            self.findings.add("index event_by_type", place, "there is no such event", COPY)
 
     def _check_tag_index_row(self, row: Row) -> None:
         if not row[2]:
             place = f"index event_tag, tag {row[0]}, position {row[1]}"
-            self.found.add("index event_tag", place, "there is no event with this tag", COPY)
+            self.findings.add("index event_tag", place, "there is no event with this tag", COPY)
 
     def payloads(self) -> None:
         """Check that each row of the index of payload values leads to an event with the value."""
@@ -142,10 +142,10 @@ class TableCheck:
             except FAILURES as error:
                 self._report_unreadable("event_payload", error)
                 return
-            paths, unfinished = indexed(meta), unfinished_indexes(meta)
+            paths, unfinished = indexed_paths(meta), unfinished_indexes(meta)
             for row in rows:
                 if row[0] not in unfinished and not _has_payload(paths, row):
-                    self.found.add(
+                    self.findings.add(
                         "index event_payload", f"index event_payload, {row[0]}, position {row[2]}",
                         "there is no event with this value", REINDEX,
                     )  # fmt: skip
@@ -182,7 +182,7 @@ class TableCheck:
             )
             if not is_valid:
                 message = "its numbers contradict each other or its events"
-                self.found.add("stream", f"stream {name!r} (row {id_})", message, RESTORE)
+                self.findings.add("stream", f"stream {name!r} (row {id_})", message, RESTORE)
 
         return self._walk("verify_streams", (0,), (last,), check)
 
@@ -197,7 +197,9 @@ class TableCheck:
                 is_valid = name is not None and version == last and remaining == last - swept + 1
             if not is_valid or first > last:
                 place = f"pruned append at position {position} (stream {name!r}, row {stream})"
-                self.found.add("pruned", place, "it contradicts the stream or its events", RESTORE)
+                self.findings.add(
+                    "pruned", place, "it contradicts the stream or its events", RESTORE
+                )
 
         self._walk("verify_pruned", (0,), (self.until,), check)
 
@@ -209,14 +211,14 @@ class TableCheck:
             seq, chain = row
             seen.add(seq)
             if seq % 1000 or (seq in known and known[seq] != chain):
-                self.found.add(
+                self.findings.add(
                     "mark", f"mark {seq}", "the chain differs from the entry's chain", RESTORE
                 )
 
         self._walk("verify_marks", (0,), (), check)
         for seq in range(1000, last + 1, 1000):
             if self.complete and seq not in seen:
-                self.found.add("mark", f"mark {seq}", "it is missing", RESTORE)
+                self.findings.add("mark", f"mark {seq}", "it is missing", RESTORE)
 
     def snapshots(self) -> None:
         """Check that each snapshot belongs to a stream that exists, and not past its end."""
@@ -226,7 +228,7 @@ class TableCheck:
             if state != ACTIVE or version > last or not _is_valid_metadata(metadata):
                 message = "its stream or its version does not exist, or its metadata is not JSON"
                 place = f"snapshot of {stream!r} by {source!r} at version {version}"
-                self.found.add("snapshot", place, message, FORGET)
+                self.findings.add("snapshot", place, message, FORGET)
 
         self._walk("verify_snapshots", (0,), (), check)
 
@@ -239,14 +241,14 @@ class TableCheck:
                 decode_clauses(clauses)
                 decode_rules(settings)
             except msgspec.MsgspecError as error:
-                self.found.add(
+                self.findings.add(
                     "subscription", f"subscription {name!r}", f"it cannot be read: {error}", RESTORE
                 )
 
         def report_orphan(row: Row) -> None:
             place = f"subscription row {row[0]}, position {row[1]}"
             message = "its event does not exist, or it belongs to no subscription"
-            self.found.add("delivery", place, message, SUBSCRIPTION)
+            self.findings.add("delivery", place, message, SUBSCRIPTION)
 
         self._walk("verify_subscriptions", (0,), (), check)
         self._walk("verify_deliveries", (0, 0), (), report_orphan)
@@ -257,7 +259,7 @@ class TableCheck:
         def check(row: Row) -> None:
             if not row[3]:
                 place = f"event key {row[0].hex()}, position {row[2]}"
-                self.found.add("event_key", place, "there is no such event", RESTORE)
+                self.findings.add("event_key", place, "there is no such event", RESTORE)
 
         if self._has_table("event_key"):
             self._walk("verify_event_keys", (b"", b""), (), check)
@@ -274,7 +276,7 @@ class TableCheck:
                     last = max(last, *(result[3] for result in outcome.results), 0)
             except msgspec.MsgspecError as error:
                 message = f"its recorded outcome cannot be read: {error}"
-                self.found.add("command", f"command {row[0].hex()}", message, RESTORE)
+                self.findings.add("command", f"command {row[0].hex()}", message, RESTORE)
 
         self._walk("verify_commands", (b"", b""), (), check)
         return last

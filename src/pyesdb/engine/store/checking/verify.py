@@ -23,8 +23,8 @@ from pyesdb.engine.sqlite.errors import FAILURES, translate
 from pyesdb.engine.sqlite.files import closed_on_error
 from pyesdb.engine.sqlite.forking import yield_to_fork
 from pyesdb.engine.store.checking.events import EventCheck, Tally, array_bytes
-from pyesdb.engine.store.checking.problems import COUNTERS, IDENTITY, KEPT, RESTORE, Findings
-from pyesdb.engine.store.checking.repair import repaired
+from pyesdb.engine.store.checking.problems import COUNTERS, IDENTITY, LISTED_MAX, RESTORE, Findings
+from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.checking.state import ask, checked_head, last_state
 from pyesdb.engine.store.checking.tables import TableCheck
 from pyesdb.engine.store.reader import Reader
@@ -50,7 +50,7 @@ def verify_file(
     if not path.exists():
         raise StoreFailed(f"{path} is missing" + advice_for(path, "restore it from a backup"))
     try:
-        repaired(path)
+        try_repair(path)
         reader = _open_checked(path, keys)
     except Corrupt as error:
         return unreadable(path, error, on_progress)
@@ -87,7 +87,7 @@ def verify(
     Pages that another SQLite program wrote are repaired first, because their data may be intact.
     """
     if not reader.read_only:
-        repaired(path)
+        try_repair(path)
     findings = Findings(path)
     with reader.transaction():
         start = last_state(reader, findings)
@@ -171,7 +171,7 @@ def _check_pages(
         progress(done - reported)
         reported = done
 
-    for number, message in pages.damaged(path, on_pages, KEPT, checkpoint):
+    for number, message in pages.find_damaged(path, on_pages, LISTED_MAX, checkpoint):
         findings.add("page", f"page {number}", message, RESTORE)
 
 

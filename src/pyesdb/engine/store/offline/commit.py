@@ -12,7 +12,7 @@ from pyesdb.engine.machine.state import State, decode_state, newest_state
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.store.checking.repair import repairing
+from pyesdb.engine.store.checking.repair import run_with_repair
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.writing.applier import Applier, end_in
 from pyesdb.model.commands import Command
@@ -92,7 +92,7 @@ def _identity_of(path: Path, keys: Keys | None) -> dict[str, int | str]:
 def incarnation_of(path: Path, keys: Keys | None = None, database: str | None = None) -> int | None:
     """The incarnation of a store file; None if it cannot be read, or is of another database."""
     try:
-        identity = repairing(path, lambda: _identity_of(path, keys))
+        identity = run_with_repair(path, lambda: _identity_of(path, keys))
     except PyesdbError:
         return None
     incarnation = identity.get("incarnation")

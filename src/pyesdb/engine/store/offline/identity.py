@@ -9,12 +9,12 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from pyesdb.engine.machine import Tx
-from pyesdb.engine.machine.apply import chained
+from pyesdb.engine.machine.apply import extend_chain
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.store.offline.commit import commit_into
 from pyesdb.engine.store.writing.applier import Control
-from pyesdb.model.commands import Adopt, digest_of, required
+from pyesdb.model.commands import Adopt, catalog_command, digest_of
 
 
 def begin_after(connection: files.Connection, position: int, now: int) -> None:
@@ -24,7 +24,7 @@ def begin_after(connection: files.Connection, position: int, now: int) -> None:
     tx.begin(tx.state.seq + 1, now)
     tx.state.position = position
     tx.set_meta("begins", position)  # tells `verify` that no earlier events are missing
-    tx.state.chain = chained(tx.state.chain, tx.state.seq, tx.now, [digest_of(position)])
+    tx.state.chain = extend_chain(tx.state.chain, tx.state.seq, tx.now, [digest_of(position)])
     tx.finish()
     connection.execute("COMMIT").fetchall()
 
@@ -37,5 +37,5 @@ def adopt(
     This also unseals the file, which is sealed if its source was being removed.
     """
     store = identity.get("database"), identity["incarnation"]
-    command = required(Adopt, store, 0, dict(identity), *control)
+    command = catalog_command(Adopt, store, 0, dict(identity), *control)
     commit_into(path, [command], keys)

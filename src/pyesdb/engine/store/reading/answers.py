@@ -18,7 +18,7 @@ from pyesdb.engine.store.reading.progress import applied, head, state
 from pyesdb.engine.store.reading.read import (
     Source,
     build,
-    examined,
+    examine,
     first_page,
     next_page,
     position_at,
@@ -32,7 +32,7 @@ from pyesdb.engine.store.reading.subscriptions import (
 from pyesdb.model import browsing as b
 from pyesdb.model import queries as q
 from pyesdb.model.durations import to_datetime, to_us
-from pyesdb.model.encoding import decode_json, unless_equal
+from pyesdb.model.encoding import decode_json, original_if_lossy
 from pyesdb.model.errors import (
     NewerFormat,
     SnapshotNotFound,
@@ -105,7 +105,7 @@ def stream_info(reader: Reader, stream: str) -> StreamInfo:
     custom = rows[0][8]
     decoded: dict[str, Any] = decode_json(custom, "custom") if custom else {}
     fields = asdict(lists.stream_row(stream, rows[0]))
-    stored = unless_equal(custom, decoded)
+    stored = original_if_lossy(custom, decoded)
     return StreamInfo(**fields, custom=decoded, _custom=stored, revision=revision)
 
 
@@ -262,7 +262,7 @@ _ANSWERS: dict[type, _Answer] = {
     q.ReadStream: lambda reader, store, _, query: first_page(reader, store, query),
     q.ReadAll: lambda reader, store, _, query: first_page(reader, store, query),
     q.ContinueRead: lambda reader, store, _, query: next_page(reader, store, query),
-    q.Examine: lambda reader, store, _, query: examined(reader, store, query),
+    q.Examine: lambda reader, store, _, query: examine(reader, store, query),
     q.EventsAt: lambda reader, store, _, query: events_at(
         reader, store, query.positions, hidden=query.hidden is not False
     ),

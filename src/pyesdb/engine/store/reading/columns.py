@@ -25,7 +25,7 @@ class NoColumnsError(Exception):
 
 
 @cache
-def _joining(name: str) -> str:
+def _join_statement(name: str) -> str:
     return f"WITH page AS ({statement(name)}\n)\n{statement('join_page')}"
 
 
@@ -38,10 +38,12 @@ class JoinedPage:
     cut = False
 
     def __init__(self, reader: Reader, name: str, *args: Any) -> None:
-        text = _joining(name)
+        text = _join_statement(name)
         row: tuple[Any, ...]
         try:
-            (row,) = reader.at_once(lambda _: reader.execute(text, args).fetchall(), ANSWER_BYTES)
+            (row,) = reader.run_nowait(
+                lambda _: reader.execute(text, args).fetchall(), ANSWER_BYTES
+            )
         except FAILURES:  # usually because the events are too large
             raise NoColumnsError from None
         self._values: list[Any] = [value or b"" for value in row[:-1]]

@@ -27,8 +27,8 @@ Lend = Callable[[Callable[[Reader], T]], list[T]]
 """Runs a query on the write connection. Returns [answer], or [] if the connection is in use."""
 
 
-class NotAtOnceError(Exception):
-    """`ReaderPool.read_at_once` cannot answer the query. Call `read` for the answer or error."""
+class WouldBlockError(Exception):
+    """`ReaderPool.read_nowait` cannot answer the query. Call `read` for the answer or error."""
 
 
 class ReaderPool:
@@ -124,22 +124,22 @@ class ReaderPool:
                 if not (reader.immutable and reader.torn(self._path)):
                     return answer
 
-    def read_at_once(self, question: Callable[[Reader], T], value_bytes: int) -> T:
+    def read_nowait(self, question: Callable[[Reader], T], value_bytes: int) -> T:
         """Like `read`, but never open, wait, repair, or read a value above `value_bytes`.
 
         Raises NotAtOnceError if any of these is needed, and in place of every other error.
         """
         try:
             if self._closed is not None or (self._shared and not self._is_in_place()):
-                raise NotAtOnceError
+                raise WouldBlockError
             reader = self._idle.pop()
         except (IndexError, OSError):
-            raise NotAtOnceError from None
+            raise WouldBlockError from None
         try:
             with in_sqlite():
-                return reader.at_once(question, value_bytes)
+                return reader.run_nowait(question, value_bytes)
         except (*FAILURES, PyesdbError):
-            raise NotAtOnceError from None
+            raise WouldBlockError from None
         finally:
             self._release(reader)
 
@@ -258,9 +258,9 @@ class ReaderPool:
         return self._open()
 
     def _try_repair(self) -> Pages:
-        from pyesdb.engine.store.checking.repair import repaired  # rarely needed
+        from pyesdb.engine.store.checking.repair import try_repair  # rarely needed
 
-        return repaired(self._path, read_only=self._read_only)
+        return try_repair(self._path, read_only=self._read_only)
 
     def _open(self) -> Reader:
         inode, check = self._stat(), cipher.read_check(self._path)
@@ -293,7 +293,7 @@ class ReaderPool:
                     tail.check(reader.connection, self._path)
             if not self._read_only:
                 with in_sqlite():
-                    files.empty_log_at_the_end(reader.connection)
+                    files.truncate_log_on_close(reader.connection)
             reader.connection.hold()
         except MovedError:
             self._close(reader)

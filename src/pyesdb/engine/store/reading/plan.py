@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from json import dumps
 from typing import Any
 
-from pyesdb.engine.machine.tidy import indexed
+from pyesdb.engine.machine.tidy import indexed_paths
 from pyesdb.engine.sqlite.statements import rows, statement
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.selectors import Clause, Selector, glob
@@ -22,10 +22,10 @@ PARAMETERS_MAX = 30_000
 
 _STREAMS_MAX = 64
 """The most streams that are walked one by one. With more, they become a filter on a scan."""
-_BROAD = 20_000
+_BROAD_PREFIX_STREAMS = 20_000
 """With more streams than this in a prefix, a filter looks up each event's stream. Otherwise every
 statement first collects the streams, which makes the check of one event cheaper."""
-_NARROW = 1000
+_RARE_TAG_EVENTS = 1000
 """A tag with fewer events than this is rare."""
 TOP = chr(0x10FFFF) * 129  # sorts after any suffix: a name has at most 128 such characters
 
@@ -144,7 +144,7 @@ class Plan:
         for _, prefix in ranges:
             if prefix:
                 names_between = prefix, prefix + TOP
-                is_broad = reader.all("stream_at_offset", *names_between, _BROAD)
+                is_broad = reader.all("stream_at_offset", *names_between, _BROAD_PREFIX_STREAMS)
                 filters.add("and_broad_prefix" if is_broad else "and_stream_prefix", *names_between)
         self._add_walks(walks, streams, types, filters, few=few and bool(walks))
 
@@ -197,7 +197,7 @@ class Plan:
 def _read_indexed_paths(reader: Reader) -> tuple[int, tuple[str, ...]]:
     """The revision of the file's settings, and the payload paths with a complete index."""
     meta = dict(reader.all("meta"))
-    return meta.get("revision", 0), indexed(meta)
+    return meta.get("revision", 0), indexed_paths(meta)
 
 
 class _Names:
@@ -267,5 +267,7 @@ def _rarest_first(reader: Reader, tags: list[int]) -> tuple[list[int], bool]:
     """The tags in order of rarity, and whether the first is rare. A single tag is not counted."""
     if len(tags) == 1:
         return tags, True
-    counts = sorted([(reader.all("count_tag", tag, 0, _NARROW)[0][0], tag) for tag in tags])
-    return [tag for _, tag in counts], counts[0][0] < _NARROW
+    counts = sorted(
+        [(reader.all("count_tag", tag, 0, _RARE_TAG_EVENTS)[0][0], tag) for tag in tags]
+    )
+    return [tag for _, tag in counts], counts[0][0] < _RARE_TAG_EVENTS

@@ -30,41 +30,41 @@ _LONGEST_WAIT_US = 3_600_000_000
 Row = tuple[Any, ...]
 
 
-def poll(reader: Reader, source: Source, clock: LogClock, wanted: q.Poll) -> q.PollResult | None:
+def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.PollResult | None:
     """Poll a subscription; None if it no longer exists. `clock` is the clock of the store's log."""
     with reader.transaction():
-        rows = reader.all("subscription_at", wanted.number)
+        rows = reader.all("subscription_at", query.number)
         if not rows:
             return None
         rules, cursor = decode_rules(rows[0][2]), rows[0][3]
         last = state(reader)
         now = clock.after(last.clock)
-        in_flight = reader.all("deliveries_in_flight", wanted.number)
-        free = rules.window - len(in_flight) + wanted.settling
-        next_due, next_late = reader.all("next_times", wanted.number, now)[0]
-        rows = reader.all("due_deliveries", wanted.number, now, len(in_flight) + 1)
-        deferred = reader.all("next_deferred", wanted.number)[0][0] if free > 0 else None
+        in_flight = reader.all("deliveries_in_flight", query.number)
+        free = rules.window - len(in_flight) + query.settling
+        next_due, next_late = reader.all("next_times", query.number, now)[0]
+        rows = reader.all("due_deliveries", query.number, now, len(in_flight) + 1)
+        deferred = reader.all("next_deferred", query.number)[0][0] if free > 0 else None
         is_deferred_due = deferred is not None and deferred <= now  # the claim will queue it
-        due = is_deferred_due or (free > 0 and _can_claim_any(rows, wanted, rules, in_flight))
-        scanned = max(cursor, wanted.scanned) if cursor == wanted.cursor else cursor
+        due = is_deferred_due or (free > 0 and _can_claim_any(rows, query, rules, in_flight))
+        scanned = max(cursor, query.scanned) if cursor == query.cursor else cursor
         events: list[RecordedEvent] = []
         more = False
-        if free > 0 and wanted.most > 0 and scanned < last.position:
-            limit = min(wanted.most, free, CLAIM_EVENTS_MAX)
-            read = _read_after(scanned, wanted)
+        if free > 0 and query.most > 0 and scanned < last.position:
+            limit = min(query.most, free, CLAIM_EVENTS_MAX)
+            read = _read_after(scanned, query)
             same_connection = OneConnection(reader, source.origin, source.names)
             page = AllRead(same_connection, read, page=limit)
             events = page.begin()
             for _ in range(PIECES):
-                if events or page.over:
+                if events or page.is_done:
                     break
-                events = page.piece()
+                events = page.next_piece()
             if len(events) > limit:  # the pieces after the first are larger
                 events = events[:limit]
                 scanned, more = events[-1].position, True
             else:
                 is_cut = read.before is not None and read.before <= last.position
-                scanned, more = page.scanned_to, is_cut or not page.over
+                scanned, more = page.scanned_to, is_cut or not page.is_done
     times = [moment for moment in (next_due, next_late) if moment is not None]
     if deferred is not None:
         times.append(min(deferred, now + _LONGEST_WAIT_US))

@@ -33,7 +33,7 @@ from pyesdb.model.errors import (
     StreamNotFound,
     StreamTombstoned,
 )
-from pyesdb.model.events import Origin, RecordedEvent, fitting
+from pyesdb.model.events import Origin, RecordedEvent, count_fitting
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.selectors import Selector
 from pyesdb.model.states import StreamState, StreamVersion
@@ -158,8 +158,8 @@ class Repeatable:
         raise AssertionError(reader)
 
 
-_FIRST_PAGE_ROWS, _MOST = 64, 1024
-_MOST_JOINED, _JOINED_BYTES = 4096, 1 << 20
+_FIRST_PAGE_ROWS, _PAGE_ROWS_MAX = 64, 1024
+_JOINED_ROWS_MAX, _JOINED_BYTES = 4096, 1 << 20
 """The maximum rows of a page of columns, and its target size."""
 SPAN = 200_000
 """The most positions that one statement scans when it may find nothing there. A statement cannot be
@@ -244,7 +244,7 @@ class Read(Repeatable):
     A page may take several pieces: a piece is what one query scans, and it may find nothing.
     """
 
-    over: bool
+    is_done: bool
     """Whether there are no more pages."""
     _source: Source
     _left: int | None
@@ -265,7 +265,7 @@ class Read(Repeatable):
     @property
     def head(self) -> int:
         """The position up to which the read has examined the store."""
-        if self._left is None or self._backwards or (self.over and self._left > 0):
+        if self._left is None or self._backwards or (self.is_done and self._left > 0):
             return self._head
         return self._last
 
@@ -275,7 +275,7 @@ class Read(Repeatable):
 
     def next_state(self) -> q.ReadState | None:
         """The state from which another object can resume this read; None at the end."""
-        if self.over:
+        if self.is_done:
             return None
         version = -1 if self._version is StreamState.NO_STREAM else self._version
         fields = self._low, 0, self._head, self._left, self._last, self._page
@@ -289,13 +289,13 @@ class Read(Repeatable):
     def open(self) -> list[RecordedEvent]:
         """Fix the end and return the first page. Raises an error if the stream cannot be read."""
         page = self.begin()
-        return page if page or self.over else self.next_page()
+        return page if page or self.is_done else self.next_page()
 
     def next_page(self) -> list[RecordedEvent]:
         """The next page; empty at the end. Each piece is a short read transaction of its own."""
         events: list[RecordedEvent] = []
-        while not events and not self.over:
-            events = self.piece()
+        while not events and not self.is_done:
+            events = self.next_piece()
         return events
 
     def begin(self) -> list[RecordedEvent]:
@@ -304,15 +304,15 @@ class Read(Repeatable):
         self._saved = None
         return events
 
-    def piece(self) -> list[RecordedEvent]:
-        """The next piece, which may be empty. Only after `begin`, and while not `over`."""
+    def next_piece(self) -> list[RecordedEvent]:
+        """The next piece, which may be empty. Only after `begin`, and while not `is_done`."""
         events = self._source.ask_briefly(self._next)
         self._saved = None
         return events
 
     def _open(self, reader: Reader) -> list[RecordedEvent]:
         self._start(reader)
-        return [] if self.over else self._fetch(reader)
+        return [] if self.is_done else self._fetch(reader)
 
     def _fetch(self, reader: Reader) -> list[RecordedEvent]:
         page = self._rows(reader, self._row_limit(), _ROWS)
@@ -331,12 +331,12 @@ class Read(Repeatable):
         self._last = last
         if self._left is not None:
             self._left -= count
-            self.over = self.over or self._left == 0
+            self.is_done = self.is_done or self._left == 0
 
     def suits_columns(self) -> bool:
         """Whether the next piece may have many events, none of which Python must examine."""
         rows_max = min(self._row_limit(), self._high - self._low)
-        return rows_max >= _FIRST_PAGE_ROWS and not (self.over or self._filtered)
+        return rows_max >= _FIRST_PAGE_ROWS and not (self.is_done or self._filtered)
 
     def columns(self, reader: Reader) -> q.Columns:
         """The next piece as columns. After NoColumnsError, this read must not be used any more."""
@@ -346,13 +346,13 @@ class Read(Repeatable):
         if page.count:
             self._count_returned(page.count, page.last[0])
             rows = min(rows, _JOINED_BYTES * page.count // page.size)
-        self._page = max(_FIRST_PAGE_ROWS, min(rows, _MOST_JOINED))
+        self._page = max(_FIRST_PAGE_ROWS, min(rows, _JOINED_ROWS_MAX))
         return columns
 
     def _adapt_page_size(self, size: int) -> None:
         """Set the number of rows of the next page: more while pages stay small, else fewer."""
         if size * 2 < BYTES:
-            self._page = min(_MOST, self._page * 4)
+            self._page = min(_PAGE_ROWS_MAX, self._page * 4)
         elif size > BYTES:
             self._page = max(8, self._page // 4)
 
@@ -366,7 +366,7 @@ class Read(Repeatable):
         """Set `_version`, `_head` and the range to read."""
 
     def _rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
-        """The next rows; sets `over` when there are no more."""
+        """The next rows; sets `is_done` when there are no more."""
         raise AssertionError(reader, limit, fetcher)
 
 
@@ -407,7 +407,7 @@ class StreamRead(Read):
         self._backwards = query.backwards
         self._low = query.first or 0
         self._high = POSITION_MAX if query.last is None else query.last
-        self.over = query.limit == 0
+        self.is_done = query.limit == 0
 
     def next_state(self) -> q.ReadState | None:
         """See `Read.next_state`."""
@@ -440,16 +440,16 @@ class StreamRead(Read):
         last = rows[-1][2]
         if len(rows) < _FIRST_PAGE_ROWS:
             self._head, self._version = rows[0][1], last
-            self.over = True
+            self.is_done = True
             return build(reader, self._source, rows, self._stream)
         # the read ends at the current state; of the rows above, some may have been hidden since
         self._start(reader)
-        if self.over:
+        if self.is_done:
             return []
         self._adapt_page_size(bytes_of(rows))
         rows = [row for row in rows if row[2] >= self._low]
         self._low = max(self._low, last + 1)
-        self.over = self._low > self._high
+        self.is_done = self._low > self._high
         return build(reader, self._source, rows, self._stream)
 
     def _open_backwards(self, reader: Reader, limit: int) -> list[RecordedEvent]:
@@ -458,7 +458,7 @@ class StreamRead(Read):
         if not rows:
             return super()._open(reader)
         self._head, self._version = rows[0][1:3]
-        self.over = True
+        self.is_done = True
         return build(reader, self._source, rows, self._stream)
 
     def _start(self, reader: Reader) -> None:
@@ -476,8 +476,8 @@ class StreamRead(Read):
         if not rows or rows[0][1] != ACTIVE:
             if not self._query.missing_ok:
                 is_unused = not rows or rows[0][1:3] == (DELETED, 0)  # it has at most metadata
-                raise missing(self._stream, None if is_unused else rows[0][1])
-            self.over = True
+                raise missing_stream_error(self._stream, None if is_unused else rows[0][1])
+            self.is_done = True
             return
         self._id, _, visible, swept, last, _, _ = rows[0]
         last = swept - 1 if last is None else last
@@ -490,7 +490,7 @@ class StreamRead(Read):
             next_rows = reader.all("version_behind", self._id, self._high + 1)
             if next_rows:
                 self._head = min(self._head, next_rows[0][1] - 1)
-        self.over = self.over or self._low > self._high
+        self.is_done = self.is_done or self._low > self._high
         if self._page > self._high - self._low + 1 > 0:
             self._page = self._high - self._low + 1
 
@@ -501,11 +501,11 @@ class StreamRead(Read):
             self._high = page.last[2] - 1
         elif page.count:
             self._low = page.last[2] + 1
-        self.over = (page.count < limit and not page.cut) or self._low > self._high
+        self.is_done = (page.count < limit and not page.cut) or self._low > self._high
         return page
 
 
-def missing(stream: str, state: int | None) -> PyesdbError:
+def missing_stream_error(stream: str, state: int | None) -> PyesdbError:
     """The error of a stream that cannot be read; `state` None: it does not exist."""
     if state is None:
         return StreamNotFound(
@@ -533,7 +533,7 @@ class AllRead(Read):
         self._hides_system = False
         self._plan: Plan | None = None
         self._filtered = query.hidden is False
-        self.over = query.limit == 0
+        self.is_done = query.limit == 0
         self.reach = 0
         """The last position of the store when the read began, even if the read ends before it."""
 
@@ -553,7 +553,7 @@ class AllRead(Read):
     @property
     def scanned_to(self) -> int:
         """The last position that a read forwards has examined, selected or not."""
-        return self._head if self.over else self._low
+        return self._head if self.is_done else self._low
 
     def _start(self, reader: Reader) -> None:
         self._head = self.reach = int(reader.all("head")[0][0])
@@ -566,9 +566,9 @@ class AllRead(Read):
         self._hides_system = not self._query.system and bool(reader.all("system_streams"))
         if self._selector is not None:
             self._plan = self._make_plan(reader, self._selector)
-            self.over = self.over or not self._plan.walks
+            self.is_done = self.is_done or not self._plan.walks
         self._filtered = self._filtered or self._hides_system
-        self.over = self.over or self._low >= self._head
+        self.is_done = self.is_done or self._low >= self._head
 
     def _make_plan(self, reader: Reader, selector: Selector) -> Plan:
         plan = Plan(reader, selector)
@@ -616,7 +616,7 @@ class AllRead(Read):
             self._high = last
         else:
             self._low = last
-        self.over = (count < limit and not page.cut) or self._high - self._low <= 1
+        self.is_done = (count < limit and not page.cut) or self._high - self._low <= 1
         if self._query.hidden is False and isinstance(page, Page):  # never read as columns
             page.rows = visible_rows(reader, page.rows)
         return page
@@ -662,7 +662,7 @@ def next_page(reader: Reader, source: Source, query: q.ContinueRead) -> q.Page |
 
     def resume() -> Read:
         read = read_of(same_connection, query.read)
-        read.over = False
+        read.is_done = False
         read._resume(reader, query.state)  # pyright: ignore[reportPrivateUsage]
         return read
 
@@ -670,7 +670,7 @@ def next_page(reader: Reader, source: Source, query: q.ContinueRead) -> q.Page |
         with suppress(NoColumnsError):
             columns = read.columns(reader)
             return q.ColumnPage(columns, read.version, read.head, read.next_state())
-    return _read_bounded_page(resume, lambda read: read.piece())
+    return _read_bounded_page(resume, lambda read: read.next_piece())
 
 
 def _read_bounded_page(
@@ -682,7 +682,7 @@ def _read_bounded_page(
     """
     read = begin()
     events = step(read)
-    while (count := fitting(events)) < len(events):
+    while (count := count_fitting(events)) < len(events):
         read = begin()
         read.limit_page(count)
         events = step(read)
@@ -694,7 +694,7 @@ EXAMINED_MAX = 50_000
 read cannot be stopped, and while it runs the write-ahead log cannot be reset."""
 
 
-def examined(reader: Reader, source: Source, query: q.Examine) -> q.Examined:
+def examine(reader: Reader, source: Source, query: q.Examine) -> q.Examined:
     """Return a follower's next events, and the position up to which the store was examined."""
     before = None if query.select is None else query.after + EXAMINED_MAX + 1
     same_connection = OneConnection(reader, source.origin, source.names)

@@ -54,13 +54,15 @@ class SqlSource(Protocol):
         ...
 
 
-def run_sql(store: SqlSource, query: Sql, timeout_s: float, going: Callable[[], None]) -> SqlResult:
+def run_sql(
+    store: SqlSource, query: Sql, timeout_s: float, check_caller: Callable[[], None]
+) -> SqlResult:
     """Return the result of a statement. `going` is called regularly, and may raise to cancel."""
     sql, parameters = check_statement(query.sql, query.parameters)
     deadline = time.monotonic() + timeout_s
 
     def check_cancelled() -> None:
-        going()
+        check_caller()
         if store.ended is not None:
             raise store.ended
         if time.monotonic() > deadline:
@@ -78,7 +80,7 @@ def run_sql(store: SqlSource, query: Sql, timeout_s: float, going: Callable[[], 
     check_cancelled()
     store.ask(head)  # opens the file, which recovers its log or repairs it if necessary
     try:
-        return cipher.opened(store.path, store.readers.keys, run)
+        return cipher.open_with_key(store.path, store.readers.keys, run)
     except (InvalidSql, DeadlineExceeded):
         raise
     except PyesdbError:

@@ -40,8 +40,8 @@ from pyesdb.model.commands import (
     Configure,
     Entry,
     RaiseMachine,
-    required,
-    stamped,
+    catalog_command,
+    set_expiry,
     with_digest,
 )
 from pyesdb.model.errors import Corrupt, DiskFull, Fault, Internal, PyesdbError, Unavailable
@@ -232,10 +232,10 @@ class Applier:
 
     def _try_repair(self) -> bool:
         """Close the damaged file and try to repair it; returns whether that succeeded."""
-        from pyesdb.engine.store.checking.repair import repaired  # rarely needed
+        from pyesdb.engine.store.checking.repair import try_repair  # rarely needed
 
         self.close()
-        return bool(repaired(self._path))
+        return bool(try_repair(self._path))
 
     def _begin(self) -> tuple[int, int]:
         connection = self._connection
@@ -345,7 +345,7 @@ class Applier:
         self._connection = files.open_writer(
             self._path, durability=self._durability_in_effect, keys=self._keys
         )
-        self._connection.held()
+        self._connection.use_caller_lock()
         try:
             self._on_open()  # again: it may have been counted as closed since the first call
             self._inode = inode
@@ -356,7 +356,7 @@ class Applier:
             if self.synced and self._durability_in_effect == "fsync":
                 tail.check(self._connection, self._path)
             if self._durability_in_effect == "fsync":
-                tail.write_again(self._connection, self._path)
+                tail.rewrite_frames(self._connection, self._path)
             # these locks stop SQLite programs; a log deleted with `rm` is still open here
             self._log_check_s = LOG_CHECK_S if self._connection.hold() else 0.0
             self._log_inode, self.must_reopen = self._stat_log_inode(), False
@@ -368,9 +368,9 @@ class Applier:
         return self._connection
 
     @property
-    def owes(self) -> bool:
+    def has_pending_work(self) -> bool:
         """Whether an earlier entry has left incremental work to do (`machine.tidy`)."""
-        return self._tx is not None and bool(self._tx.todo)
+        return self._tx is not None and bool(self._tx.pending_tasks)
 
     @property
     def next_machine(self) -> int:
@@ -383,7 +383,7 @@ class Applier:
         """Whether the next command may defer events."""
         return self.next_machine >= DEFERS_SINCE
 
-    def due(self) -> list[Command]:
+    def required_commands(self) -> list[Command]:
         """Commands that must precede all others: an upgrade, and what changed in the catalog.
 
         This also works while the file is closed, because it may close while a batch waits.
@@ -394,9 +394,9 @@ class Applier:
         commands: list[Command] = []
         machine = self.next_machine
         if meta["machine"] < machine:
-            commands.append(required(RaiseMachine, store_in(meta), machine, machine))
+            commands.append(catalog_command(RaiseMachine, store_in(meta), machine, machine))
         if control is not None and control.revision > meta.get("revision", 0):
-            commands.append(required(Configure, store_in(meta), control.revision, *control))
+            commands.append(catalog_command(Configure, store_in(meta), control.revision, *control))
         return commands
 
     @property
@@ -432,9 +432,9 @@ class Applier:
         time = machine_clock.source() // 1000
         if time < clock or self.log_clock.since is not None:  # the system's clock was set back
             time = self.log_clock.after(clock)
-        if due := self.due():
+        if due := self.required_commands():
             commands = [*due, *commands]
-        entry = Entry(last + 1, time, stamped(commands, time))
+        entry = Entry(last + 1, time, set_expiry(commands, time))
         return entry, self._apply_or_repair(entry)
 
     def deliver(self, entry: Entry) -> list[Outcome] | None:
@@ -548,7 +548,7 @@ class Applier:
         if position > head.notified:
             head.own = position  # first: a new waiter registers before it reads the position
             if head.waiting:
-                head.committed(position)
+                head.on_commit(position)
             else:
                 head.notified = position
 
@@ -589,10 +589,10 @@ class Applier:
                 raise
             logger.warning("reopening %s after %s", self._path, error)
         if self._tx is not None:  # a leader interrupted after COMMIT has notified no waiter
-            self.head.committed(self._tx.state.position)
+            self.head.on_commit(self._tx.state.position)
             self.external_entries.notify()
 
-    def recorded(self, commands: Sequence[Command]) -> dict[bytes, Outcome | None]:
+    def resolve_in_doubt(self, commands: Sequence[Command]) -> dict[bytes, Outcome | None]:
         """After a failed COMMIT: commit an empty entry, then look up the outcomes of `commands`.
 
         An outcome of None means that nothing was stored. Raises an error if the empty entry cannot
@@ -695,7 +695,7 @@ class Applier:
         self._tx = None  # first, because it must not outlive its connection
         connection = self._connection
         if connection is not None:
-            connection.release()
+            connection.before_close()
             lock = in_sqlite()  # before `try`: if this raises, the next call closes the connection
             try:
                 with lock:
@@ -704,7 +704,7 @@ class Applier:
                 logger.warning("closing %s failed: %s", self._path, error)
             finally:  # if interrupted, the connection closes with its last reference
                 self._connection = None
-            connection.released()
+            connection.after_close()
 
 
 def _with_expiry(command: Barrier, clock: int) -> Barrier:

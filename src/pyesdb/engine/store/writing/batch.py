@@ -168,7 +168,7 @@ class WriteBatch:
     def _answer_from_records(self, cause: CommitInDoubtError) -> None:
         """After a COMMIT that failed: commit another entry, then answer what is recorded."""
         try:
-            outcomes = self._applier.recorded([call.command for call in self.calls])
+            outcomes = self._applier.resolve_in_doubt([call.command for call in self.calls])
         except (PyesdbError, MovedError) as error:
             for call in list(self.calls):
                 self.fail(outcome_unknown(call, f"{cause}; {error}"), call)

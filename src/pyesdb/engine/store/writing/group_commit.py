@@ -245,7 +245,7 @@ class WriteQueue(WaitingCalls):
         """Decides which process may write. The applier is the lock's owner."""
         self._pool = pool
         self._batch = WriteBatch(applier, lock, on_moved, on_applied)
-        self.pace: Callable[[], int] = lambda: limits.BATCH_EVENTS_MAX
+        self.batch_size: Callable[[], int] = lambda: limits.BATCH_EVENTS_MAX
         """Returns the maximum number of events in the next batch. A pool thread calls it before
         each batch outside a sweep. It may block briefly."""
         self._leader: object = None
@@ -307,7 +307,7 @@ class WriteQueue(WaitingCalls):
         self, _loop: AbstractEventLoop, call: RemoteCall, pace: Callable[[], int], /
     ) -> None:
         """Queue a command on the running loop. `pace` sets the size of the next batches."""
-        self.pace = pace
+        self.batch_size = pace
         self.post(call)
 
     def post_alone(self, call: RemoteCall, run: Callable[[Callable[[], None]], None]) -> None:
@@ -429,7 +429,7 @@ class WriteQueue(WaitingCalls):
         """Commit batches as _WORKER; returns a handover if the pool must lead."""
         try:
             for _ in range(batches):
-                if self._batch.swept is None and not self._fill_batch(self.pace()):
+                if self._batch.swept is None and not self._fill_batch(self.batch_size()):
                     self._lock.release(self._applier)  # as in `_lead`
                     break
                 if not self._commit_batch(_WORKER):

@@ -47,7 +47,7 @@ from pyesdb.model.commands import (
     Entry,
     needs_version_3,
     needs_version_4,
-    stamped,
+    set_expiry,
     with_digest,
 )
 from pyesdb.model.errors import (
@@ -148,7 +148,7 @@ class Proposer(WaitingCalls):
         self._file_released = threading.Condition(self._mutex)
         self._sending_loop: AbstractEventLoop | None = None
         """The loop that will send what is queued, at its next turn."""
-        self._follows = False
+        self._is_following = False
         self.stopped: PyesdbError | None = None
         """Why no more entries are applied here; None while they are."""
         self._apply_error: PyesdbError | None = None
@@ -294,13 +294,13 @@ class Proposer(WaitingCalls):
     def _send_batches(self) -> None:
         error = self._refusal()
         in_use = self._queued or self._flights  # else only an entry opens a closed file
-        if error is None and (not self._follows or (in_use and not self._applier.loaded)):
+        if error is None and (not self._is_following or (in_use and not self._applier.loaded)):
             self._open_error = self._open()
             error = self._open_error or self._refusal()  # the log may not fit the opened file
         if error is not None:
             self.on_error(error)  # even without a call, because this replica is falling behind
             self._fail_queued(error)
-            if self._log.standing.state is State.BEHIND:  # their entries will not be applied here
+            if self._log.status.state is State.BEHIND:  # their entries will not be applied here
                 self._fail_in_flight(StoreStarting("the copy on this node is too old for its log"))
             return
         while (flight := self._next_flight()) is not None:
@@ -311,7 +311,7 @@ class Proposer(WaitingCalls):
         """Why nothing can be sent; None if it can."""
         if error := self._closed or self.stopped or self._apply_error:
             return error
-        state, since, error = self._log.standing
+        state, since, error = self._log.status
         if state is State.SHORT or (state is State.UNCONFIRMED and _is_long_outage(since)):
             return LeaderUnavailable(
                 "The store's log may lack entries that a node has applied. Nothing was stored. "
@@ -346,8 +346,8 @@ class Proposer(WaitingCalls):
             now = max(self._clock(), self._applier.clock)
             unexpired = sum(flight.batch.expires >= now for flight in self._flights)
             # without a leader, send only one batch, so that the other calls are never in doubt
-            batches_max = BATCHES_MAX if self._log.standing.state is State.OPEN else 1
-            if unexpired >= batches_max or not (self._follows and self._applier.loaded):
+            batches_max = BATCHES_MAX if self._log.status.state is State.OPEN else 1
+            if unexpired >= batches_max or not (self._is_following and self._applier.loaded):
                 return None
             if not self._is_worth_an_entry(beside_another=unexpired > 0):
                 return None
@@ -360,11 +360,11 @@ class Proposer(WaitingCalls):
                 self._drop_withdrawn()
                 return None
             shared = self._barrier
-            commands = self._applier.due()
+            commands = self._applier.required_commands()
             commands += [call.command for call in calls if call.command is not shared]
             if shared is not None and any(call.command is shared for call in calls):
                 commands.append(shared)
-            stamped(commands, now)
+            set_expiry(commands, now)
             expires = max(call.command.expires for call in calls)  # required commands never expire
             on_current = partial(self._answer_barriers, barriers) if only_reads else None
             batch = Batch(commands, expires, on_current, partial(self._answer_sealed, commands))
@@ -431,14 +431,14 @@ class Proposer(WaitingCalls):
         """Apply entries, and answer their calls. Called by the log."""
         self._awaits_callers = False
         if entries:
-            self._alone(partial(self._apply, entries), wait=True)
+            self._run_exclusively(partial(self._apply, entries), wait=True)
         self._send()
 
     def _apply(self, entries: Sequence[Entry]) -> None:
         for entry in entries:
             if self.stopped is not None or self._closing.is_set():
                 return
-            if self._apply_error is not None and not self._follows:
+            if self._apply_error is not None and not self._is_following:
                 self._reopen()
                 return
             try:
@@ -470,7 +470,7 @@ class Proposer(WaitingCalls):
         if awaits:
             self._log.remind(_LINGER_S)
         for flight in ended:
-            self._log.settled(flight.batch)
+            self._log.settle(flight.batch)
         wake_together(answered)
 
     def _answer_barriers(self, barriers: Sequence[Command], last: int) -> None:
@@ -550,7 +550,7 @@ class Proposer(WaitingCalls):
 
     # -- the file
 
-    def _alone(self, action: Callable[[], object], *, wait: bool = False) -> bool:
+    def _run_exclusively(self, action: Callable[[], object], *, wait: bool = False) -> bool:
         """Run an action with exclusive use of the file; returns whether it ran."""
         user = Pause()
         try:
@@ -574,7 +574,7 @@ class Proposer(WaitingCalls):
     def _open(self) -> PyesdbError | None:
         """Open the file, and follow the log from there; returns the error that prevents it."""
         try:
-            self._alone(self._follow)
+            self._run_exclusively(self._follow)
         except MovedError:
             return moved_error(self._on_moved)
         except Corrupt as error:  # only a copy from another node helps
@@ -592,10 +592,10 @@ class Proposer(WaitingCalls):
         with in_sqlite():
             applied, clock = self._applier.begin()
             self._applier.rollback()
-        if not self._follows:
+        if not self._is_following:
             self._answer_recorded()
             self._log.start(applied, clock, self._deliver)
-            self._follows = True
+            self._is_following = True
         if applied >= self._failed_entry:  # its COMMIT has failed, but took effect
             self._apply_error = None
 
@@ -614,7 +614,7 @@ class Proposer(WaitingCalls):
         Until the entry is applied, calls are refused with the error. Raises NotYetError.
         """
         self._apply_error, self._failed_entry = error, entry.seq
-        self._follows = False
+        self._is_following = False
         self._fail_queued(error)
         self._applier.close()
         if self._retry_s:
@@ -634,7 +634,7 @@ class Proposer(WaitingCalls):
             self._stop(fault)
         except PyesdbError as error:
             logger.warning("a store's file cannot be opened yet: %s", error)
-        if not self._follows and self.stopped is None:
+        if not self._is_following and self.stopped is None:
             self._applier.close()
             raise NotYetError(self._retry_s)
 
@@ -662,8 +662,8 @@ class Proposer(WaitingCalls):
     @property
     def problem(self) -> PyesdbError | None:
         """Why entries are not applied here at the moment; None as soon as they are again."""
-        open_error = None if self._follows else self._open_error
-        return self.stopped or self._apply_error or self._log.standing.error or open_error
+        open_error = None if self._is_following else self._open_error
+        return self.stopped or self._apply_error or self._log.status.error or open_error
 
     @property
     def log(self) -> Log:
@@ -673,17 +673,17 @@ class Proposer(WaitingCalls):
     @property
     def log_state(self) -> State:
         """The state of the log, as far as this node knows."""
-        return self._log.standing.state
+        return self._log.status.state
 
     @property
     def needs_copy(self) -> bool:
         """Whether this replica is damaged, or the log no longer has its next entry."""
-        return isinstance(self.stopped, Corrupt) or self._log.standing.state is State.BEHIND
+        return isinstance(self.stopped, Corrupt) or self._log.status.state is State.BEHIND
 
     @property
     def halted(self) -> bool:
         """Whether no entries are applied until the replica is replaced or is writable again."""
-        standing = self._log.standing
+        standing = self._log.status
         error = self.stopped or self._apply_error or standing.error
         return error is not None or standing.state is State.BEHIND
 
@@ -710,7 +710,7 @@ class Proposer(WaitingCalls):
         """
         if self._queued or self._flights or self._closed is not None:
             return False
-        ran = self._alone(action)
+        ran = self._run_exclusively(action)
         self._send()
         return ran
 
@@ -727,12 +727,12 @@ class Proposer(WaitingCalls):
             return
         self._log.close()
         self._fail_in_flight(error)
-        self._alone(self._applier.close, wait=True)
+        self._run_exclusively(self._applier.close, wait=True)
 
     def _can_progress(self) -> bool:
         """Whether calls in flight may be answered soon."""
         blocked = self.stopped or self._apply_error or sys.is_finalizing()
-        return not blocked and self._log.standing.state is State.OPEN
+        return not blocked and self._log.status.state is State.OPEN
 
     def leads_on_this_thread(self) -> bool:
         """Whether the calling thread is using the file, which can be true in a signal handler."""

@@ -6,13 +6,13 @@ import asyncio
 from collections import Counter
 from typing import Any
 
-from pyesdb.config.settings import offered
+from pyesdb.config.settings import available_settings
 from pyesdb.model import access as model
 from pyesdb.model import administration as a
 from pyesdb.model.errors import ConflictError, NotFound
-from pyesdb.model.wording import counted
+from pyesdb.model.wording import plural
 from pyesdb.server.console import hiding, setting_fields
-from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
+from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit
 
 _GRANTS = {
@@ -48,7 +48,7 @@ async def access(visit: Visit) -> View:
         rows=[row for _, row in rows[:PAGE_ROWS]],
         following=rows[PAGE_ROWS - 1][0] if rows[PAGE_ROWS:] else None,
         connected=Counter(client.name for client in clients),
-        spell=setting_fields.shown,
+        spell=setting_fields.format_value,
     )
 
 
@@ -56,7 +56,7 @@ async def access(visit: Visit) -> View:
 
 
 @action("/access/new-token", needs="admin")
-async def add_token(visit: Visit) -> Question:
+async def add_token(visit: Visit) -> ActionForm:
     """Add a token, and show its secret once."""
 
     async def submit(form: Form) -> View:
@@ -80,7 +80,7 @@ async def add_token(visit: Visit) -> Question:
         Field("rate", "Calls per second", hint="For all its clients together. Empty: no limit."),
     ]
     about = "The token is shown once. The server stores only its digest."
-    return Question("New token", about, "Add token", submit, visit.url("/access"), fields)
+    return ActionForm("New token", about, "Add token", submit, visit.url("/access"), fields)
 
 
 async def _other_token(visit: Visit) -> tuple[model.AccessToken, str]:
@@ -96,12 +96,12 @@ async def _other_token(visit: Visit) -> tuple[model.AccessToken, str]:
         )
     count = sum(client.name == name for client in await visit.handle.administer(a.ListClients()))
     host_kind = "node" if visit.options.nodes else "server"
-    connections = counted(count, "connection")
+    connections = plural(count, "connection")
     return tokens[name], f"Its clients are disconnected: this {host_kind} has {connections}."
 
 
 @action("/access/rotate", needs="admin")
-async def rotate_token(visit: Visit) -> Question:
+async def rotate_token(visit: Visit) -> ActionForm:
     """Replace a token by a new one with the same rights."""
     token, warning = await _other_token(visit)
     name, back = token.name, visit.url("/access")
@@ -113,22 +113,22 @@ async def rotate_token(visit: Visit) -> Question:
 
     about = f"The present token stops working at once. {warning} The new token is shown once."
     title = f"Rotate {name}?"
-    return Question(title, about, "Rotate token", submit, back, is_dangerous=True, subject=token)
+    return ActionForm(title, about, "Rotate token", submit, back, is_dangerous=True, subject=token)
 
 
 @action("/access/remove", needs="admin")
-async def remove_token(visit: Visit) -> Question:
+async def remove_token(visit: Visit) -> ActionForm:
     """Remove a token."""
     token, warning = await _other_token(visit)
     name, back = token.name, visit.url("/access")
 
-    async def submit(_: Form) -> Done:
+    async def submit(_: Form) -> ActionResult:
         await visit.handle.administer(a.RemoveToken(name))
-        return Done(f"Removed the token {name}.", back)
+        return ActionResult(f"Removed the token {name}.", back)
 
     about = f"The token stops working at once. {warning}"
     title = f"Remove {name}?"
-    return Question(title, about, "Remove token", submit, back, is_dangerous=True, subject=token)
+    return ActionForm(title, about, "Remove token", submit, back, is_dangerous=True, subject=token)
 
 
 # -- templates
@@ -139,7 +139,7 @@ async def _template(visit: Visit) -> tuple[str, Any, str]:
     name, templates = visit.required("name"), await visit.db.templates()
     if name not in templates:
         raise NotFound(f"There is no template {name!r:.80}. It may have been removed.")
-    return name, templates[name], counted(await _count_stores(visit, name), "store")
+    return name, templates[name], plural(await _count_stores(visit, name), "store")
 
 
 async def _count_stores(visit: Visit, template: str) -> int:
@@ -147,10 +147,10 @@ async def _count_stores(visit: Visit, template: str) -> int:
 
 
 @action("/access/template", needs="admin")
-async def save_template(visit: Visit) -> Question:
+async def save_template(visit: Visit) -> ActionForm:
     """Create a template, or change the one in the parameter `name`."""
     back = visit.url("/access", show="templates")
-    names = offered(is_cluster=bool(visit.options.nodes))
+    names = available_settings(is_cluster=bool(visit.options.nodes))
     settings: dict[str, Any] = {}
     fields = [Field("name", "Name", required=True, placeholder="free-plan")]
     existing, title, about = (
@@ -167,7 +167,7 @@ async def save_template(visit: Visit) -> Question:
         )
     fields += [setting_fields.field(name, settings.get(name), is_half=True) for name in names]
 
-    async def submit(form: Form) -> Done:
+    async def submit(form: Form) -> ActionResult:
         name = existing or form.required("name").strip()
         if not existing and name in await visit.db.templates():
             raise ConflictError(f"The template {name!r} exists. Edit it, or choose another name.")
@@ -178,26 +178,26 @@ async def save_template(visit: Visit) -> Question:
                 form, f"each stream of the stores with the template {name}", settings, new_settings
             )
         await visit.db.save_template(name, **new_settings)
-        return Done(f"Saved the template {name}.", back)
+        return ActionResult(f"Saved the template {name}.", back)
 
     about += " An empty field leaves the setting to the server."
-    return Question(
+    return ActionForm(
         title, about, "Save template", submit, back, fields, is_wide=True, subject=settings
     )
 
 
 @action("/access/template/remove", needs="admin")
-async def remove_template(visit: Visit) -> Question:
+async def remove_template(visit: Visit) -> ActionForm:
     """Remove a template."""
     name, settings, stores = await _template(visit)
     back = visit.url("/access", show="templates")
 
-    async def submit(_: Form) -> Done:
+    async def submit(_: Form) -> ActionResult:
         await visit.db.remove_template(name)
-        return Done(f"Removed the template {name}.", back)
+        return ActionResult(f"Removed the template {name}.", back)
 
     title = f"Remove the template {name}, which is used by {stores}?"
     about = "Existing stores keep its settings. New stores cannot use it."
-    return Question(
+    return ActionForm(
         title, about, "Remove template", submit, back, is_dangerous=True, subject=settings
     )

@@ -7,7 +7,7 @@ from uuid import uuid5
 
 import msgspec
 
-from pyesdb.model.encoding import JSON, is_json, not_json
+from pyesdb.model.encoding import JSON, is_json, json_problem
 from pyesdb.model.errors import InvalidEvent, RequestError
 from pyesdb.model.events import NewEvent
 from pyesdb.model.json_text import explain_malformed
@@ -15,14 +15,14 @@ from pyesdb.model.names import EVENTS
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.console import payloads
 from pyesdb.server.console.panel import event_at
-from pyesdb.server.console.routes import Done, Field, Form, Question, action
+from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, action
 from pyesdb.server.console.visit import Visit, whole_number
 
 _STATES = {"": StreamState.ANY, "none": StreamState.NO_STREAM, "exists": StreamState.EXISTS}
 
 
 @action("/stores/{store}/append", needs="write")
-async def append(visit: Visit) -> Question:
+async def append(visit: Visit) -> ActionForm:
     """Append one event. The parameters `stream` and `like` (a position) prefill the form."""
     position = visit.number("like")
     original = None if position is None else await event_at(visit, position)
@@ -32,7 +32,7 @@ async def append(visit: Visit) -> Question:
         is_on_stream = stream and name
         return visit.url("/stores/{store}/stream", name=name) if is_on_stream else events_url
 
-    async def submit(form: Form) -> Done:
+    async def submit(form: Form) -> ActionResult:
         name, expected = form.trimmed("stream", stream), _parse_expected_version(form)
         form.required("type")
         event = _parse_event(form, form.trimmed("type", original.type if original else ""))
@@ -40,7 +40,7 @@ async def append(visit: Visit) -> Question:
             name or None, event, expected=expected, command_id=form.key
         )
         message = f"Appended {event.type} at position {result.position:,}."
-        return Done(message, page_of(name) if visit.may("read") else visit.url("/"))
+        return ActionResult(message, page_of(name) if visit.may("read") else visit.url("/"))
 
     events_url = visit.url("/stores/{store}")
     data = (payloads.as_text(original.data) or "") if original else "{\n  \n}"
@@ -69,7 +69,7 @@ async def append(visit: Visit) -> Question:
         ),
     ]  # fmt: skip
     title, about = f"Append to {visit.store_id}", "An event cannot be changed once it is stored."
-    return Question(title, about, "Append", submit, page_of(stream), fields, is_wide=True)
+    return ActionForm(title, about, "Append", submit, page_of(stream), fields, is_wide=True)
 
 
 def _parse_event(form: Form, type_: str) -> NewEvent:
@@ -77,7 +77,7 @@ def _parse_event(form: Form, type_: str) -> NewEvent:
     if is_json(content_type):
         data = data.removeprefix(BOM_UTF8)
         data = data if data.strip() else b"{}"
-        if reason := not_json(data):
+        if reason := json_problem(data):
             raise InvalidEvent(f"The data is not JSON, so nothing was stored: {reason}.")
     text = form.text("metadata").removeprefix("\ufeff").strip() or "null"
     try:

@@ -66,7 +66,7 @@ def _to_entry(visit: Visit, event: RecordedEvent, target: tuple[str, str] | None
     settings: dict[str, Any] = data.get("settings") or {}
     details = [target] if target else []
     details += [
-        (name, "reset" if value is None else setting_fields.shown(name, value))
+        (name, "reset" if value is None else setting_fields.format_value(name, value))
         for name, value in settings.items()
         if name in BY_NAME
     ]

@@ -13,7 +13,7 @@ from pyesdb.model import monitoring as m
 from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.selectors import select
-from pyesdb.model.wording import counted
+from pyesdb.model.wording import plural
 from pyesdb.server.console import charts, filter_line, formats, panel, places, snippets
 from pyesdb.server.console.charts import Column
 from pyesdb.server.console.frame import store_view
@@ -78,7 +78,7 @@ async def events(visit: Visit) -> View:
         sampled={row.name: row for row in sample_rows},
         steps=steps,
         parked=await panel.parked_among(visit, positions),
-        panel=await panel.opened(visit, positions),
+        panel=await panel.load_open_event(visit, positions),
         first_steps=snippets.first_event(visit),
     )
 
@@ -109,18 +109,20 @@ async def _search(visit: Visit) -> b.PreviewPage:
     return await visit.ask(filter_line.search(visit.trimmed("q"), query))
 
 
-async def _suggestions(visit: Visit, types: list[b.TypeCount]) -> list[places.Place]:
+async def _suggestions(visit: Visit, types: list[b.TypeCount]) -> list[places.SearchResult]:
     """Suggest index matches for the filter's text. A text search may not reach old events."""
     text = visit.trimmed("q")
     if not text or visit.is_poll or text.startswith(("type:", "stream:", "tag:", "data.")):
         return []
     names = [row.type for row in types if row.events and text.casefold() in row.type.casefold()]
-    lines = [filter_line.spelled("type", name) for name in sorted(names, key=len)[:OFFERS_SHOWN]]
+    lines = [
+        filter_line.format_term("type", name) for name in sorted(names, key=len)[:OFFERS_SHOWN]
+    ]
     with suppress(PyesdbError):  # the text may be invalid as a tag
         if (await visit.ask(b.Previews(select.tags(text), limit=1))).events:
-            lines.append(filter_line.spelled("tag", text))
+            lines.append(filter_line.format_term("tag", text))
     return await places.in_store(visit, visit.store_id, text, OFFERS_SHOWN) + [
-        places.Place(
+        places.SearchResult(
             "filter", line, "Filter", visit.here(q=line, before=None, event=None, top=None)
         )
         for line in lines
@@ -156,7 +158,7 @@ async def _histogram(visit: Visit) -> Histogram:
         day = f"{start.day} {start:%b}"
         is_labelled = (edge + local_us) // step % period.labelled == 0
         label = (day if name == "30d" else f"{start:%H:%M}") if is_labelled else ""
-        title = f"{day} {start:%H:%M:%S}: {counted(after - before, 'event')}"
+        title = f"{day} {start:%H:%M:%S}: {plural(after - before, 'event')}"
         url = visit.here(as_of=after, period=name, before=None, event=None, top=None)
         columns.append(Column(after - before, title, url, label))
     total, rate = positions[-1] - positions[0], positions[-1] - minute_ago

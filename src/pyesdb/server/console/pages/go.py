@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyesdb.model import monitoring as m
-from pyesdb.server.console.places import SHOWN_MAX, Place, in_store
+from pyesdb.server.console.places import SHOWN_MAX, SearchResult, in_store
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import Visit
 
@@ -14,7 +14,7 @@ async def go(visit: Visit) -> View:
     text = visit.trimmed("q")
     query = m.ListStoreRows(search=text, limit=SHOWN_MAX)
     stores = [
-        Place(
+        SearchResult(
             "stores",
             row.store_id,
             row.description,

@@ -8,16 +8,16 @@ from typing import NamedTuple
 from pyesdb.model import browsing as b
 from pyesdb.model.errors import ConflictError, NotFound
 from pyesdb.model.subscriptions import SubscriptionInfo
-from pyesdb.model.wording import counted
+from pyesdb.model.wording import plural
 from pyesdb.server.console import audited
 from pyesdb.server.console.pages.subscriptions import page_of, state_of
-from pyesdb.server.console.routes import Done, Field, Form, Question, action
+from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, action
 from pyesdb.server.console.visit import Visit
 
 _REASON_CHARACTERS_MAX = 300
 
 
-class _Chosen(NamedTuple):
+class _Selection(NamedTuple):
     """The parked events that the parameters `position` or `group` select."""
 
     events: int
@@ -26,21 +26,21 @@ class _Chosen(NamedTuple):
     reason: str = ""
 
 
-async def _select_parked(visit: Visit, info: SubscriptionInfo) -> _Chosen:
+async def _select_parked(visit: Visit, info: SubscriptionInfo) -> _Selection:
     name, position, key = info.name, visit.number("position"), visit.text("group")
     if position is not None:
         for delivery in await visit.ask(b.DeliveriesOf((position,))):
             if (delivery.subscription, delivery.state) == (name, "parked"):
-                return _Chosen(1, position, delivery.reason)
+                return _Selection(1, position, delivery.reason)
     else:
         summary = await visit.ask(b.ParkedGroups(name, b.ROWS_MAX))
         for group in summary.groups:
             if group.key == key:
-                return _Chosen(group.count, group.last, group.reason)
+                return _Selection(group.count, group.last, group.reason)
         if info.parked and not key:
             is_whole = summary.exact and not summary.others
             last_positions = [group.last for group in summary.groups] if is_whole else []
-            return _Chosen(info.parked, max(last_positions, default=info.position))
+            return _Selection(info.parked, max(last_positions, default=info.position))
     raise NotFound(
         "These events are not parked, so nothing was changed. They may have been replayed or "
         "discarded already."
@@ -60,13 +60,13 @@ async def _positions(visit: Visit, last: int) -> AsyncIterator[list[int]]:
         after = page.next
 
 
-async def _question(visit: Visit, *, is_replay: bool) -> Question:
+async def _question(visit: Visit, *, is_replay: bool) -> ActionForm:
     state, name, position = await state_of(visit), visit.text("name"), visit.number("position")
     selection = await _select_parked(visit, state.info)
-    description = counted(selection.events, "event") if position is None else f"event {position:,}"
+    description = plural(selection.events, "event") if position is None else f"event {position:,}"
     back = visit.local(visit.text("back")) if visit.text("back") else page_of(visit)
 
-    async def submit(form: Form) -> Done:
+    async def submit(form: Form) -> ActionResult:
         unpark = visit.store.replay_parked if is_replay else visit.store.discard_parked
         pages = [page async for page in _positions(visit, form.number("last") or selection.last)]
         if not is_replay and sum(map(len, pages)) > (form.number("events") or selection.events):
@@ -77,7 +77,7 @@ async def _question(visit: Visit, *, is_replay: bool) -> Question:
         count = sum([await unpark(name, page) for page in pages])
         verb = "Replayed" if is_replay else "Discarded"
         entry = f"ParkedEvents{verb}", audited.subscription(state, events=count)
-        return Done(f"{verb} {counted(count, 'event')}.", back, audit=entry)
+        return ActionResult(f"{verb} {plural(count, 'event')}.", back, audit=entry)
 
     if is_replay:
         title, button = f"Replay {description} to {name}?", "Replay"
@@ -94,18 +94,18 @@ async def _question(visit: Visit, *, is_replay: bool) -> Question:
         Field("last", "", selection.last, kind="hidden"),
         Field("events", "", selection.events, kind="hidden"),
     ]
-    return Question(
+    return ActionForm(
         title, about, button, submit, back, fields, is_dangerous=not is_replay, subject=state.number
     )
 
 
 @action("/stores/{store}/subscription/replay", needs="write")
-async def replay(visit: Visit) -> Question:
+async def replay(visit: Visit) -> ActionForm:
     """Deliver parked events again."""
     return await _question(visit, is_replay=True)
 
 
 @action("/stores/{store}/subscription/discard", needs="write")
-async def discard(visit: Visit) -> Question:
+async def discard(visit: Visit) -> ActionForm:
     """Discard parked events."""
     return await _question(visit, is_replay=False)

@@ -18,7 +18,7 @@ _running: dict[tuple[str, str], dict[str, int]] = {}
 
 
 @contextmanager
-def reporting(visit: Visit) -> Generator[Callable[[int, int], None]]:
+def report_progress(visit: Visit) -> Generator[Callable[[int, int], None]]:
     """Yield the `on_progress` function for the work of a request."""
     key = visit.handle.identity.name, visit.request.headers.get("console-job", "")
     counters = _running[key] = {}

@@ -8,8 +8,8 @@ from collections import Counter
 from pyesdb.model import administration as a
 from pyesdb.model import monitoring as m
 from pyesdb.model.errors import NotFound, PyesdbError
-from pyesdb.model.wording import counted
-from pyesdb.server.console.routes import Done, Form, Question, View, action, page
+from pyesdb.model.wording import plural
+from pyesdb.server.console.routes import ActionForm, ActionResult, Form, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
 
@@ -37,24 +37,24 @@ async def server(visit: Visit) -> View:
 
 
 @action("/server/drain", needs="admin")
-async def drain(visit: Visit) -> Question:
+async def drain(visit: Visit) -> ActionForm:
     """Move all stores off a node. With the parameter `undo`, let the node have stores again."""
     name, is_undo, back = visit.required("node"), bool(visit.text("undo")), visit.url("/server")
     cluster = await visit.handle.administer(a.DescribeCluster())
     if name not in {node.name for node in cluster.nodes}:
         raise NotFound(f"The cluster has no node {name!r:.80}. Choose one from the list of nodes.")
 
-    async def submit(_: Form) -> Done:
+    async def submit(_: Form) -> ActionResult:
         await visit.handle.administer(a.DrainNode(name, drained=not is_undo))
         outcome = "gets stores again" if is_undo else "is moving its stores to the other nodes"
-        return Done(f"Node {name} {outcome}.", back)
+        return ActionResult(f"Node {name} {outcome}.", back)
 
     if is_undo:
         about = "The node gets replicas of stores again."
-        return Question(f"Undo the drain of node {name}?", about, "Undo drain", submit, back)
+        return ActionForm(f"Undo the drain of node {name}?", about, "Undo drain", submit, back)
     count = sum(name in store.hosts for store in cluster.stores)
-    return Question(
-        f"Drain node {name}, which has {counted(count, 'replica')}?",
+    return ActionForm(
+        f"Drain node {name}, which has {plural(count, 'replica')}?",
         "The other nodes take over its stores, which stay in use. When the node is empty, stop "
         "it, and restart the others one at a time without it in --nodes.",
         "Drain node",
@@ -65,18 +65,22 @@ async def drain(visit: Visit) -> Question:
 
 
 @action("/server/upgrade", needs="admin")
-async def upgrade(visit: Visit) -> Question:
+async def upgrade(visit: Visit) -> ActionForm:
     """Raise the machine version of the cluster."""
     cluster, back = await visit.handle.administer(a.DescribeCluster("")), visit.url("/server")
 
-    async def submit(_: Form) -> Done:
+    async def submit(_: Form) -> ActionResult:
         result = await visit.handle.administer(a.UpgradeCluster())
         if result.machine == result.before:
-            return Done(f"The cluster already follows machine version {result.machine}.", back)
-        return Done(f"Raised the machine version from {result.before} to {result.machine}.", back)
+            return ActionResult(
+                f"The cluster already follows machine version {result.machine}.", back
+            )
+        return ActionResult(
+            f"Raised the machine version from {result.before} to {result.machine}.", back
+        )
 
-    return Question(
-        f"Upgrade the {counted(len(cluster.nodes), 'node')} of {cluster.name}?",
+    return ActionForm(
+        f"Upgrade the {plural(len(cluster.nodes), 'node')} of {cluster.name}?",
         f"The cluster switches from machine version {cluster.machine} to the newest version that "
         "all nodes know. Older releases then no longer start. This cannot be undone.",
         "Upgrade cluster",

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from pyesdb.config.settings import BY_NAME, offered
+from pyesdb.config.settings import BY_NAME, available_settings
 from pyesdb.model import administration as a
 from pyesdb.model import monitoring as m
 from pyesdb.model.errors import PyesdbError
-from pyesdb.model.wording import counted
+from pyesdb.model.wording import plural
 from pyesdb.server.console import filter_line, formats, hiding, setting_fields
 from pyesdb.server.console.forms import check_started_here
 from pyesdb.server.console.frame import remember_store, store_view
-from pyesdb.server.console.pages.progress import reporting
-from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
+from pyesdb.server.console.pages.progress import report_progress
+from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import Visit, attempt
 from pyesdb.server.gateway import backups
 
@@ -35,7 +35,7 @@ async def _describe_store(visit: Visit) -> str:
     """Return the store's id with its event count, which is omitted for a failed store."""
     stats = await attempt(visit.store.stats())
     is_known = not isinstance(stats, PyesdbError)
-    return visit.store_id + (f" with its {counted(stats.events, 'event')}" if is_known else "")
+    return visit.store_id + (f" with its {plural(stats.events, 'event')}" if is_known else "")
 
 
 @page("/stores/{store}/settings")
@@ -50,13 +50,13 @@ async def settings(visit: Visit) -> View:
         "settings.html",
         row=None if isinstance(listing, PyesdbError) else next(iter(listing.stores), None),
         cluster=cluster,
-        table=offered(is_cluster=bool(visit.options.nodes)),
-        spell=setting_fields.shown,
+        table=available_settings(is_cluster=bool(visit.options.nodes)),
+        spell=setting_fields.format_value,
     )
 
 
 @action("/stores/{store}/settings/edit", needs="manage")
-async def edit(visit: Visit) -> Question:
+async def edit(visit: Visit) -> ActionForm:
     """Change a single setting, so that the form cannot undo concurrent changes to others."""
     name, info = visit.choice("name", *BY_NAME, "template"), await _info(visit)
     if name == "template":
@@ -67,20 +67,22 @@ async def edit(visit: Visit) -> Question:
     else:
         value, is_own = getattr(info.config, name), info.config.origin(name) == "store"
         field = setting_fields.field(name, value if is_own else None)
-        field = field._replace(placeholder="" if is_own else setting_fields.editable(name, value))
+        field = field._replace(
+            placeholder="" if is_own else setting_fields.to_input_text(name, value)
+        )
         about = "Leave the field empty to use the value of the template, the server or the default."
         if name in hiding.SETTINGS:
             about += " Older events are hidden, and raising the limit does not bring them back."
 
-    async def submit(form: Form) -> Done:
+    async def submit(form: Form) -> ActionResult:
         value = form.text(name) or None if name == "template" else setting_fields.parse(form, name)
         change: Any = {name: value}
         if name in (*hiding.SETTINGS, "template"):
             await _confirm_limits(visit, form, info, change)
         await visit.db.update_store(visit.store_id, **change)
-        return Done(f"Saved the setting {name}.", _settings_url(visit))
+        return ActionResult(f"Saved the setting {name}.", _settings_url(visit))
 
-    return Question(
+    return ActionForm(
         f"Edit {name} of {visit.store_id}", about, "Save", submit, _settings_url(visit), [field]
     )
 
@@ -106,35 +108,35 @@ async def _confirm_limits(
 
 
 @action("/stores/{store}/freeze", needs="manage")
-async def freeze(visit: Visit) -> Question:
+async def freeze(visit: Visit) -> ActionForm:
     """Make a store read-only."""
 
-    async def submit(_: Form) -> Done:
+    async def submit(_: Form) -> ActionResult:
         await visit.db.freeze_store(visit.store_id)
-        return Done("Froze the store.", _settings_url(visit))
+        return ActionResult("Froze the store.", _settings_url(visit))
 
     title = f"Freeze {await _describe_store(visit)}?"
     about = "It refuses appends and acknowledgements until you thaw it. Reads continue to work."
-    return Question(title, about, "Freeze", submit, _settings_url(visit))
+    return ActionForm(title, about, "Freeze", submit, _settings_url(visit))
 
 
 @action("/stores/{store}/thaw", needs="manage")
-async def thaw(visit: Visit) -> Question:
+async def thaw(visit: Visit) -> ActionForm:
     """Make a frozen store writable."""
 
-    async def submit(_: Form) -> Done:
+    async def submit(_: Form) -> ActionResult:
         await visit.db.thaw_store(visit.store_id)
-        return Done("Thawed the store.", _settings_url(visit))
+        return ActionResult("Thawed the store.", _settings_url(visit))
 
     about = "It accepts changes again."
-    return Question(f"Thaw {visit.store_id}?", about, "Thaw", submit, _settings_url(visit))
+    return ActionForm(f"Thaw {visit.store_id}?", about, "Thaw", submit, _settings_url(visit))
 
 
 @action("/stores/{store}/copy", needs="manage")
-async def copy(visit: Visit) -> Question:
+async def copy(visit: Visit) -> ActionForm:
     """Copy a store, or a part of it, into a new store."""
 
-    async def submit(form: Form) -> Done:
+    async def submit(form: Form) -> ActionResult:
         target = form.required("id").strip()
         await visit.db.copy_store(
             visit.store_id,
@@ -143,7 +145,7 @@ async def copy(visit: Visit) -> Question:
             as_of=form.position_or_time("as_of"),
         )
         address = visit.url("/stores/{store}", store=target)
-        return Done(f"Copied {visit.store_id} to {target}.", address)
+        return ActionResult(f"Copied {visit.store_id} to {target}.", address)
 
     fields = [
         Field("id", "Id of the new store", required=True, placeholder=f"{visit.store_id}-copy"),
@@ -152,7 +154,7 @@ async def copy(visit: Visit) -> Question:
     ]
     about = "This store stays in use and unchanged. A large store can take minutes."
     title = f"Copy {await _describe_store(visit)}"
-    return Question(title, about, "Copy store", submit, _settings_url(visit), fields)
+    return ActionForm(title, about, "Copy store", submit, _settings_url(visit), fields)
 
 
 @page("/stores/{store}/backup")
@@ -166,32 +168,32 @@ async def backup(visit: Visit) -> Response:
 async def verify(visit: Visit) -> View:
     """Check the file of a store. Leaving the page cancels the check."""
     check_started_here(visit)
-    with reporting(visit) as report:
+    with report_progress(visit) as report:
         return View("verified.html", result=await visit.store.verify(on_progress=report))
 
 
 @action("/stores/{store}/scavenge", needs="manage")
-async def scavenge(visit: Visit) -> Question:
+async def scavenge(visit: Visit) -> ActionForm:
     """Remove the hidden events of a store."""
 
-    async def submit(form: Form) -> Done:
+    async def submit(form: Form) -> ActionResult:
         rewrite = True if form.text("rewrite") else None
-        with reporting(visit) as report:
+        with report_progress(visit) as report:
             result = await visit.store.scavenge(on_progress=report, rewrite=rewrite)
         freed = formats.size(max(0, result.bytes))
-        message = f"Removed {counted(result.events, 'event')}, and freed {freed}."
+        message = f"Removed {plural(result.events, 'event')}, and freed {freed}."
         if result.held_by:
             message += f" Hidden events are kept for: {', '.join(result.held_by)}."
         elif result.kept_by_cluster:
             message += " A node may still have the removed data. Scavenge again when all nodes run."
         elif not result.erased:
             message += " The file still has traces of hidden events. Scavenge again with a rewrite."
-        return Done(
+        return ActionResult(
             message, _settings_url(visit), audit=("StoreScavenged", {"events": result.events})
         )
 
     hint = "It leaves no trace of the removed events. A small file is always rewritten."
-    return Question(
+    return ActionForm(
         f"Scavenge {visit.store_id}?",
         "This permanently removes the events that a deletion, a truncation or a retention limit "
         "has hidden. The store stays in use. A large store can take minutes.",
@@ -204,22 +206,22 @@ async def scavenge(visit: Visit) -> Question:
 
 
 @action("/stores/{store}/remove", needs="manage")
-async def remove(visit: Visit) -> Question:
+async def remove(visit: Visit) -> ActionForm:
     """Move a store to the trash. If its setting `trash_keep` is 0, this erases it."""
     keep_s = (await _info(visit)).config.trash_keep
 
-    async def submit(_: Form) -> Done:
+    async def submit(_: Form) -> ActionResult:
         await visit.db.remove_store(visit.store_id)
         remember_store(visit, exists=False)
         offer = ("Recover", visit.url("/trash/recover", id=visit.store_id)) if keep_s else None
-        return Done(f"Removed the store {visit.store_id}.", visit.url("/"), offer)
+        return ActionResult(f"Removed the store {visit.store_id}.", visit.url("/"), offer)
 
     consequence = (
         f"You can recover it from the trash for {formats.duration(keep_s, 2)}."
         if keep_s
         else "Its setting trash_keep is 0, so it cannot be recovered."
     )
-    return Question(
+    return ActionForm(
         f"Remove {await _describe_store(visit)}?",
         f"All calls to this store fail from now on. {consequence}",
         "Remove store",

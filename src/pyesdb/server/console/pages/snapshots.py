@@ -9,7 +9,7 @@ from pyesdb.model.results import Snapshot, stored_metadata
 from pyesdb.server.console import audited
 from pyesdb.server.console.forms import check_started_here
 from pyesdb.server.console.frame import store_view
-from pyesdb.server.console.routes import Done, Form, Question, View, action, page
+from pyesdb.server.console.routes import ActionForm, ActionResult, Form, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
 
@@ -46,19 +46,19 @@ async def data(visit: Visit) -> Response:
 
 
 @action("/stores/{store}/snapshot/delete", needs="write")
-async def delete(visit: Visit) -> Question:
+async def delete(visit: Visit) -> ActionForm:
     """Delete one snapshot."""
     record, back = await _read_snapshot(visit), visit.url("/stores/{store}/snapshots")
 
-    async def submit(_: Form) -> Done:
+    async def submit(_: Form) -> ActionResult:
         entry = (
             "SnapshotDeleted",
             await audited.stream(visit, record.stream, version=record.version),
         )
         await visit.store.delete_snapshot(record.source, record.stream, record.version)
-        return Done("Deleted the snapshot.", back, audit=entry)
+        return ActionResult("Deleted the snapshot.", back, audit=entry)
 
-    return Question(
+    return ActionForm(
         f"Delete the snapshot of {record.stream} at version {record.version:,}?",
         "Its state must then be computed from the events again. If some of these events are "
         "hidden, the state is lost.",

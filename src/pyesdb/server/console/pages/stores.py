@@ -9,7 +9,7 @@ from pyesdb.model import monitoring as m
 from pyesdb.model.errors import Corrupt, NewerFormat, PyesdbError, RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.server.console import charts
-from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
+from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 from pyesdb.server.gateway import backups
 
@@ -58,10 +58,10 @@ def _steps(totals: m.Totals) -> int:
 
 
 @action("/new-store", needs="manage")
-async def create_store(visit: Visit) -> Question:
+async def create_store(visit: Visit) -> ActionForm:
     """Create a store. Its other settings are on its page of settings."""
 
-    async def submit(form: Form) -> Done:
+    async def submit(form: Form) -> ActionResult:
         store_id = form.required("id").strip()
         settings: Any = {
             name: text.parse(name, value)
@@ -69,7 +69,9 @@ async def create_store(visit: Visit) -> Question:
             if (value := form.text(name).strip())
         }
         await visit.db.create_store(store_id, template=form.text("template") or None, **settings)
-        return Done(f"Created the store {store_id}.", visit.url("/stores/{store}", store=store_id))
+        return ActionResult(
+            f"Created the store {store_id}.", visit.url("/stores/{store}", store=store_id)
+        )
 
     patterns = visit.handle.identity.stores
     hint = "Lowercase letters, digits, - and _. It begins with a letter."
@@ -84,14 +86,14 @@ async def create_store(visit: Visit) -> Question:
         choices = {"": "None"} | {name: name for name in templates}
         fields.append(Field("template", "Template", choices=choices))
     about = "A store has its own events, subscriptions and settings."
-    return Question("New store", about, "Create store", submit, visit.url("/"), fields)
+    return ActionForm("New store", about, "Create store", submit, visit.url("/"), fields)
 
 
 @action("/restore", needs="manage")
-async def restore(visit: Visit) -> Question:
+async def restore(visit: Visit) -> ActionForm:
     """Create a store from an uploaded backup."""
 
-    async def submit(form: Form) -> Done:
+    async def submit(form: Form) -> ActionResult:
         store_id = check_store_id(form.trimmed("id"))
         if form.file is None:
             raise RequestError("The form has no file, so nothing was restored. Choose a backup.")
@@ -100,7 +102,7 @@ async def restore(visit: Visit) -> Question:
         except (Corrupt, NewerFormat) as error:  # a proxy may replace a page with a status of 5xx
             raise RequestError(str(error)) from None
         address = visit.url("/stores/{store}", store=store_id)
-        return Done(f"Restored the backup as the store {store_id}.", address)
+        return ActionResult(f"Restored the backup as the store {store_id}.", address)
 
     hint = "It must be unused. No existing store is changed."
     fields = [
@@ -108,4 +110,4 @@ async def restore(visit: Visit) -> Question:
         Field("file", "Backup file", kind="file", required=True),
     ]
     about = "The backup is checked, and becomes a new store. Keep this page open until it is done."
-    return Question("Restore a backup", about, "Restore", submit, visit.url("/"), fields)
+    return ActionForm("Restore a backup", about, "Restore", submit, visit.url("/"), fields)

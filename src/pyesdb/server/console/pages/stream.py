@@ -94,7 +94,7 @@ async def stream(visit: Visit) -> View:
         clock=clock,
         code=visit.url("/stores/{store}/code", name=name, q=line, **bound),
         parked=await panel.parked_among(visit, positions),
-        panel=await panel.opened(visit, positions),
+        panel=await panel.load_open_event(visit, positions),
     )
 
 

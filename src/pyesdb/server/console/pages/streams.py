@@ -9,10 +9,10 @@ from pyesdb.config.text import duration
 from pyesdb.model import administration as a
 from pyesdb.model import browsing as b
 from pyesdb.model.states import StreamState
-from pyesdb.model.wording import counted
+from pyesdb.model.wording import plural
 from pyesdb.server.console import audited, hiding
 from pyesdb.server.console.frame import store_view
-from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
+from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.setting_fields import check_unit, duration_text
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
@@ -40,11 +40,11 @@ def _stream_url(visit: Visit) -> str:
 
 
 @action("/stores/{store}/stream/retention", needs="manage")
-async def retention(visit: Visit) -> Question:
+async def retention(visit: Visit) -> ActionForm:
     """Limit the age and the number of a stream's events."""
     info = await visit.store.stream_info(visit.required("name"))
 
-    async def submit(form: Form) -> Done:
+    async def submit(form: Form) -> ActionResult:
         age = form.trimmed("max_age")
         check_unit(age, "max_age")
         old = {
@@ -62,7 +62,7 @@ async def retention(visit: Visit) -> Question:
         hiding.confirm(form, info.stream, before, after)
         entry = "StreamRetentionChanged", await audited.stream(visit, info.stream, settings=new)
         await visit.store.set_stream_metadata(info.stream, **new)
-        return Done("Saved the retention of this stream.", _stream_url(visit), audit=entry)
+        return ActionResult("Saved the retention of this stream.", _stream_url(visit), audit=entry)
 
     age = duration_text(info.max_age.total_seconds()) if info.max_age else ""
     fields = [
@@ -74,27 +74,27 @@ async def retention(visit: Visit) -> Question:
         "field leaves the limit to the store's settings."
     )
     title, limits = f"Retention of {info.stream}", (info.max_age, info.max_count)
-    return Question(title, about, "Save", submit, _stream_url(visit), fields, subject=limits)
+    return ActionForm(title, about, "Save", submit, _stream_url(visit), fields, subject=limits)
 
 
 @action("/stores/{store}/stream/truncate", needs="manage")
-async def truncate(visit: Visit) -> Question:
+async def truncate(visit: Visit) -> ActionForm:
     """Hide the events before a version."""
     info = await visit.store.stream_info(visit.required("name"))
 
-    async def submit(form: Form) -> Done:
+    async def submit(form: Form) -> ActionResult:
         form.required("version")
         version = form.number("version") or 0
         entry = "StreamTruncated", await audited.stream(visit, info.stream, before_version=version)
         result = await visit.store.truncate_stream(info.stream, before_version=version)
-        return Done(
-            f"Truncated. The stream has {counted(result.count, 'event')}.",
+        return ActionResult(
+            f"Truncated. The stream has {plural(result.count, 'event')}.",
             _stream_url(visit),
             audit=entry,
         )
 
     hint = f"The stream has the versions {info.first_version:,} to {info.version:,}."
-    return Question(
+    return ActionForm(
         f"Truncate {info.stream}?",
         f"The events before this version are hidden permanently. {_UNTIL_SCAVENGE}",
         "Truncate",
@@ -106,17 +106,17 @@ async def truncate(visit: Visit) -> Question:
 
 
 @action("/stores/{store}/stream/delete", needs="write")
-async def delete(visit: Visit) -> Question:
+async def delete(visit: Visit) -> ActionForm:
     """Delete a stream, unless it has grown since the question counted its events."""
     info = await visit.store.stream_info(visit.required("name"))
 
-    async def submit(form: Form) -> Done:
+    async def submit(form: Form) -> ActionResult:
         entry = "StreamDeleted", await audited.stream(visit, info.stream, events=info.count)
         await visit.store.delete_stream(info.stream, expected=info.version)
-        return Done("Deleted the stream.", _stream_url(visit), audit=entry)
+        return ActionResult("Deleted the stream.", _stream_url(visit), audit=entry)
 
-    return Question(
-        f"Delete {info.stream} with its {counted(info.count, 'event')}?",
+    return ActionForm(
+        f"Delete {info.stream} with its {plural(info.count, 'event')}?",
         f"The events are hidden permanently. {_UNTIL_SCAVENGE} An append revives the stream.",
         "Delete stream",
         submit,
@@ -127,19 +127,19 @@ async def delete(visit: Visit) -> Question:
 
 
 @action("/stores/{store}/stream/tombstone", needs="manage")
-async def tombstone(visit: Visit) -> Question:
+async def tombstone(visit: Visit) -> ActionForm:
     """Delete a stream, and block its name, unless it has grown since the question."""
     info = await visit.store.stream_info(visit.required("name"))
 
-    async def submit(form: Form) -> Done:
+    async def submit(form: Form) -> ActionResult:
         is_unused = info.version < 0
         expected = StreamState.NO_STREAM if is_unused else info.version
         entry = "StreamTombstoned", await audited.stream(visit, info.stream, events=info.count)
         await visit.store.tombstone_stream(info.stream, expected=expected, missing_ok=is_unused)
-        return Done("Tombstoned the stream.", _stream_url(visit), audit=entry)
+        return ActionResult("Tombstoned the stream.", _stream_url(visit), audit=entry)
 
-    return Question(
-        f"Tombstone {info.stream} with its {counted(info.count, 'event')}?",
+    return ActionForm(
+        f"Tombstone {info.stream} with its {plural(info.count, 'event')}?",
         f"The events are hidden permanently. {_UNTIL_SCAVENGE} The name can never be used again.",
         "Tombstone stream",
         submit,

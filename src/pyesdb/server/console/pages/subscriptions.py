@@ -15,10 +15,10 @@ from pyesdb.model.encoding import encode, scalar_of_key
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.selectors import Clause, select
 from pyesdb.model.subscriptions import Rules
-from pyesdb.model.wording import counted
+from pyesdb.model.wording import plural
 from pyesdb.server.console import audited, filter_line, formats, panel
 from pyesdb.server.console.frame import store_view
-from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
+from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.setting_fields import duration_text
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
@@ -116,7 +116,7 @@ async def subscription(visit: Visit) -> View:
         row=rows[0],
         summary=summary,
         parked=parked,
-        panel=await panel.opened(visit, positions),
+        panel=await panel.load_open_event(visit, positions),
         clauses=[_conditions(clause) for clause in clauses[:_CLAUSES_SHOWN]],
         more_clauses=len(clauses[_CLAUSES_SHOWN:]),
     )
@@ -127,7 +127,7 @@ def _conditions(clause: Clause) -> list[list[str]]:
 
     def any_of(kind: str, names: tuple[str, ...]) -> list[str]:
         rest = [f"{len(names) - _NAMES_SHOWN:,} more"] if names[_NAMES_SHOWN:] else []
-        return [filter_line.spelled(kind, name) for name in names[:_NAMES_SHOWN]] + rest
+        return [filter_line.format_term(kind, name) for name in names[:_NAMES_SHOWN]] + rest
 
     def value(key: str) -> str:
         return json.dumps(scalar_of_key(key), ensure_ascii=False)
@@ -137,7 +137,7 @@ def _conditions(clause: Clause) -> list[list[str]]:
         any_of("stream", clause.streams or ()),
         *([f"type:{pattern}"] for pattern in clause.type_patterns),
         *([f"stream:{pattern}"] for pattern in clause.stream_patterns),
-        *([filter_line.spelled("tag", tag)] for tag in clause.tags),
+        *([filter_line.format_term("tag", tag)] for tag in clause.tags),
         *([f"data.{path}:{value(key)}"] for path, key in clause.payload),
     ]
     return [terms for terms in conditions if terms]
@@ -190,10 +190,10 @@ def _parse_start(form: Form) -> int | Literal["end"]:
 
 @action("/new-subscription", needs="write")
 @action("/stores/{store}/new-subscription", needs="write")
-async def create(visit: Visit) -> Question:
+async def create(visit: Visit) -> ActionForm:
     """Create a subscription. Outside a store, the form asks for the store."""
 
-    async def submit(form: Form) -> Done:
+    async def submit(form: Form) -> ActionResult:
         store_id, name = visit.store_id or form.required("store").strip(), form.trimmed("name")
         selector = filter_line.selector(filter_line.parse(form.text("q"))) or select.everything
         store = visit.handle.store(store_id)
@@ -201,7 +201,7 @@ async def create(visit: Visit) -> Question:
             name, selector, after=_parse_start(form), **_parse_settings(form)
         )
         address = visit.url("/stores/{store}/subscription", store=store_id, name=name)
-        return Done(f"Created the subscription {name}.", address)
+        return ActionResult(f"Created the subscription {name}.", address)
 
     rules = Rules()
     defaults = {
@@ -221,44 +221,44 @@ async def create(visit: Visit) -> Question:
     ]
     about = "A subscription delivers each selected event to one of its consumers."
     back = visit.url("/stores/{store}/subscriptions" if visit.store_id else "/subscriptions")
-    return Question("New subscription", about, "Create subscription", submit, back, fields)
+    return ActionForm("New subscription", about, "Create subscription", submit, back, fields)
 
 
 @action("/stores/{store}/subscription/edit", needs="write")
-async def edit(visit: Visit) -> Question:
+async def edit(visit: Visit) -> ActionForm:
     """Change the settings of a subscription."""
     state = await state_of(visit)
     info = state.info
 
-    async def submit(form: Form) -> Done:
+    async def submit(form: Form) -> ActionResult:
         await visit.store.update_subscription(info.name, **_parse_settings(form))
-        return Done("Saved the settings.", page_of(visit))
+        return ActionResult("Saved the settings.", page_of(visit))
 
     about = "The settings apply at once. The selector cannot be changed."
     fields = _setting_fields(info.settings)
     title, subject = f"Settings of {info.name}", (state.number, info.settings)
-    return Question(title, about, "Save", submit, page_of(visit), fields, subject=subject)
+    return ActionForm(title, about, "Save", submit, page_of(visit), fields, subject=subject)
 
 
 @action("/stores/{store}/subscription/reset", needs="write")
-async def reset(visit: Visit) -> Question:
+async def reset(visit: Visit) -> ActionForm:
     """Move a subscription to another position."""
     state = await state_of(visit)
     info = state.info
 
-    async def submit(form: Form) -> Done:
+    async def submit(form: Form) -> ActionResult:
         result = await visit.store.reset_subscription(info.name, after=_parse_start(form))
         entry = "SubscriptionReset", audited.subscription(state, new_position=result.position)
-        return Done(
+        return ActionResult(
             f"Reset {info.name} to position {result.position:,}.", page_of(visit), audit=entry
         )
 
-    return Question(
+    return ActionForm(
         f"Reset {info.name}?",
         f"It is at position {info.position:,}. An earlier position delivers events again, and a "
-        f"later one skips events. The reset drops {counted(info.parked, 'parked event')}, "
-        f"{counted(info.deferred, 'deferred event')} and "
-        f"{counted(info.in_flight, 'event')} in flight.",
+        f"later one skips events. The reset drops {plural(info.parked, 'parked event')}, "
+        f"{plural(info.deferred, 'deferred event')} and "
+        f"{plural(info.in_flight, 'event')} in flight.",
         "Reset subscription",
         submit,
         page_of(visit),
@@ -270,21 +270,21 @@ async def reset(visit: Visit) -> Question:
 
 
 @action("/stores/{store}/subscription/remove", needs="write")
-async def remove(visit: Visit) -> Question:
+async def remove(visit: Visit) -> ActionForm:
     """Remove a subscription."""
     state = await state_of(visit)
     info = state.info
 
-    async def submit(_: Form) -> Done:
+    async def submit(_: Form) -> ActionResult:
         await visit.store.remove_subscription(info.name)
         back = visit.url("/stores/{store}/subscriptions")
         entry = "SubscriptionRemoved", audited.subscription(state)
-        return Done(f"Removed the subscription {info.name}.", back, audit=entry)
+        return ActionResult(f"Removed the subscription {info.name}.", back, audit=entry)
 
-    return Question(
+    return ActionForm(
         f"Remove {info.name}?",
         f"Its consumers stop. It loses its position ({info.position:,}), "
-        f"{counted(info.parked, 'parked event')} and {counted(info.deferred, 'deferred event')}. "
+        f"{plural(info.parked, 'parked event')} and {plural(info.deferred, 'deferred event')}. "
         "The events stay in the store.",
         "Remove subscription",
         submit,

@@ -6,7 +6,7 @@ from pyesdb.model import administration as a
 from pyesdb.model.errors import StoreNotFound, StoreRemoved
 from pyesdb.model.results import TrashedStore
 from pyesdb.server.console import formats
-from pyesdb.server.console.routes import Done, Field, Form, Question, View, action, page
+from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit
 
 
@@ -52,14 +52,16 @@ async def _find_in_trash(visit: Visit, incarnation: int | None = None) -> Trashe
 
 
 @action("/trash/recover", needs="manage")
-async def recover(visit: Visit) -> Question:
+async def recover(visit: Visit) -> ActionForm:
     """Recover the store that was removed last under an id."""
     store = await _find_in_trash(visit)
 
-    async def submit(form: Form) -> Done:
+    async def submit(form: Form) -> ActionResult:
         target = form.required("as").strip()
         await visit.db.recover_store(store.store_id, as_=target)
-        return Done(f"Recovered the store {target}.", visit.url("/stores/{store}", store=target))
+        return ActionResult(
+            f"Recovered the store {target}.", visit.url("/stores/{store}", store=target)
+        )
 
     field = Field("as", "Recover it under the id", store.store_id, required=True)
     if await _exists(visit, store.store_id):
@@ -70,20 +72,20 @@ async def recover(visit: Visit) -> Question:
     )
     back = visit.url("/trash")
     title = f"Recover {store.store_id}?"
-    return Question(title, about, "Recover", submit, back, [field], subject=store.incarnation)
+    return ActionForm(title, about, "Recover", submit, back, [field], subject=store.incarnation)
 
 
 @action("/trash/erase", needs="manage")
-async def erase(visit: Visit) -> Question:
+async def erase(visit: Visit) -> ActionForm:
     """Erase one removed store. Other stores that have or had its id stay."""
     store, back = await _find_in_trash(visit, visit.number("incarnation")), visit.url("/trash")
 
-    async def submit(_: Form) -> Done:
+    async def submit(_: Form) -> ActionResult:
         await visit.db.erase_from_trash(store.store_id, incarnation=store.incarnation)
         note = " Each node deletes its files when it is running." if visit.options.nodes else ""
-        return Done(f"Erased the store {store.store_id}.{note}", back)
+        return ActionResult(f"Erased the store {store.store_id}.{note}", back)
 
-    return Question(
+    return ActionForm(
         f"Erase {store.store_id}, which was removed {formats.ago(store.removed)}?",
         f"This deletes {formats.size(store.bytes)} of data permanently. It cannot be recovered. "
         "Other stores that have or had this id are not affected.",

@@ -75,7 +75,7 @@ class Nack(Strict, kw_only=True):
     ] = None
     until: Annotated[Time | None, doc("Required for `defer`.")] = None
 
-    def converted(self, characters: int) -> c.Nack:
+    def to_command_nack(self, characters: int) -> c.Nack:
         """Convert this nack for a command, and truncate its reason. Raises RequestError."""
         if self.delay is not None and self.action != "retry":
             raise e.RequestError(f"Only a retry can have a `delay`, not {self.action!r}.")
@@ -95,7 +95,7 @@ class Settlement(Strict):
     def nacks(self) -> tuple[c.Nack, ...]:
         """Convert the nacks, so that their reasons fit into one command."""
         characters = min(limits.REASON_CHARACTERS_MAX, REASONS_MAX // max(1, len(self.nack)))
-        return tuple(nack.converted(characters) for nack in self.nack)
+        return tuple(nack.to_command_nack(characters) for nack in self.nack)
 
     def check_positions(self, lease: _Lease) -> None:
         """Refuse the events of other claims.
@@ -117,7 +117,7 @@ class Settlement(Strict):
 
 async def _settle(request: Request, name: str, settlement: Settlement) -> int:
     nacks = settlement.nacks()
-    lease = paging.decoded(_lease_scope(request, name), settlement.lease, _Lease)
+    lease = paging.try_decode_cursor(_lease_scope(request, name), settlement.lease, _Lease)
     if lease is None:
         raise e.RequestError(
             "This is not a lease of this subscription, so nothing was settled. Send the `lease` "

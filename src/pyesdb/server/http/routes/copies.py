@@ -15,7 +15,7 @@ from pyesdb.server.http.events import Time
 from pyesdb.server.http.fields import Number, Parameters, StoreId, Strict, doc
 from pyesdb.server.http.problems import with_status
 from pyesdb.server.http.request import Request
-from pyesdb.server.http.routes.stores import Store, described
+from pyesdb.server.http.routes.stores import Store, describe_store
 from pyesdb.server.http.routing import STORE, Routes
 from pyesdb.server.http.selectors import Select, selector_of
 
@@ -46,7 +46,7 @@ async def copy_store(request: Request, body: Copy) -> Store:
     """
     selector = selector_of(body.select) if body.select else None
     await request.administer(a.CopyStore(request.store_id, body.to, selector, body.as_of), body.to)
-    return await described(request, body.to)
+    return await describe_store(request, body.to)
 
 
 class RemovedStore(msgspec.Struct):
@@ -90,7 +90,7 @@ async def recover_store(request: Request, query: RecoveryQuery) -> Store:
     With `as`, this needs `manage` on both ids.
     """
     store_id = await request.administer(a.RecoverStore(request.store_id, query.as_))
-    return await described(request, store_id)
+    return await describe_store(request, store_id)
 
 
 class ErasureQuery(Parameters):
@@ -143,4 +143,4 @@ async def restore_backup(request: Request) -> Store:
         await backups.upload(request.scope, request.handle, store_id, key=key)
     except (e.Corrupt, e.NewerFormat) as error:
         raise with_status(error, 422) from None
-    return await described(request, store_id)
+    return await describe_store(request, store_id)

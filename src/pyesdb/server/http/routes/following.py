@@ -108,7 +108,7 @@ async def _messages(
                 if unsent:
                     yield b"".join(unsent)
                     unsent.clear()
-                    await request.handle.give_way()
+                    await request.handle.yield_to_others()
     except Exception as error:  # noqa: BLE001  (the status was sent, so a message has the error)
         problem = one_line(msgspec.json.encode(problem_of(error)))
         yield b"".join(unsent) + b"event: problem\ndata: %b\n\n" % problem

@@ -130,7 +130,7 @@ class _Page:
             self.events.append(encoded)
             self.last = event
             if len(self.events) % STEP_EVENTS == 0:
-                await self._request.handle.give_way()
+                await self._request.handle.yield_to_others()
         return True
 
 
@@ -171,7 +171,7 @@ async def _ndjson_lines(
     yield one_line(msgspec.json.encode(last)) + b"\n"
 
 
-class _Rest(msgspec.Struct, array_like=True):
+class _RemainingRange(msgspec.Struct, array_like=True):
     """The state in the cursor of a read: the range that remains."""
 
     incarnation: int
@@ -187,14 +187,14 @@ class _Rest(msgspec.Struct, array_like=True):
     """
 
 
-async def _end_position(request: Request, rest: _Rest | None) -> int:
+async def _end_position(request: Request, rest: _RemainingRange | None) -> int:
     """Return the end of a read. Call this after its first page: `Head` is not linearizable."""
     return await request.ask(q.Head()) if rest is None else rest.end
 
 
-async def _resume(request: Request, read: object, cursor: str) -> _Rest:
+async def _resume(request: Request, read: object, cursor: str) -> _RemainingRange:
     """Decode a cursor, and make sure that this node has all events up to the end of the read."""
-    rest = paging.decode_cursor(read, cursor, _Rest)
+    rest = paging.decode_cursor(read, cursor, _RemainingRange)
     head = await request.ask(q.Head())
     store = await request.handle.backend(request.store_id)
     if head < rest.end and store.incarnation == rest.incarnation:
@@ -262,7 +262,7 @@ async def read_stream(request: Request, query: StreamRead) -> Response:
             high = page.last.version - 1
         else:
             low, high = page.last.version + 1, version if high is None else min(high, version)
-        next_range = _Rest(
+        next_range = _RemainingRange(
             await request.incarnation(), await _end_position(request, rest), low, high, version
         )
         page.fields["next"] = paging.encode_cursor(read, next_range)
@@ -330,7 +330,9 @@ async def _read_store(request: Request, query: StoreRead, select: Selector | Non
             high = scanned_to
         else:
             low, high = scanned_to, end + 1 if high is None else min(high, end + 1)
-        page.fields["next"] = paging.encode_cursor(read, _Rest(incarnation, end, low, high, head))
+        page.fields["next"] = paging.encode_cursor(
+            read, _RemainingRange(incarnation, end, low, high, head)
+        )
 
     return await _answer(request, query, fill)
 

@@ -143,7 +143,7 @@ async def record_snapshot(request: Request, query: RecordingQuery, body: NewSnap
         raise e.InvalidEvent("A snapshot has either `data` or `data_base64`.")
     key = query.source, query.stream, query.version
     command = requests.snapshot(*key, data or body.data_base64, unless_null(body.metadata))
-    return _snapshot_of(requests.snapshotted(command, await request.submit(command)))
+    return _snapshot_of(requests.to_snapshot(command, await request.submit(command)))
 
 
 class SnapshotDeletion(OfStream, kw_only=True):

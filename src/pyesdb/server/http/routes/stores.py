@@ -16,7 +16,7 @@ from pyesdb.model.errors import InvalidConfig, StoreAlreadyExists
 from pyesdb.model.results import StoreInfo, StoreStatus
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Time
-from pyesdb.server.http.fields import Parameters, StoreId, Strict, Tag, doc, given, rule
+from pyesdb.server.http.fields import Parameters, StoreId, Strict, Tag, doc, rule, sent_fields
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import STORE, Routes
 
@@ -50,7 +50,7 @@ _RANGES: dict[str, Any] = {
 def settings_struct(name: str, about: str, *, nullable: bool = False, **more: Any) -> Any:
     """Build a body with an optional field for each setting of a store, and for each of `more`.
 
-    If `nullable` is true, null resets a setting. `given` returns the fields that a client has sent.
+    If `nullable` is true, null resets a setting. `sent_fields` returns what a client has sent.
     """
     hints, fields = get_type_hints(StoreConfig), dict[str, Any]()
     for setting in TABLE:
@@ -115,7 +115,7 @@ def store_of(info: StoreInfo) -> Store:
     )
 
 
-async def described(request: Request, store_id: str) -> Store:
+async def describe_store(request: Request, store_id: str) -> Store:
     """Look up a store in the catalog. Unlike `store.info`, this also describes a failed store."""
     return store_of(await request.handle.administer(a.DescribeStore(store_id)))
 
@@ -194,7 +194,7 @@ async def list_stores(request: Request, query: StoresQuery) -> StoreList:
 @routes.add("GET", STORE, right="read")
 async def get_store(request: Request) -> Store:
     """Return a store's status and settings."""
-    return await described(request, request.store_id)
+    return await describe_store(request, request.store_id)
 
 
 @routes.add(
@@ -205,7 +205,7 @@ async def create_store(request: Request, body: NewStore | None) -> Store:
 
     The status is 200 if the store already exists with these settings.
     """
-    settings = given(body)
+    settings = sent_fields(body)
     template = settings.pop("template", None)
     creation = a.CreateStore(request.store_id, settings, template=template)
     try:
@@ -216,14 +216,14 @@ async def create_store(request: Request, body: NewStore | None) -> Store:
             await request.administer(msgspec.structs.replace(creation, exist_ok=True), step=1)
         except InvalidConfig as error:  # the first call found the settings valid, so they differ
             raise StoreAlreadyExists(message_of(error)) from None
-    return await described(request, request.store_id)
+    return await describe_store(request, request.store_id)
 
 
 @routes.add("PATCH", STORE, right="manage", errors=[InvalidConfig])
 async def update_store(request: Request, body: StoreChanges) -> Store:
     """Change the settings or the template of a store."""
-    await request.administer(a.UpdateStore(request.store_id, given(body)))
-    return await described(request, request.store_id)
+    await request.administer(a.UpdateStore(request.store_id, sent_fields(body)))
+    return await describe_store(request, request.store_id)
 
 
 class RemovalQuery(Parameters):
@@ -244,11 +244,11 @@ async def delete_store(request: Request, query: RemovalQuery) -> None:
 async def freeze_store(request: Request) -> Store:
     """Make a store read-only."""
     await request.administer(a.SetFrozen(request.store_id, frozen=True))
-    return await described(request, request.store_id)
+    return await describe_store(request, request.store_id)
 
 
 @routes.add("POST", f"{STORE}/thaw", right="manage")
 async def thaw_store(request: Request) -> Store:
     """Let a frozen store accept writes again."""
     await request.administer(a.SetFrozen(request.store_id, frozen=False))
-    return await described(request, request.store_id)
+    return await describe_store(request, request.store_id)

@@ -31,7 +31,7 @@ from pyesdb.server.http.versions import ETAG, PRECONDITION_ERRORS, Conditional, 
 routes = Routes("Streams")
 _PATH = f"{STORE}/stream"
 _ERRORS: list[Failure] = [e.InvalidStreamName, e.StreamNotFound]
-_OF_CHANGES: list[Failure] = [*_ERRORS, e.StreamDeleted, e.StreamTombstoned, e.CommandMismatch]
+_WRITE_ERRORS: list[Failure] = [*_ERRORS, e.StreamDeleted, e.StreamTombstoned, e.CommandMismatch]
 
 
 class StreamSummary(msgspec.Struct):
@@ -82,7 +82,7 @@ def stream_of(info: StreamInfo) -> Stream:
 async def _describe_stream(request: Request, stream: str, outcome: Outcome | None = None) -> Stream:
     info = await request.store.stream_info(stream)
     if outcome is not None:
-        info = requests.revised(info, outcome)
+        info = requests.with_revision(info, outcome)
     await set_etag(request, info.version if info.state == "active" else None)
     return stream_of(info)
 
@@ -123,7 +123,7 @@ class UpdateQuery(OfStream):
     "PATCH",
     _PATH,
     right="manage",
-    errors=[*_OF_CHANGES, e.InvalidEvent, e.WrongExpectedRevision],
+    errors=[*_WRITE_ERRORS, e.InvalidEvent, e.WrongExpectedRevision],
     answer_headers=ETAG,
 )
 async def update_stream(request: Request, query: UpdateQuery, body: StreamChanges) -> Stream:
@@ -155,7 +155,7 @@ class DeleteQuery(OfStream):
     "DELETE",
     _PATH,
     right="read and write",
-    errors=[*_OF_CHANGES, e.WrongExpectedVersion, *PRECONDITION_ERRORS],
+    errors=[*_WRITE_ERRORS, e.WrongExpectedVersion, *PRECONDITION_ERRORS],
 )
 async def delete_stream(request: Request, query: DeleteQuery, headers: Conditional) -> Stream:
     """Hide all events of a stream. A later append continues its versions."""
@@ -178,7 +178,7 @@ class Truncation(Strict):
     before_version: Annotated[Number, doc("The first version that stays visible.")]
 
 
-@routes.add("POST", f"{_PATH}/truncate", right="manage", errors=_OF_CHANGES, answer_headers=ETAG)
+@routes.add("POST", f"{_PATH}/truncate", right="manage", errors=_WRITE_ERRORS, answer_headers=ETAG)
 async def truncate_stream(request: Request, query: OfStream, body: Truncation) -> Stream:
     """Hide the oldest events of a stream."""
     await request.submit(requests.truncate(query.stream, body.before_version))

@@ -25,7 +25,7 @@ from pyesdb.server.http.fields import (
     Strict,
     absent,
     doc,
-    given,
+    sent_fields,
 )
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import STORE, Failure, Routes
@@ -153,7 +153,7 @@ class SubscriptionChanges(Strict, kw_only=True):
 
     def arguments(self) -> dict[str, Any]:
         """Return the fields that were sent. Null clears the custom metadata."""
-        fields = given(self)
+        fields = sent_fields(self)
         if custom := fields.pop("custom"):
             fields["custom"] = None if bytes(custom) == b"null" else custom
         return fields

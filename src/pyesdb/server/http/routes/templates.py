@@ -9,7 +9,7 @@ from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import InvalidConfig, NotFound
 from pyesdb.model.names import check_template_name
 from pyesdb.server.http import paging
-from pyesdb.server.http.fields import Parameters, StoreId, doc, given
+from pyesdb.server.http.fields import Parameters, StoreId, doc, sent_fields
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routes.stores import settings_struct
 from pyesdb.server.http.routing import Routes
@@ -57,7 +57,7 @@ class OfTemplate(Parameters, kw_only=True):
 @routes.add("PUT", "/template", right="admin", errors=[InvalidConfig])
 async def save_template(request: Request, query: OfTemplate, body: TemplateSettings) -> None:
     """Create or replace a template. This changes all stores that use it."""
-    await request.administer(a.SaveTemplate(query.name, given(body)))
+    await request.administer(a.SaveTemplate(query.name, sent_fields(body)))
 
 
 @routes.add("DELETE", "/template", right="admin", errors=[InvalidConfig, NotFound])

@@ -9,7 +9,7 @@ from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.browsing.bounds import Deadline, check_limit
 from pyesdb.engine.store.reading.plan import Plan
 from pyesdb.engine.store.reading.progress import head
-from pyesdb.engine.store.reading.read import missing, position_at, selects
+from pyesdb.engine.store.reading.read import missing_stream_error, position_at, selects
 from pyesdb.model import browsing as b
 from pyesdb.model.checks import check_int, check_optional_int
 from pyesdb.model.durations import to_datetime
@@ -21,7 +21,7 @@ from pyesdb.model.selectors import EVERYTHING, Clause, Selector, check_selector
 
 _SPAN = 10_000
 """How many positions one statement covers if it may have to examine each of them."""
-_FOUND = 256
+_POSITIONS_MAX = 256
 """How many positions one statement returns."""
 _PAGE_BYTES = ANSWER_BYTES // 2
 _OTHER_BYTES = 1200
@@ -43,7 +43,7 @@ def search(
     while high - low > 1:
         span = min(_SPAN, high - low - 1) if has_filters else high - low - 1
         bounds = (high - span - 1, high) if backwards else (low, low + span + 1)
-        positions = plan.positions(reader, *bounds, _FOUND, backwards=backwards)
+        positions = plan.positions(reader, *bounds, _POSITIONS_MAX, backwards=backwards)
         for position in positions:
             is_selected = True
             if plan.residual or hides_system:
@@ -53,7 +53,11 @@ def search(
                 )
             yield position, is_selected
         reached = (
-            positions[-1] if len(positions) == _FOUND else high - span if backwards else low + span
+            positions[-1]
+            if len(positions) == _POSITIONS_MAX
+            else high - span
+            if backwards
+            else low + span
         )
         if not positions or reached != positions[-1]:
             yield reached, False
@@ -99,7 +103,7 @@ def _within_stream(
     first, last = check_optional_int(query.first, "first"), check_optional_int(query.last, "last")
     rows = reader.all("stream_at", stream) or reader.erased("stream_at", stream)
     if not rows or rows[0][1] != ACTIVE:
-        raise missing(stream, rows[0][1] if rows else None)
+        raise missing_stream_error(stream, rows[0][1] if rows else None)
     number, _, visible, _, _, last_position, _ = rows[0]
     start = reader.all("version_behind", number, max(visible, first or 0))
     if not start:

@@ -9,12 +9,12 @@ from typing import Any, Literal, TypeVar, Unpack
 import pyesdb
 from pyesdb.api import requests
 from pyesdb.api.sync.consumer import check_run, is_any
-from pyesdb.api.typed import resolved
+from pyesdb.api.typed import resolve_types
 from pyesdb.model.durations import seconds
 from pyesdb.model.errors import RequestError
 from pyesdb.model.names import check_tags
 from pyesdb.model.subscriptions import int_setting
-from pyesdb.projections.declared import Declared
+from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.target import Target, read_model
 
 H = TypeVar("H", bound=Callable[[Any, pyesdb.DeliveredEvent], Any])
@@ -67,7 +67,7 @@ class Declaration:
     ) -> None:
         if not isinstance(prefix, str) or not prefix.isascii():  # pyright: ignore[reportUnnecessaryIsInstance]
             raise RequestError(f"prefix must be the beginning of a store id, not {prefix!r:.60}.")
-        resolved(types)
+        resolve_types(types)
         self.prefix = prefix
         self.tags = tuple(check_tags(tags))
         self.types = types
@@ -115,7 +115,7 @@ class Declaration:
         return register
 
     def _add_projection(self, projection: object, into: Target) -> None:
-        if not isinstance(projection, Declared) or projection.is_async != self.is_async:
+        if not isinstance(projection, BaseProjection) or projection.is_async != self.is_async:
             expected = "an AsyncProjection" if self.is_async else "a Projection"
             raise RequestError(f"{type(self).__name__} needs {expected}, not {projection!r:.60}.")
         if {"Connection", "AsyncConnection"} & {kind.__name__ for kind in type(into).__mro__}:

@@ -28,7 +28,7 @@ class Stoppable(Protocol):
 P = TypeVar("P", bound=Stoppable)
 
 
-class Declared:
+class BaseProjection:
     """The declaration of a sync or async projection; see `Projection`."""
 
     is_async = False
