@@ -48,7 +48,7 @@ def test_a_lagging_node_gives_no_false_reason(
         client.put(course, json={"places": 1, "waiting_places": 0}).raise_for_status()
         hall = other.store("hall-bern", types=web.types)
         with monkeypatch.context() as patch:  # the first node misses the next entry
-            for log in list(served.nodes.replications[0]._logs.values()):
+            for log in list(served.nodes.replications[0]._receiver.logs.values()):
                 patch.setattr(log, "on_message", lambda _: None)
             hall.append("customer-ada", web.CustomerRegistered("Ada", "ada@example.org"))
             assert client.put(f"{course}/bookings/ada").json().get("status") == "reserved"

@@ -57,7 +57,7 @@ def damage_a_replica(nodes: Nodes, damage: Callable[[bytes], bytes]) -> None:
 def all_have_leaders(nodes: Nodes) -> bool:
     """Whether the elections are over that the restart of a server has caused."""
     try:
-        logs = nodes.replications[0].streams(whole=True)
+        logs = nodes.replications[0].streams.infos(whole=True)
     except Unavailable:
         return False
     return all(log["cluster"].get("leader") for log in logs)
@@ -132,6 +132,7 @@ def test_slow_reads_are_followed_by_longer_pauses_up_to_a_limit(
         return [first]
 
     fake: Any = SimpleNamespace(numbers_from=numbers_from, first=1, last=1, nodes=())
+    fake.streams = fake
     scrubbing = LogScrubbing(fake, fake, fake)
     monkeypatch.setattr(log_scrubbing, "time", SimpleNamespace(monotonic=lambda: clock[0]))
     monkeypatch.setattr(scrubbing._stopped, "wait", pauses.append)

@@ -85,7 +85,7 @@ def test_requests_in_flight_are_resent_after_a_restart_of_the_server() -> None:
         stack.callback(connection.close)
         logs = stack.enter_context(closing(Replication(connection, Placement("a", "a", 1), unused)))
         logs.start()
-        followed = logs._logs["pyesdb-3"] = Mock(after=0)
+        followed = logs._receiver.logs["pyesdb-3"] = Mock(after=0)
         with server._process_lock:
             server._restart()
         until(lambda: followed.resend.called)

@@ -179,7 +179,7 @@ def test_a_late_node_erases_a_store_of_which_it_has_not_heard(
     """Entries reach it only after it has proposed one itself."""
     first, late, _ = nodes.databases
     nodes.catch_up()
-    log = nodes.replications[1]._logs[f"{nodes.prefix}-0"]
+    log = nodes.replications[1]._receiver.logs[f"{nodes.prefix}-0"]
     real = log._dispatch
     monkeypatch.setattr(log, "_dispatch", lambda: log._sending and real())
     first.create_store("shop")

@@ -76,13 +76,13 @@ def set_back(tenants: Tenants, base: Path, names: str, damage: Callable[[], obje
 
 def lose_first_message(tenants: Tenants) -> None:
     """It belongs to the bank."""
-    tenants.logs._ask("PURGE", tenants.stream, {"seq": 2})
+    tenants.logs.streams._ask("PURGE", tenants.stream, {"seq": 2})
 
 
 def lose_all_messages(tenants: Tenants) -> None:
     logs = tenants.logs
-    logs.delete_stream(tenants.key)
-    logs._ask("CREATE", tenants.stream, logs._config(tenants.key, 3, 1))
+    logs.streams.delete_stream(tenants.key)
+    logs.streams._ask("CREATE", tenants.stream, logs._new_streams.config(tenants.key, 3, 1))
 
 
 def test_open_ended_and_removed_periods_leave_a_vanished_stream(tenants: Tenants) -> None:
@@ -139,7 +139,7 @@ def test_the_only_copy_of_an_event_survives_a_damaged_stream(
 ) -> None:
     set_back(tenants, data_dir, "ab", lambda: damage(tenants))
     repair_until(tenants, lambda: not tenants.waiting(), node=2)
-    assert tenants.key not in tenants.logs.stream_names()
+    assert tenants.key not in tenants.logs.streams.stream_names()
     tenants.append(1, "bank", "mill")
     tenants.append(2)
     tenants.check([0, 1, 2])
@@ -150,7 +150,7 @@ def test_only_an_operator_gives_up_entries_that_no_file_has(
 ) -> None:
     set_back(tenants, data_dir, "abc", lambda: lose_first_message(tenants))
     repair_until(tenants, lambda: "no copy of store shop" in caplog.text or not tenants.waiting())
-    assert tenants.key in tenants.logs.stream_names()
+    assert tenants.key in tenants.logs.streams.stream_names()
     assert {log.store_id for log in recovery_of(tenants).recover().logs} == {*tenants.store_ids}
     tenants.append(1)
     tenants.check([0, 1])
@@ -169,9 +169,9 @@ def test_a_recovery_empties_the_list_before_stores_can_wake(
 
 def test_no_former_shared_stream_outlasts_the_recovery_of_the_catalog(tenants: Tenants) -> None:
     until(lambda: are_equal(tenants.nodes, "$system"))
-    tenants.logs.delete_stream("0")
+    tenants.logs.streams.delete_stream("0")
     assert [log.store_id for log in recovery_of(tenants).recover().logs] == ["$system"]
-    assert tenants.key not in tenants.logs.stream_names()
+    assert tenants.key not in tenants.logs.streams.stream_names()
     tenants.append(1)
     tenants.check([0, 1])
 
@@ -182,9 +182,11 @@ def test_a_shared_stream_is_never_truncated_so_a_replica_can_be_rebuilt_from_it(
     tenants.append(1)
     tenants.check([0, 1])
     truncate(tenants.nodes, monkeypatch)
-    tenants.logs.truncate(tenants.incarnations["shop"], 2)
-    assert tenants.logs._ask("INFO", tenants.stream)["state"]["first_seq"] == 1
-    sizes = {log.store_id: (log.first, log.last) for log in tenants.logs.sizes() if log.is_shared}
+    tenants.logs.streams.truncate(tenants.incarnations["shop"], 2)
+    assert tenants.logs.streams._ask("INFO", tenants.stream)["state"]["first_seq"] == 1
+    sizes = {
+        log.store_id: (log.first, log.last) for log in tenants.logs.streams.sizes() if log.is_shared
+    }
     runtimes = map(tenants.node().runtime, tenants.store_ids)
     assert sizes == {runtime.store_id: (1, runtime.applier.newest) for runtime in runtimes}
 
@@ -199,7 +201,7 @@ def test_a_shared_stream_is_never_truncated_so_a_replica_can_be_rebuilt_from_it(
 def test_scrubbing_reads_a_shared_stream_once_and_retires_it_if_a_replica_has_a_gap(
     tenants: Tenants, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    read, lost, firsts = tenants.logs.numbers_from, set[int](), list[int]()
+    read, lost, firsts = tenants.logs.streams.numbers_from, set[int](), list[int]()
 
     def numbers_from(key: str, first: int) -> list[int]:
         if key != tenants.key:
@@ -208,7 +210,7 @@ def test_scrubbing_reads_a_shared_stream_once_and_retires_it_if_a_replica_has_a_
         return [number for number in read(key, first) if number not in lost]
 
     monkeypatch.setattr(log_scrubbing, "PAUSE_S", 0.0)
-    monkeypatch.setattr(tenants.logs, "numbers_from", numbers_from)
+    monkeypatch.setattr(tenants.logs.streams, "numbers_from", numbers_from)
     scrubbing = LogScrubbing(tenants.node(), tenants.logs, Mock())
     scrubbing.scrub()
     assert firsts.count(1) == 3 * log_scrubbing.READS

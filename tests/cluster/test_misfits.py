@@ -96,7 +96,7 @@ def test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others(
 
     def have_left() -> bool:
         try:
-            return {log.leader for log in logs.sizes()} <= {"b", "c"}
+            return {log.leader for log in logs.streams.sizes()} <= {"b", "c"}
         except Unavailable:  # during an election the list takes nearly all the time that it has
             return False
 
@@ -111,7 +111,7 @@ def test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others(
         joined.health.report_to(lambda health: told.append(health.penalty))
         until(lambda: told[-1] == 0)
         numbers = count()
-        while "a" not in {log.leader for log in logs.sizes()}:
+        while "a" not in {log.leader for log in logs.streams.sizes()}:
             joined.database.create_store(f"shop-{next(numbers)}").append("s", NewEvent("E"))
         store = joined.database.store()
         store.append("s", pyesdb.NewEvent("Before"), timeout=60)

@@ -11,7 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, Unavailable
-from pyesdb.cluster.logs import replication
+from pyesdb.cluster.logs import new_streams
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import NO_SERVERS, NO_STREAM, StreamError
 from pyesdb.cluster.placement import Placement
@@ -46,7 +46,7 @@ class Servers(Answers):
 def make(logs: Replication, servers: Servers, replicas: int) -> None:
     """One attempt to make a log."""
     wanted = {"name": "pyesdb-3", "description": "the log of store shop", "num_replicas": replicas}
-    servers.call(logs._find_or_make("pyesdb-3", wanted), 60)
+    servers.call(logs._new_streams._find_or_create("pyesdb-3", wanted), 60)
 
 
 @pytest.mark.parametrize(
@@ -56,7 +56,7 @@ def make(logs: Replication, servers: Servers, replicas: int) -> None:
 def test_a_new_log_gets_as_many_replicas_as_there_are_servers(
     zones: str, replicas: int, known: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replication, "_SERVERS_S", 0.0)
+    monkeypatch.setattr(new_streams, "_SERVERS_S", 0.0)
     servers: Any = Servers(known)
     with closing(Replication(servers, placed(zones, replicas), servers)) as logs:
         logs.create("shop", 3)
@@ -67,7 +67,7 @@ def test_a_new_log_gets_as_many_replicas_as_there_are_servers(
 def test_no_log_is_made_on_a_minority(
     replicas: int, known: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replication, "_SERVERS_S", 0.0)
+    monkeypatch.setattr(new_streams, "_SERVERS_S", 0.0)
     servers: Any = Servers(known)
     logs = Replication(servers, Placement("abcde", "a", replicas), servers)
     with closing(logs), pytest.raises(Unavailable, match=f"shop, which needs {known + 1} that"):
@@ -82,7 +82,7 @@ def test_only_the_first_log_waits_for_a_server_that_may_be_starting() -> None:
             servers.count = 2
             with pytest.raises(Unavailable):
                 make(logs, servers, 3)
-            logs._refused_since[3] -= 60
+            logs._new_streams._refused_since[3] -= 60
             make(logs, servers, 3)
             make(logs, servers, 3)
             servers.count = 3

@@ -14,7 +14,7 @@ import pyesdb
 from pyesdb import NewEvent, RequestError, Unavailable
 from pyesdb.cluster.admin import status
 from pyesdb.cluster.logs.comparison import compare_replicas
-from pyesdb.cluster.logs.replication import LogSize
+from pyesdb.cluster.logs.streams import LogSize
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.remedies import replacement_advice
 from pyesdb.embedded.database import node_of
@@ -297,13 +297,13 @@ def test_the_commands_say_whether_all_is_well(
 def test_a_store_that_is_created_meanwhile_is_not_said_to_have_lost_its_log(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    real = nodes.replications[0].sizes
+    real = nodes.replications[0].streams.sizes
 
     def sizes() -> list[LogSize]:
         found = real()
         nodes.databases[0].create_store("shop")
         return found
 
-    monkeypatch.setattr(nodes.replications[0], "sizes", sizes)
+    monkeypatch.setattr(nodes.replications[0].streams, "sizes", sizes)
     monkeypatch.setattr(status, "RETRY_S", 0.0)
     assert [store.store_id for store in of(nodes).describe("*").stores] == ["$system", "default"]

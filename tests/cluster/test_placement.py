@@ -201,7 +201,7 @@ def test_a_log_is_shortened_to_what_the_nodes_with_its_store_have(
         until(lambda: having(nodes, "shop") == hosts(nodes, "shop"))
         until(lambda: not problems(nodes))
         truncate(nodes, monkeypatch)
-        (log,) = [log for log in nodes.replications[0].sizes() if log.store_id == "shop"]
+        (log,) = [log for log in nodes.replications[0].streams.sizes() if log.store_id == "shop"]
         assert log.first == log.last > 20
         assert store.append("s", NewEvent("E", 20)).version == 20
 

@@ -18,7 +18,8 @@ from pyesdb import NewEvent
 from pyesdb.cluster.admin import lost_logs
 from pyesdb.cluster.admin.lost_logs import Recovery
 from pyesdb.cluster.logs.comparison import choose_history
-from pyesdb.cluster.logs.replication import LogSize, Replication
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.logs.streams import LogSize
 from pyesdb.cluster.members import cluster_of
 from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.placement import Placement
@@ -161,7 +162,7 @@ def test_a_node_without_a_catalog_copies_it_also_while_the_logs_are_lost(
 def sizes(logs: Replication) -> list[LogSize] | None:
     """None while the servers choose a leader."""
     try:
-        return logs.sizes()
+        return logs.streams.sizes()
     except pyesdb.Unavailable:
         return None
 
@@ -246,10 +247,11 @@ class Logs:
 
     def __init__(self, incarnations: set[int]) -> None:
         self.incarnations = sorted(incarnations)
+        self.streams = self
         self.asked = 0
         self.made: list[str] = []
 
-    def streams(self, *, whole: bool = False) -> list[int]:
+    def infos(self, *, whole: bool = False) -> list[int]:
         self.asked += 1
         if self.asked > 2:
             return self.incarnations
@@ -258,7 +260,7 @@ class Logs:
         return self.incarnations[:-1]
 
     def sizes(self, streams: list[int] | None = None) -> list[Any]:
-        found = self.streams() if streams is None else streams
+        found = self.infos() if streams is None else streams
         return [SimpleNamespace(incarnation=one, leader="a") for one in found]
 
     def record_of(self, incarnation: int) -> Any:

@@ -189,12 +189,12 @@ def test_a_log_is_full_when_no_majority_of_its_servers_has_space(
     stream, followed = log_on(nodes, len(nodes)), Mock(after=0)
     answers: Any = Answers({"streams": [stream], "total": 1, "limit": 256})
     with closing(Replication(answers, placed("     "), answers)) as logs:
-        logs._logs = {"pyesdb-3": followed}
-        logs.full_servers._announced_at = dict.fromkeys(full, inf) | {
+        logs._receiver.logs = {"pyesdb-3": followed}
+        logs.streams.full_servers._announced_at = dict.fromkeys(full, inf) | {
             "a": inf if "a" in full else -inf
         }
-        answers.call(logs._check(), 60)
-        (size,) = logs.sizes([stream])
+        answers.call(logs._receiver._check(), 60)
+        (size,) = logs.streams.sizes([stream])
     assert (followed.out_of_space.called, followed.works.called) == (is_full, not is_full)
     assert size.full == set(nodes) & set(full)
 

@@ -154,7 +154,7 @@ def test_all_is_not_well_while_a_replica_cannot_stand_in(
     stream, rest = log("abc"), Mock()
     stream["cluster"]["replicas"] = [{"name": "b-1", "active": 1}, {"name": "c-1", **replica}]
     with closing(Replication(rest, placed("   "), rest)) as logs:
-        (found,) = logs.sizes([stream])
+        (found,) = logs.streams.sizes([stream])
     problem = compare_replicas(("shop", 3), {}, [], found, "").problem
     assert problem.endswith("restart node c") if is_late else not problem
 
@@ -163,7 +163,7 @@ def test_a_server_whose_name_is_unknown_is_not_named() -> None:
     stream, rest = log("abc"), Mock()
     stream["cluster"]["replicas"] = [{"name": "b-1", "active": 1}, {"name": "unknown (peer x)"}]
     with closing(Replication(rest, placed("   "), rest)) as logs:
-        (size,) = logs.sizes([stream])
+        (size,) = logs.streams.sizes([stream])
     assert compare_replicas(("shop", 3), {}, [], size, "").problem.endswith(Remedy.START_OTHERS)
 
 
@@ -417,8 +417,8 @@ def test_the_problem_of_a_shared_stream_is_printed_once(
     for name in "xyz":
         nodes.databases[0].create_store(name, raft_group="shared").append("s", NewEvent("E"))
     logs = nodes.replications[0]
-    sizes = [size._replace(leader="") if size.is_shared else size for size in logs.sizes()]
-    monkeypatch.setattr(logs, "sizes", lambda: sizes)
+    sizes = [size._replace(leader="") if size.is_shared else size for size in logs.streams.sizes()]
+    monkeypatch.setattr(logs.streams, "sizes", lambda: sizes)
     with served(nodes) as url:
         text = status_when(url, "NOT WELL: 3 stores with a problem")
     assert text.count("has no leader") == text.count("(3 in all): its log has no leader") == 1

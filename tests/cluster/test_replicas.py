@@ -59,14 +59,14 @@ def test_a_node_that_is_alone_leads_its_logs() -> None:
     stream = log("a", 1)
     del stream["cluster"]
     with closing(Replication(rest, placed("x", 1), rest)) as logs:
-        (found,) = logs.sizes([stream])
+        (found,) = logs.streams.sizes([stream])
     assert compare_replicas(("shop", 3), {}, [], found, "").problem == ""
 
 
 def test_all_is_not_well_until_the_new_replicas_have_the_log() -> None:
     rest: Any = None
     with closing(Replication(rest, placed(NO_ZONES, own=5), rest)) as logs:
-        found = logs.sizes([log("abc"), log(FIVE, 5, desired={}), log(FIVE, 5)])
+        found = logs.streams.sizes([log("abc"), log(FIVE, 5, desired={}), log(FIVE, 5)])
     problems = [compare_replicas(("shop", 3), {}, [], one, "").problem for one in found]
     assert list(map(bool, problems)) == [True, True, False]
 

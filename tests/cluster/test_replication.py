@@ -12,7 +12,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from pyesdb import LeaderUnavailable
-from pyesdb.cluster.logs import replication
+from pyesdb.cluster.logs import receiver
 from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import NO_STREAM, StreamError
@@ -34,7 +34,7 @@ def test_a_log_says_how_many_replicas_it_lacks() -> None:
     stream = {"config": config, "state": state, "cluster": {"leader": "a-1"}}
     for replicas, said in (1, ""), (3, ""), (5, "its log has fewer replicas than it should have"):
         with closing(Replication(rest, Placement("abcde", "a", replicas), rest)) as logs:
-            (log,) = logs.sizes([stream])
+            (log,) = logs.streams.sizes([stream])
         assert compare_replicas(("shop", 3), {}, [], log, "").problem.partition(":")[0] == said
 
 
@@ -55,12 +55,12 @@ def test_an_unexpected_answer_ends_neither_the_comparison_of_logs_nor_their_shor
 ) -> None:
     listed = {"streams": [], "total": 0, "limit": 256}
     answers: Any = Answers({}, listed, {}, listed)
-    monkeypatch.setattr(replication, "_CHECK_S", 0.0)
+    monkeypatch.setattr(receiver, "_CHECK_S", 0.0)
     monkeypatch.setattr(truncation, "EVERY_S", 0.0)
     logs = Replication(answers, PLACED, answers)
 
     async def compare() -> None:
-        checking = asyncio.create_task(logs._check_always())
+        checking = asyncio.create_task(logs._receiver._check_periodically())
         while len(answers.left) > 2:  # noqa: ASYNC110  (it sets no event)
             await asyncio.sleep(0)
         checking.cancel()
@@ -78,9 +78,9 @@ def test_a_list_without_some_logs_is_no_list_of_all() -> None:
     listed = {"streams": [], "total": 1, "limit": 256, "missing": ["pyesdb-3"]}
     answers: Any = Answers(listed, listed)
     logs = Replication(answers, PLACED, answers)
-    assert logs.streams() == []
+    assert logs.streams.infos() == []
     with pytest.raises(Unavailable, match="some logs do not answer"):
-        logs.streams(whole=True)
+        logs.streams.infos(whole=True)
 
 
 def page(*leaders: str, first: int = 0, total: int = 2) -> dict[str, Any]:
@@ -93,16 +93,16 @@ def page(*leaders: str, first: int = 0, total: int = 2) -> dict[str, Any]:
 
 def test_a_page_whose_logs_do_not_answer_does_not_end_the_list() -> None:
     answers: Any = Answers(page(total=4), page("a", first=2, total=4))
-    found = Replication(answers, PLACED, answers).streams()
+    found = Replication(answers, PLACED, answers).streams.infos()
     assert [stream["config"]["name"] for stream in found] == ["pyesdb-2"]
 
 
 def test_a_log_learns_from_the_list_that_it_has_a_leader() -> None:
     answers: Any = Answers(page("a", ""))
     logs, led, other = Replication(answers, PLACED, answers), Mock(after=0), Mock(after=0)
-    logs._logs = {"pyesdb-0": led, "pyesdb-1": other}
-    answers.call(logs._check(), 20)
-    assert (led.works.call_count, other.works.call_count) == (1, 0)
+    logs._receiver.logs = {"pyesdb-0": led, "pyesdb-1": other}
+    answers.call(logs._receiver._check(), 20)
+    assert (led.mark_available.call_count, other.mark_available.call_count) == (1, 0)
 
 
 @pytest.mark.parametrize(("leaders", "is_due"), [(("a", "b"), False), (("a",), True)])
@@ -111,9 +111,9 @@ def test_the_next_comparison_waits_only_if_all_logs_have_answered(
 ) -> None:
     answers: Any = Answers(page(*leaders))
     logs, before = Replication(answers, PLACED, answers), time.monotonic()
-    logs._logs = {"pyesdb-0": Mock(after=0), "pyesdb-1": Mock(after=0)}
-    answers.call(logs._check(), 20)
-    assert (logs._check_at < before) is is_due
+    logs._receiver.logs = {"pyesdb-0": Mock(after=0), "pyesdb-1": Mock(after=0)}
+    answers.call(logs._receiver._check(), 20)
+    assert (logs._receiver._check_at < before) is is_due
 
 
 def test_an_empty_replica_does_not_decide_where_a_log_begins() -> None:
@@ -130,6 +130,6 @@ def test_a_node_hears_of_a_new_leader(nodes: Nodes, monkeypatch: pytest.MonkeyPa
     logs, resent = nodes.replications[0], threading.Event()
     stream, connection = f"{nodes.prefix}-0", logs._connection
     nodes.databases[0].create_store("shop")  # so it follows the log of the catalog
-    monkeypatch.setattr(logs._logs[stream], "resend", resent.set)
+    monkeypatch.setattr(logs._receiver.logs[stream], "resend", resent.set)
     connection.call(connection.ask(f"STREAM.LEADER.STEPDOWN.{stream}", timeout_s=60), 60)
     assert resent.wait(60)

@@ -45,8 +45,8 @@ def test_stores_share_a_stream_through_an_election_and_a_restart(
     write(nodes, 100_000)
     (key,) = records.shared_streams()
     name = f"{nodes.prefix}-{key}"
-    while has_first_leader(logs._ask("INFO", name)):
-        logs._ask("LEADER.STEPDOWN", name)
+    while has_first_leader(logs.streams._ask("INFO", name)):
+        logs.streams._ask("LEADER.STEPDOWN", name)
         write(nodes)
     count = len(list(nodes.databases[0].store("shop").read("s")))
 

@@ -81,11 +81,11 @@ def test_no_period_ends_before_the_upgrade(nodes: Nodes) -> None:
         upkeep._run_if_due()
     assert not periods(nodes).is_on
     assert record(nodes, "shop").version == 0
-    assert str(incarnation) in nodes.replications[0].stream_names()
+    assert str(incarnation) in nodes.replications[0].streams.stream_names()
 
     nodes.raise_machine()
     put_to_sleep(nodes)
-    assert nodes.replications[0].stream_names() == ["0"]
+    assert nodes.replications[0].streams.stream_names() == ["0"]
     nodes.databases[1].store("shop").append("s", NewEvent("E", 3))
     assert len(data(nodes.databases[2])) == 3
 
@@ -265,7 +265,7 @@ def test_a_later_period_is_truncated(upgraded: Nodes, monkeypatch: pytest.Monkey
     fill(upgraded, 3)
     until(lambda: are_equal(upgraded, "shop"))
     truncate(upgraded, monkeypatch)
-    (log,) = [log for log in upgraded.replications[0].sizes() if log.store_id == "shop"]
+    (log,) = [log for log in upgraded.replications[0].streams.sizes() if log.store_id == "shop"]
     assert log.first == log.last > record(upgraded, "shop").current.after + 1
     assert upgraded.replications[1].first_entry(log.incarnation) == log.first
 
@@ -403,7 +403,7 @@ def test_errors_of_the_catalog_cost_a_store_no_further_streams(
     upgraded: Nodes, monkeypatch: pytest.MonkeyPatch, is_stored: bool
 ) -> None:
     """With `is_stored`, the last request finds the record of an earlier one, which had failed."""
-    monkeypatch.setattr("pyesdb.cluster.logs.replication._LEADER_S", 60.0)
+    monkeypatch.setattr("pyesdb.cluster.logs.new_streams._LEADER_S", 60.0)
     shop = upgraded.databases[0].create_store("shop")
     records, replication = periods(upgraded).records, upgraded.replications[0]
     of_shop = shop.info().incarnation
@@ -441,7 +441,7 @@ def test_a_stream_that_is_lost_after_an_error_of_the_catalog_is_not_recorded(
     write = records.write
 
     def lose(on_done: Any) -> None:
-        upgraded.replications[0].delete_stream(lost[0])
+        upgraded.replications[0].streams.delete_stream(lost[0])
         on_done(pyesdb.OutcomeUnknown("the catalog did not answer"))
 
     def failing(incarnation: int, wanted: Any, on_done: Any, *more: Any) -> None:
@@ -473,19 +473,19 @@ def test_a_stream_that_can_no_longer_be_recorded_is_deleted(
 ) -> None:
     logs = upgraded.replications[0]
     fill(upgraded, 1)
-    node, recorded = node_of(upgraded.databases[0]), set(logs.stream_names())
+    node, recorded = node_of(upgraded.databases[0]), set(logs.streams.stream_names())
     new, expired = (
         {name_stream(now, 3, is_shared=shares).key for shares in (False, True)}
         for now in (periods(upgraded).records.now() + 3_600_000_000, 0)
     )
     for key in new | expired:
-        logs._connection.call(logs._make_empty(key, 3), 60)
+        logs.streams._ask("CREATE", f"{upgraded.prefix}-{key}", logs._new_streams.config(key, 3, 1))
     unused_streams.sweep(node, logs)
-    assert set(logs.stream_names()) == recorded | new
+    assert set(logs.streams.stream_names()) == recorded | new
 
     monkeypatch.setattr(unused_streams, "recordable_until", lambda _: 0)  # as in two hours
     unused_streams.sweep(node, logs)
-    assert set(logs.stream_names()) == recorded
+    assert set(logs.streams.stream_names()) == recorded
     assert record(upgraded, "shop").current.stream in recorded
 
 
@@ -506,7 +506,7 @@ def test_the_upkeep_deletes_a_stream_that_a_purge_could_not(
         monkeypatch.setattr(logs, "delete", fail)
     nodes.databases[0].remove_store("shop", purge=True)
     unused_streams.sweep(node_of(nodes.databases[0]), nodes.replications[0])
-    until(lambda: stream not in nodes.replications[0].stream_names())
+    until(lambda: stream not in nodes.replications[0].streams.stream_names())
 
 
 # -- real nodes

@@ -131,8 +131,7 @@ class Interrupted:
 
     def __init__(self, replication: Replication, most: int) -> None:
         self._real, self._left = replication, most
-        self.facts = replication.facts
-        self.stream_names = replication.stream_names
+        self.streams = replication.streams
 
     def create(self, *arguments: Any) -> Any:
         self._left -= 1
@@ -166,7 +165,7 @@ def test_logs_begin_after_the_last_entry_also_after_an_interrupt(
         with suppress(Unavailable):
             make_logs(data_dir, interrupted)
         assert is_unfinished(data_dir) == (most < 6)
-    logs = {log.store_id: log for log in replication.sizes()}
+    logs = {log.store_id: log for log in replication.streams.sizes()}
     assert set(logs) == {"$system", "default", "shop", "quick", "unused", "gone"}
     for store_id, log in logs.items():
         folder = data_dir / "stores" / store_id
@@ -192,10 +191,10 @@ def test_the_stores_of_a_large_directory_begin_asleep(
         db.store("shop").append("s", NewEvent("E", 4))
     TakeOver(base, None).finish()
     make_logs(base, replication)
-    assert replication.stream_names() == ["0"]
+    assert replication.streams.stream_names() == ["0"]
 
     nodes = Nodes(tmp_path)
-    nodes.prefix, nodes.identity = replication._prefix, database
+    nodes.prefix, nodes.identity = replication.streams.prefix, database
     try:
         nodes.open(timeout=60.0)
         first, second, third = nodes.databases
@@ -231,7 +230,7 @@ def test_logs_of_a_take_over_that_was_given_up_are_not_used(
     check_new(replication, replication._connection, clusters[0], tmp_path / "a")
     taken.finish()
     make_logs(tmp_path / "a", replication)
-    (log,) = [log for log in replication.sizes() if log.store_id == "shop"]
+    (log,) = [log for log in replication.streams.sizes() if log.store_id == "shop"]
     assert log.first == last_entry(tmp_path / "a" / "stores" / "shop" / "store.db", None) + 1
 
 
@@ -246,8 +245,9 @@ def test_a_new_cluster_without_stores_does_not_use_them_either(
     with pytest.raises(Unavailable, match="node a has to delete the logs of an earlier cluster"):
         find_or_make_catalog(replication, connection, clusters[1], 0.1)
     find_or_make_catalog(replication, connection, clusters[0], 10)
-    assert [log.store_id for log in replication.sizes()] == ["$system"]
-    monkeypatch.setattr(replication, "streams", None)  # nodes join although a log does not answer
+    assert [log.store_id for log in replication.streams.sizes()] == ["$system"]
+    # nodes join although a log does not answer
+    monkeypatch.setattr(replication.streams, "infos", None)
     find_or_make_catalog(replication, connection, clusters[2], 10)
 
 

@@ -154,7 +154,7 @@ def test_the_period_ends_only_when_all_nodes_have_answered(
     shop.abandon(0)
     shop.abandon(1)
     nodes.databases[2].store("shop").append("s", NewEvent("E", 1))
-    nodes.replications[0].delete_stream(shop.stream)
+    nodes.replications[0].streams.delete_stream(shop.stream)
     before, ask, refused = shop.record(), nodes.ask, list[str]()
 
     def without_c(member: Member, request: Any, timeout_s: float) -> Any:
@@ -315,7 +315,7 @@ def test_real_nodes_give_the_store_a_new_stream(cluster: Cluster, tmp_path: Path
                 until(lambda db=db: "shop" in db.list_stores() and data(db) == [0])
         incarnation = store.info().incarnation
         lost = node.periods.records.of(incarnation).current.stream
-        node.replication.delete_stream(lost)
+        node.replication.streams.delete_stream(lost)
         append(store, 1)
         assert node.periods.records.of(incarnation).current.stream != lost
         with pyesdb.open(cluster.url("b")) as db:

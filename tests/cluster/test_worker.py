@@ -11,7 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.logs.receiver import Receiver
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.worker import Worker
 from tests.support.cluster.placement import hosts
@@ -44,16 +44,16 @@ def test_a_store_without_a_replica_on_the_node_is_served(
             rig.until(lambda: worker.status().stores)
             store = store_elsewhere(served, db)
             if not republished:  # only the periodic comparison of the logs reports entries
-                first, heard_of = served.nodes.replications[0], Replication._heard_of
-                compare = Replication._compare_last_entry
+                first, report = served.nodes.replications[0]._receiver, Receiver._report_message
+                compare = Receiver._compare_last_entry
 
                 def comparing(stream: Any) -> None:
-                    first._heard_of = lambda *entry: heard_of(first, *entry)
+                    first._report_message = lambda *entry: report(first, *entry)
                     compare(first, stream)
-                    first._heard_of = lambda *_: None
+                    first._report_message = lambda *_: None
 
                 monkeypatch.setattr(first, "_compare_last_entry", comparing)
-                first._heard_of = lambda *_: None
+                first._report_message = lambda *_: None
             for position in (1, 2, 3):
                 rig.until(lambda: not worker.status().busy and store.subscriptions())
                 store.append("s", NewEvent("E"))

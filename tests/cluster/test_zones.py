@@ -130,7 +130,7 @@ def test_tags_that_are_in_the_way_are_removed() -> None:
 def test_all_is_not_well_until_a_log_is_spread() -> None:
     rest: Any = None
     with closing(Replication(rest, placed("xxyyz"), rest)) as logs:
-        found = logs.sizes([log("ace"), log("abc"), log("abcde", 5)])
+        found = logs.streams.sizes([log("ace"), log("abc"), log("abcde", 5)])
     said = [
         compare_replicas(("shop", 3), {}, [], one, "").problem.partition(":")[0] for one in found
     ]
@@ -168,7 +168,12 @@ def test_a_drain_waits_for_a_shared_stream_without_open_periods() -> None:
     node.catalog.records.return_value = {}
     node.catalog.nodes.return_value = {"d": Mock(drained=True)}
     node.periods.records.shared_streams.return_value = {shared_key("1", 3)}
-    logs.streams.side_effect = [[shared_log("abd", 3)], [], Unavailable(), [shared_log("abc", 3)]]
+    logs.streams.infos.side_effect = [
+        [shared_log("abd", 3)],
+        [],
+        Unavailable(),
+        [shared_log("abc", 3)],
+    ]
     for count in 1, 1, 1, 0:
         assert stores_left(node, logs, {"d": []}, {0: Mock(nodes="abc")}) == {"d": count}
 
@@ -198,7 +203,7 @@ class Five:
     def logs(self) -> Logs:
         """The nodes of each log that answers; none for one that is moving or has no leader."""
         try:
-            streams = self.nodes.replications[0].streams()
+            streams = self.nodes.replications[0].streams.infos()
         except Unavailable:  # during an election the list takes nearly all the time that it has
             return {}
         return {
@@ -235,7 +240,7 @@ class Five:
             for moving in self._moving:
                 moving.move()
             with suppress(Unavailable):
-                streams = self.nodes.replications[0].streams(whole=True)
+                streams = self.nodes.replications[0].streams.infos(whole=True)
                 nodes = {key_of(stream): nodes_of(stream) for stream in streams}
                 logs = {replicas_of(key): nodes[key] for key in filter(is_shared, nodes)}
                 if not any(map(is_moving, streams)) and true(logs):

@@ -287,7 +287,7 @@ def _replicate(
     """Start receiving the entries of the logs."""
     replication = Replication(connection, placement, peers)
     replication.start()
-    replication.full_servers.start(server.cluster.node, lambda: server.is_full)
+    replication.streams.full_servers.start(server.cluster.node, lambda: server.is_full)
     stack.callback(replication.close)
     return replication
 

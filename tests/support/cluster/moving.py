@@ -16,5 +16,7 @@ def moving(placement: Placement, streams: Any) -> tuple[MovingLogs, Mock, Mock]:
     server.cluster.node = "a"
     node, connection = Mock(), Mock()
     node.catalog.placement = lambda: placement.rules
-    found = MovingLogs(server, connection, Mock(placement=placement, streams=streams), node)
+    found = MovingLogs(
+        server, connection, Mock(placement=placement, streams=Mock(infos=streams)), node
+    )
     return found, node, connection.ask

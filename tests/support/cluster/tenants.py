@@ -84,9 +84,9 @@ class Tenants:
 
     def delete_stream(self) -> None:
         """The nodes notice that at once, as they would with the next write."""
-        self.logs.delete_stream(self.key)
+        self.logs.streams.delete_stream(self.key)
         for logs in self.nodes.replications:
-            logs._connection.soon(logs._reconnected)
+            logs._connection.soon(logs._receiver._on_reconnected)
 
     def open(self) -> None:
         self.nodes.open()

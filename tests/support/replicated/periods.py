@@ -80,6 +80,7 @@ class SimulatedNode:
 
     def __init__(self, cluster: SimulatedCluster, name: str) -> None:
         self.cluster, self.name = cluster, name
+        self.streams = self
         self.placement = Placement(NAMES, name, 3)
         self.catalog = SimpleNamespace(
             streamless={STORE} if cluster.is_streamless else set(),

@@ -46,6 +46,7 @@ class SharingNode:
 
     def __init__(self, cluster: SharingCluster, name: str) -> None:
         self.cluster, self.name = cluster, name
+        self.streams = self
         self.placement = Placement(NAMES, name, 3)
         self.shared = SimpleNamespace(size=cluster.size)
         self.catalog = SimpleNamespace(

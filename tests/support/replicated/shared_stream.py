@@ -168,19 +168,21 @@ class Cluster:
         message = SimpleNamespace(subject=f"pyesdb.new.{KEY}", headers=headers, data=body)
         for node in self.running():
             if self.random.random() > 0.1:
-                self._tasks.append(asyncio.create_task(node.logs._arrived(message)))
+                self._tasks.append(asyncio.create_task(node.logs._receiver._on_message(message)))
         return stored.number
 
     def elect(self) -> None:
         self.stream.elected, self.stream.leader = now_us(), f"{self.running()[0].placement.own}-1"
         advisory = SimpleNamespace(subject=f"elected.{NAME}")
-        self._tasks += [asyncio.create_task(n.logs._elected(advisory)) for n in self.running()]
+        self._tasks += [
+            asyncio.create_task(n.logs._receiver._on_elected(advisory)) for n in self.running()
+        ]
 
     async def pass_time(self, seconds: int) -> None:
         for _ in range(seconds):
             await asyncio.sleep(1)
             for node in self.running():
-                await node.logs._check()
+                await node.logs._receiver._check()
 
     async def until(self, is_reached: Callable[[], object]) -> None:
         for _ in range(200):

@@ -40,7 +40,8 @@ class World:
         self.listed = SharedList(1, (KEY,))
         self.logs = dict.fromkeys(range(1, stores + 1), LogRecord(1, (Period(KEY, 0),), None))
         self.abandoned: set[str] = set()
-        self.shared, self.placement = self, Placement("abc", "a", 3)
+        self.streams = self.shared = self
+        self.placement = Placement("abc", "a", 3)
         self.nodes: list[Any] = [self._node(name) for name in "abc"]
         patch.setattr(abandoning, "_state_of", self._state_of)
         patch.setattr(lost_shared_streams, "answers_of", self._answers_of)
@@ -110,7 +111,7 @@ class World:
             self.logs[store] = record
         on_done(self.logs[store] is record)
 
-    # -- as `Replication`
+    # -- as `SharedStreams` and `Streams`
 
     def status(self, _: str) -> LogStatus:
         return LogStatus(self.state)

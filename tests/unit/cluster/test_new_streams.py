@@ -1,11 +1,14 @@
 """The creation of streams for periods, against a JetStream that the test controls."""
 
 import asyncio
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from pyesdb.cluster.logs import new_streams
 from pyesdb.cluster.logs.new_streams import CREATING_MAX, LIFE_US, NewStreams, recordable_until
+from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import is_shared, replicas_of
 from pyesdb.engine.node.replication import NewStream
 from pyesdb.model.errors import Unavailable
@@ -15,12 +18,14 @@ class JetStream:
     def __init__(self) -> None:
         self.requests: asyncio.Queue[tuple[str, asyncio.Future[None]]] = asyncio.Queue()
         self.deleted: asyncio.Queue[str] = asyncio.Queue()
-        self.streams = NewStreams(self._create, self.deleted.put)
+        existing = Mock(prefix="pyesdb", request_deletion=self.deleted.put)
+        self.streams = NewStreams(Mock(ask=self._create), Placement("abc", "a", 3), existing)
 
-    async def _create(self, key: str, replicas: int) -> None:
+    async def _create(self, subject: str, config: dict[str, Any]) -> dict[str, Any]:
         answer = asyncio.get_running_loop().create_future()
-        self.requests.put_nowait((key, answer))
+        self.requests.put_nowait((subject.removeprefix("STREAM.CREATE.pyesdb-"), answer))
         await answer
+        return {"config": config}
 
     def wake(self) -> asyncio.Task[NewStream]:
         return asyncio.create_task(self.streams.create(lambda: 0, 3, is_shared=False))

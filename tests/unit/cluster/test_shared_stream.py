@@ -10,7 +10,14 @@ from typing import Any
 
 import pytest
 
-from pyesdb.cluster.logs import replication, shared_check, shared_stream, shared_streams, stream_log
+from pyesdb.cluster.logs import (
+    receiver,
+    replication,
+    shared_check,
+    shared_stream,
+    shared_streams,
+    stream_log,
+)
 from pyesdb.cluster.nats.connection import LOG_FULL, StreamMessage
 from pyesdb.engine.log import parts
 from pyesdb.engine.log.contract import State
@@ -29,7 +36,8 @@ def simulated(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., N
     @wraps(test)
     def run(**arguments: Any) -> None:
         with pytest.MonkeyPatch.context() as patch, asyncio.Runner(loop_factory=SimulatedLoop) as r:
-            for module in replication, shared_check, shared_stream, shared_streams, stream_log:
+            patch.setattr(replication, "now_us", now_us)
+            for module in receiver, shared_check, shared_stream, shared_streams, stream_log:
                 patch.setattr(module, "time", SimpleNamespace(monotonic=r.get_loop().time))
                 patch.setattr(module, "now_us", now_us, raising=False)
             patch.setattr(parts, "CACHED_BYTES", 0)
@@ -64,7 +72,7 @@ def bring_back(node: Node) -> None:
         node.start()
     else:
         node.connection.is_up = True
-        node.logs._logs[f"pyesdb-{KEY}"].resend()
+        node.logs._receiver.logs[f"pyesdb-{KEY}"].resend()
 
 
 @seeded

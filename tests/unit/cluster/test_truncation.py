@@ -2,7 +2,7 @@
 
 import pytest
 
-from pyesdb.cluster.logs.replication import LogSize
+from pyesdb.cluster.logs.streams import LogSize
 from pyesdb.cluster.upkeep.truncation import FULL_BYTES, STUCK_BYTES, needed_from
 
 

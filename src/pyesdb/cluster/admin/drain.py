@@ -3,8 +3,9 @@
 from collections.abc import Mapping
 from contextlib import suppress
 
-from pyesdb.cluster.logs.replication import LogSize, Replication
+from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.stream_info import key_of, nodes_of
+from pyesdb.cluster.logs.streams import LogSize
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.node.lifecycle.nodes import set_drained
@@ -76,6 +77,6 @@ def _count_shared(node: Node, replication: Replication, name: str) -> int:
     """Count the shared streams that have a replica on a node, or do not answer."""
     keys = set(node.periods.records.shared_streams() if node.periods else ())
     with suppress(Unavailable):
-        streams = replication.streams() if keys else []
+        streams = replication.streams.infos() if keys else []
         keys -= {key_of(stream) for stream in streams if name not in nodes_of(stream)}
     return len(keys)

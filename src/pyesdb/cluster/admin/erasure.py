@@ -214,19 +214,22 @@ class Erasure:
             written = [name.rpartition("-")[2] for name in leftovers.written_streams(server)]
             for key in unused_streams(self._node, written, were_recorded=True):
                 old_streams.add(key)
-                replication.delete_stream(key)
+                replication.streams.delete_stream(key)
             return True
 
         _wait(delete_unrecorded, "")
         _wait(
-            lambda: old_streams.isdisjoint(replication.stream_names()),
+            lambda: old_streams.isdisjoint(replication.streams.stream_names()),
             "a stream is not deleted yet",
         )
         left: dict[int, Path] | None = None  # the leftovers that every search has found
 
         def are_gone() -> bool:
             nonlocal left
-            names = {replication.stream_of(0, Period(key, 0)) for key in replication.stream_names()}
+            names = {
+                replication.streams.stream_of(0, Period(key, 0))
+                for key in replication.streams.stream_names()
+            }
             if (files := leftovers.find(server, names)) is not None:
                 left = {key: path for key, path in files.items() if left is None or key in left}
             return left == {}

@@ -201,7 +201,7 @@ class Recovery:
             abandon_shared_stream(node_of(self._database), request)
             for member in self._cluster.others:
                 self._peers.ask(member, request, _ANSWER_S)
-            self._replication.delete_stream(key)
+            self._replication.streams.delete_stream(key)
         return bool(keys)
 
     def _recover_periods(
@@ -217,7 +217,7 @@ class Recovery:
                 (member,) = [peer for peer in self._cluster.others if peer.name == log.node]
                 result = self._peers.database(member).administer(RecoverLogs())
                 return replace(result, all_anew=plan.all_anew)
-            old_streams = set(filter(is_shared, self._replication.written_streams()))
+            old_streams = set(filter(is_shared, self._replication.streams.written_streams()))
             self._create_log(log)
         periods = node_of(self._database).periods
         assert periods is not None
@@ -238,7 +238,7 @@ class Recovery:
         node, before, deadline = node_of(self._database), None, 0.0
         while old_streams:
             for key in unused_streams(node, old_streams, were_recorded=True):
-                self._replication.delete_stream(key)
+                self._replication.streams.delete_stream(key)
                 old_streams = old_streams - {key}
             stores = {store for key in old_streams for store in records.stores_in(key)}
             if stores != before:
@@ -275,7 +275,7 @@ class Recovery:
     def _create_log(self, log: NewLog) -> None:
         self._set_aside(log)
         facts = {DATABASE: node_of(self._database).database} if log.store_id == SYSTEM else {}
-        period = self._replication.record_of(log.incarnation).current or FIRST
+        period = self._replication.streams.record_of(log.incarnation).current or FIRST
         self._replication.create(log.store_id, log.incarnation, log.entry, facts, period)
         logger.warning("store %s has a new log, after entry %d", log.store_id, log.entry)
 
@@ -292,7 +292,7 @@ class Recovery:
         catalog = node_of(self._database).catalog
         stores = [*catalog.records().values(), *catalog.trash()]
         return {
-            store: self._replication.record_of(store)
+            store: self._replication.streams.record_of(store)
             for store in {0, *[s.incarnation for s in stores]}
         }
 
@@ -304,7 +304,9 @@ class Recovery:
             if self._server.group.has_majority():
                 patience_s = _MOVING_S
                 try:  # a log that does not answer is not lost
-                    logs = self._replication.sizes(self._replication.streams(whole=True))
+                    logs = self._replication.streams.sizes(
+                        self._replication.streams.infos(whole=True)
+                    )
                 except Unavailable:
                     logs = None
                 if logs is not None and all(log.leader for log in logs):
@@ -322,7 +324,7 @@ class Recovery:
         """
         if record is None:  # it is new, or only the catalog of another node has it
             return not self._has_periods
-        if record != self._replication.record_of(log.incarnation):
+        if record != self._replication.streams.record_of(log.incarnation):
             return False
         if record.last == log.entry:
             return record.contradicts(log.entry, chain)

@@ -124,8 +124,8 @@ class LostSharedStreams:
             or logs.shared.is_unusable(key)
             or logs.shared.status(key).state is not State.OPEN
         }
-        existing = logs.stream_names() if suspects else []
-        return set(filter(logs.has_vanished, suspects.difference(existing)))
+        existing = logs.streams.stream_names() if suspects else []
+        return set(filter(logs.streams.has_vanished, suspects.difference(existing)))
 
     def _long_leaderless(self) -> list[str]:
         """Select the listed streams whose servers are down, although the catalog's log works."""
@@ -168,7 +168,7 @@ class LostSharedStreams:
         """
         loss = self._losses[key]
         if loss.parts is None:
-            loss.parts = self._replication.read_parts(key)
+            loss.parts = self._replication.streams.read_parts(key)
         for stores in self._groups(key):
             request = ListCopies(store_ids=tuple(map(self._node.catalog.id_of, stores)))
             replicas: dict[int, list[CopyState]] = {}
@@ -184,7 +184,7 @@ class LostSharedStreams:
                         f"it has entries that no copy of store {copies[0].store_id} has. If that "
                         "lasts, `pyesdb cluster recover` accepts their loss"
                     )
-        self._replication.delete_stream(key)
+        self._replication.streams.delete_stream(key)
         self._records.abandoned.add(key)
 
     def _last_readable(self, store: int, key: str, parts: PartIndex) -> int:

@@ -92,10 +92,10 @@ class ShortLogs:
         incarnation = check.question.incarnation
         if incarnation:
             self._node.system.catch_up(_CATALOG_S)
-        period = self._replication.record_of(incarnation).current
+        period = self._replication.streams.record_of(incarnation).current
         if period is None or any(replica.closed for replica in check.replicas.values()):
             return None
-        is_same = self._replication.stream_of(incarnation, period) == check.question.stream
+        is_same = self._replication.streams.stream_of(incarnation, period) == check.question.stream
         return period if is_same else None
 
     def _replace(self, check: StreamCheck, period: Period, last: int) -> None:
@@ -105,12 +105,12 @@ class ShortLogs:
             if replica is None or replica.applier.newest != last:
                 raise Unavailable("this node cannot write its copy")
             replica.sync()
-            facts = logs.facts(store.incarnation, period)
-            is_replaced = logs.begins_after(store.incarnation, period) >= last
+            facts = logs.streams.metadata(store.incarnation, period)
+            is_replaced = logs.streams.begins_after(store.incarnation, period) >= last
             if is_replaced or not self._is_mine(check):  # it may have been confirmed meanwhile
                 return
             self._deleted[check] = facts
-            logs.delete_stream(period.stream or str(store.incarnation))
+            logs.streams.delete_stream(period.stream or str(store.incarnation))
         logs.create(store.store_id, store.incarnation, last, self._deleted[check], period)
         del self._deleted[check]
         logger.warning(

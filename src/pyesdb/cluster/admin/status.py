@@ -17,7 +17,7 @@ from pyesdb.cluster.admin.sharing_warnings import differing_defaults, held_strea
 from pyesdb.cluster.admin.upgrade import upgrade
 from pyesdb.cluster.certificates import certificate_problem, certificate_warnings
 from pyesdb.cluster.logs.comparison import compare_replicas
-from pyesdb.cluster.logs.replication import LogSize
+from pyesdb.cluster.logs.streams import LogSize
 from pyesdb.cluster.members import in_url
 from pyesdb.cluster.peers import SILENT, answers_of, ask_each
 from pyesdb.cluster.remedies import Remedy
@@ -181,10 +181,11 @@ class Overview:
         problem, missing = "", f"it has no log. If that lasts, {remedy}"
         before = self._ready_stores()
         periods = {
-            incarnation: self._replication.record_of(incarnation).current for incarnation in before
+            incarnation: self._replication.streams.record_of(incarnation).current
+            for incarnation in before
         }
         try:  # query the logs first, so that each replica should contain at least these entries
-            logs = {log.incarnation: log for log in self._replication.sizes()}
+            logs = {log.incarnation: log for log in self._replication.streams.sizes()}
         except Unavailable:
             missing = ""
             problem = (
@@ -266,7 +267,7 @@ class Overview:
         """Describe the logs that had no open period, or whose period has ended since."""
         sizes: dict[int, LogSize] = {}
         for incarnation, period in periods.items():
-            record, size = self._replication.record_of(incarnation), logs.get(incarnation)
+            record, size = self._replication.streams.record_of(incarnation), logs.get(incarnation)
             if (period is None or period != record.current) and not (size and size.is_asleep):
                 last = record.closed
                 sizes[incarnation] = LogSize(
@@ -315,7 +316,7 @@ class Overview:
             for name, answer in self._copies(others, request).items()
             if isinstance(answer, list)
         }
-        ends = {store: self._replication.record_of(store).closed for store in removed}
+        ends = {store: self._replication.streams.record_of(store).closed for store in removed}
         return missing_replicas(self._replication.placement, copies, ends)
 
     def _copies(

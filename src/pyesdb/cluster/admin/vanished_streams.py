@@ -91,11 +91,11 @@ class VanishedStreams:
             store: p for store, p in periods.items() if p.stream in self._records.abandoned
         }
         stuck = {store: p for store, p in periods.items() if p != FIRST and self._is_stuck(store)}
-        listed = self._replication.stream_names() if stuck else []
+        listed = self._replication.streams.stream_names() if stuck else []
         return abandoned | {
             store: period
             for store, period in stuck.items()
-            if period.stream not in listed and self._replication.has_vanished(period.stream)
+            if period.stream not in listed and self._replication.streams.has_vanished(period.stream)
         }
 
     def _is_stuck(self, incarnation: int) -> bool:

@@ -25,7 +25,8 @@ from pyesdb.runtime.telemetry.log import logger
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from pyesdb.cluster.logs.replication import LogSize, Replication
+    from pyesdb.cluster.logs.replication import Replication
+    from pyesdb.cluster.logs.streams import LogSize
     from pyesdb.cluster.members import Cluster
 
 DATABASE = "database"
@@ -39,7 +40,7 @@ _PATIENCE_S = 10.0
 
 def catalog_streams(replication: Replication) -> list[str]:
     """Return the `Period.stream` of each stream of the catalog. Raises Unavailable."""
-    keys = replication.stream_names()
+    keys = replication.streams.stream_names()
     return [*(FIRST.stream for key in keys if key == "0"), *filter(SUCCESSOR.fullmatch, keys)]
 
 
@@ -51,7 +52,7 @@ def find_catalog(replication: Replication) -> dict[str, str] | None:
     streams = [FIRST.stream]
     while streams:
         try:
-            return replication.facts(0, Period(streams[0], 0))
+            return replication.streams.metadata(0, Period(streams[0], 0))
         except StreamError as error:
             if error.number != NO_STREAM:
                 raise
@@ -64,7 +65,7 @@ def leftover_logs(replication: Replication) -> list[LogSize]:
 
     Raises Unavailable if a log does not answer.
     """
-    logs = replication.sizes(replication.streams(whole=True))
+    logs = replication.streams.sizes(replication.streams.infos(whole=True))
     # check the catalog last: a catalog created in the meantime may have logs with the same names
     return logs if find_catalog(replication) is None else []
 

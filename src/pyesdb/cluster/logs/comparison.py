@@ -19,7 +19,7 @@ from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState, NewLog, NodeCopy, ReplicatedStore
 
 if TYPE_CHECKING:
-    from pyesdb.cluster.logs.replication import LogSize
+    from pyesdb.cluster.logs.streams import LogSize
 
 
 def compare_replicas(

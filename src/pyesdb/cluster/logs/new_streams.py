@@ -1,6 +1,6 @@
 """Creates the streams in which periods begin.
 
-Invariants:
+Invariants of the keys that `name_stream` chooses:
 - A key is requested once. A late request would otherwise bring a deleted stream back, empty.
 - A key contains the time until which the catalog may record the stream. After that time, any
   node may delete a stream that is not recorded (`upkeep.unused_streams`).
@@ -9,14 +9,31 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import logging
 import re
 import secrets
-from collections.abc import Awaitable, Callable
+import time
+from collections.abc import Callable
 from contextlib import suppress
+from typing import Any
 
+from pyesdb.cluster.logs.stream_info import (
+    has_majority,
+)
+from pyesdb.cluster.logs.streams import Streams
+from pyesdb.cluster.nats.configuration import only_on
+from pyesdb.cluster.nats.connection import (
+    API_S,
+    NO_SERVERS,
+    NO_STREAM,
+    NatsConnection,
+    StreamError,
+)
+from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import shared_key
 from pyesdb.engine.node.replication import NewStream
 from pyesdb.model.errors import Unavailable
+from pyesdb.runtime.telemetry.log import logger
 
 LIFE_US = 120_000_000
 """How long the catalog may take to record a new stream."""
@@ -25,6 +42,15 @@ CREATING_MAX = 8
 STUCK_S = 1.0
 """A request that takes longer no longer counts as in flight. For some time after a crash,
 JetStream still chooses the dead server to lead new streams, and these wait for an election."""
+_MESSAGE_BYTES_MAX = 6 << 20
+_LEADER_S = 1.0
+"""How long to wait for an answer before retrying.
+
+A newly elected leader does not answer at first.
+"""
+_SERVERS_S = 2.0
+"""How long JetStream must keep refusing a new log before the log is created with fewer replicas.
+JetStream needs a moment to discover a server that has just started."""
 _KEY = re.compile(r"[sm]([0-9a-f]+)x[0-9a-f]{16}(r\d+)?")
 
 
@@ -43,15 +69,14 @@ def name_stream(now: int, replicas: int, *, is_shared: bool) -> NewStream:
 
 
 class NewStreams:
-    """Runs on the connection's thread. `create(key, replicas)` and `delete(key)` ask JetStream."""
+    """Runs on the connection's thread, except for `config`."""
 
-    def __init__(
-        self,
-        create: Callable[[str, int], Awaitable[object]],
-        delete: Callable[[str], Awaitable[object]],
-    ) -> None:
-        self._create = create
-        self._delete = delete
+    def __init__(self, connection: NatsConnection, placement: Placement, streams: Streams) -> None:
+        self._connection = connection
+        self._placement = placement
+        self._streams = streams
+        self._refused_since: dict[int, float] = {}
+        """When JetStream first refused a new log for lack of servers, by number of replicas."""
         self._turns = asyncio.Semaphore(CREATING_MAX)
         self._deleting: set[asyncio.Task[None]] = set()
 
@@ -59,7 +84,8 @@ class NewStreams:
         """Create an empty stream. `now()` is the catalog's time (us). Raises Unavailable."""
         async with self._turns:
             stream = name_stream(now(), replicas, is_shared=is_shared)
-            request = asyncio.ensure_future(self._create(stream.key, replicas))
+            config = self.config(stream.key, replicas, 1 + secrets.randbelow(1000))
+            request = asyncio.ensure_future(self._create_placed(config))
             await asyncio.wait([request], timeout=STUCK_S)
         try:
             await request
@@ -73,8 +99,104 @@ class NewStreams:
 
         async def delete() -> None:
             with suppress(Unavailable):
-                await self._delete(key)
+                await self._streams.request_deletion(key)
 
         task = asyncio.create_task(delete())
         self._deleting.add(task)
         task.add_done_callback(self._deleting.discard)
+
+    async def is_empty(self, key: str) -> bool:
+        """Whether a stream exists, has a leader and has no message."""
+        try:
+            name = f"{self._streams.prefix}-{key}"
+            info = await self._connection.ask(f"STREAM.INFO.{name}", None, _LEADER_S / 2)
+        except Unavailable:
+            return False
+        return has_majority(info) and not info["state"]["last_seq"]
+
+    def config(self, key: str, replicas: int, placed_as: int) -> dict[str, Any]:
+        """The settings of a new stream. With zones, it gets the nodes of the store `placed_as`."""
+        prefix = self._streams.prefix
+        config: dict[str, Any] = {
+            "name": f"{prefix}-{key}",
+            "description": "a period of a log",
+            "subjects": [f"{prefix}.log.{key}"],
+            "retention": "limits",
+            "storage": "file",
+            "num_replicas": replicas,
+            "discard": "new",
+            "max_msg_size": _MESSAGE_BYTES_MAX,
+            "allow_direct": True,
+            "deny_delete": True,
+            "republish": {"src": f"{prefix}.log.{key}", "dest": f"{prefix}.new.{key}"},
+        }
+        if self._placement.has_zones:
+            hosts = self._placement.log_hosts(placed_as, replicas)
+            config["placement"] = only_on(hosts, self._placement.nodes)
+        return config
+
+    async def ensure(self, name: str, config: dict[str, Any]) -> dict[str, str]:
+        """Create a stream unless it exists, and return its metadata. Raises Unavailable."""
+        deadline = asyncio.get_running_loop().time() + 3 * API_S
+        while True:
+            try:
+                info = await self._find_or_create(name, config)
+                return dict(info["config"].get("metadata", {}))
+            except Unavailable as error:  # the leader changed, or another node created the log
+                if asyncio.get_running_loop().time() > deadline:
+                    raise
+                logger.debug("creating the log %s: %s", name, error)
+                await asyncio.sleep(0.05)
+
+    async def _find_or_create(self, name: str, config: dict[str, Any]) -> dict[str, Any]:
+        try:
+            return await self._connection.ask(f"STREAM.INFO.{name}", timeout_s=_LEADER_S)
+        except StreamError as error:
+            if error.number != NO_STREAM:
+                raise
+        return await self._create_placed(config)
+
+    async def _create_placed(self, config: dict[str, Any]) -> dict[str, Any]:
+        if "placement" in config:
+            if info := await self._request(config):
+                return info
+            # some chosen nodes are down: use any nodes, and let `moving_logs` spread the log later
+            config = {**config, "placement": None}
+        return await self._create_anywhere(config)
+
+    async def _create_anywhere(self, config: dict[str, Any]) -> dict[str, Any]:
+        """Create a log with as many replicas as possible, and at least a majority of those wanted.
+
+        JetStream assigns a replica to a server that is down only if its leader has seen that server
+        since it started. `moving_logs` adds the other replicas later.
+        """
+        count = config["num_replicas"]
+        if info := await self._request(config):
+            self._refused_since.pop(count, None)
+            return info
+        now = time.monotonic()
+        if now - self._refused_since.setdefault(count, now) >= _SERVERS_S:
+            for fewer in range(count - 1, count // 2, -1):
+                if info := await self._request({**config, "num_replicas": fewer}):
+                    logger.log(
+                        logging.WARNING if "metadata" in config else logging.DEBUG,
+                        "%s has %d of its %d replicas until the missing nodes are back",
+                        config["description"],
+                        fewer,
+                        count,
+                    )
+                    return info
+        raise Unavailable(
+            f"Too few nodes are available for {config['description']}, which needs "
+            f"{count // 2 + 1} that are not drained. Start the nodes that are down."
+        )
+
+    async def _request(self, config: dict[str, Any]) -> dict[str, Any] | None:
+        """Create a stream; returns None if JetStream has too few servers for it."""
+        try:
+            return await self._connection.ask(f"STREAM.CREATE.{config['name']}", config)
+        except StreamError as error:
+            if error.number != NO_SERVERS:
+                raise
+            logger.debug("creating the log %s: %s", config["name"], error)
+            return None

@@ -64,7 +64,7 @@ class CatalogPeriods:
                 self, self._is_synced
             ):
                 return False
-            if state[0] > int(self._replication.facts(0).get(_ERASURE, 0)):
+            if state[0] > int(self._replication.streams.metadata(0).get(_ERASURE, 0)):
                 self._end_period(state[1])
             elif state[1] == self._node.system.applier.end.entry == self._log.end.entry:
                 self._done = state
@@ -108,4 +108,4 @@ class CatalogPeriods:
 
     def delete(self, stream: str) -> None:
         """See `log.catalog_periods.CatalogStreams`."""
-        self._replication.delete_stream(stream or "0")
+        self._replication.streams.delete_stream(stream or "0")

@@ -21,7 +21,8 @@ from pyesdb.runtime.concurrency.periodic import PeriodicTasks
 from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
-    from pyesdb.cluster.logs.replication import LogSize, Replication
+    from pyesdb.cluster.logs.replication import Replication
+    from pyesdb.cluster.logs.streams import LogSize
     from pyesdb.cluster.upkeep.truncation import Truncation
     from pyesdb.engine.node.context import Context
 
@@ -70,7 +71,7 @@ class LogScrubbing:
 
     def scrub(self) -> None:
         """Read all streams, and report their gaps."""
-        for stream in self._replication.streams(whole=True):
+        for stream in self._replication.streams.infos(whole=True):
             if is_shared(key_of(stream)):
                 self._scrub_shared(stream)
             else:
@@ -78,7 +79,7 @@ class LogScrubbing:
 
     def _scrub_shared(self, stream: dict[str, Any]) -> None:
         key = key_of(stream)
-        if gap := self._last_gap(key, self._replication.size_of(stream)._replace(first=1)):
+        if gap := self._last_gap(key, self._replication.streams.size_of(stream)._replace(first=1)):
             logger.error(
                 "a replica of the shared stream %s has lost message %d, so its stores move to "
                 "another stream. Check the disks of the nodes",
@@ -89,8 +90,8 @@ class LogScrubbing:
             retire_streams(self._node.periods.records, [key])
 
     def _scrub_own(self, stream: dict[str, Any]) -> None:
-        messages = self._replication.size_of(stream)
-        for log in self._replication.sizes([stream]):  # none if the period has ended
+        messages = self._replication.streams.size_of(stream)
+        for log in self._replication.streams.sizes([stream]):  # none if the period has ended
             gap = self._last_gap(key_of(stream), messages)
             entry = log.last - messages.last + gap
             # a log that was truncated during the read only appears to have a gap
@@ -113,7 +114,7 @@ class LogScrubbing:
                 if self._stopped.wait(max(PAUSE_S, _PAUSE_FACTOR * min(read_s, PAUSE_S))):
                     return 0
                 began = time.monotonic()
-                numbers = self._replication.numbers_from(key, first)
+                numbers = self._replication.streams.numbers_from(key, first)
                 read_s = time.monotonic() - began
                 gap = max(gap, last_gap(first, numbers))
                 reached = max([reached, *numbers])
@@ -124,7 +125,7 @@ class LogScrubbing:
 
     def repair(self) -> None:
         """Truncate each log past its gap, unless a node may still need the missing entry."""
-        logs = self._replication.sizes(self._replication.streams(whole=True))
+        logs = self._replication.streams.sizes(self._replication.streams.infos(whole=True))
         gaps = {log: self._gaps.get(log.incarnation, -1) for log in logs}
         remaining = self._truncation.remove_up_to(
             {log: n for log, n in gaps.items() if n >= log.first}

@@ -100,9 +100,9 @@ class MovingLogs:
         A log that does not answer must not keep the other logs from moving.
         """
         try:
-            return self._replication.streams(whole=True), True
+            return self._replication.streams.infos(whole=True), True
         except Unavailable:
-            return self._replication.streams(), False
+            return self._replication.streams.infos(), False
 
     def _has_its_replicas(self, stream: dict[str, Any], running: Collection[str]) -> bool:
         count = possible_replicas(stream, self._replication.placement, running)

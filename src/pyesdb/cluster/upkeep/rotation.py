@@ -52,7 +52,7 @@ class Rotation:
             self._records.retire(due, self._on_retired)
         self._recorded |= named
         for key in unused_streams(self._node, sorted(self._recorded - named), were_recorded=True):
-            self._replication.delete_stream(key)
+            self._replication.streams.delete_stream(key)
             self._recorded.remove(key)
             logger.info("the shared stream %s is deleted", key)
 

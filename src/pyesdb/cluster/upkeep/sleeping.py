@@ -419,7 +419,7 @@ class Sleeping:
             store: [period for period in periods[store] if not is_shared(period.stream)]
             for store in periods
         }
-        return self._replication.delete_periods(own)
+        return self._replication.streams.delete_periods(own)
 
     def _sync_replicas(self, incarnations: Collection[int]) -> dict[int, dict[str, CopyState]]:
         """Make the nodes sync their replicas of some stores; returns them by store and node."""

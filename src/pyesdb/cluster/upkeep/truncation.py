@@ -29,7 +29,8 @@ from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
     from pyesdb.api.sync.database import Database
-    from pyesdb.cluster.logs.replication import LogSize, Replication
+    from pyesdb.cluster.logs.replication import Replication
+    from pyesdb.cluster.logs.streams import LogSize
     from pyesdb.cluster.members import Cluster
     from pyesdb.cluster.peers import Peers
     from pyesdb.model.results import CopyState
@@ -84,11 +85,11 @@ class Truncation:
         self._retry_at = {
             incarnation: time for incarnation, time in self._retry_at.items() if time > now
         }
-        streams = self._replication.streams()
+        streams = self._replication.streams.infos()
         own_streams = [stream for stream in streams if not is_shared(key_of(stream))]
         due = [
             log
-            for log in self._replication.sizes(own_streams)
+            for log in self._replication.streams.sizes(own_streams)
             if (log.incarnation not in self._retry_at or log.bytes >= FULL_BYTES)
             and self._is_mine(log)
             and is_due(log, now)
@@ -121,7 +122,7 @@ class Truncation:
         return remaining
 
     def _truncate_before(self, log: LogSize, first: int) -> None:
-        self._replication.truncate(log.incarnation, first)
+        self._replication.streams.truncate(log.incarnation, first)
         logger.info("the log of store %s begins with entry %d now", log.store_id, first)
 
     def _is_mine(self, log: LogSize) -> bool:

@@ -1,0 +1,305 @@
+"""Finds, describes, reads and deletes the JetStream streams that hold the logs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import msgspec
+
+from pyesdb.cluster.logs.full_servers import FullServers
+from pyesdb.cluster.logs.stream_info import (
+    ask_leader,
+    incarnation_of,
+    is_moving,
+    key_of,
+    late_nodes,
+    leadership_of,
+    nodes_of,
+    wanted_replicas,
+)
+from pyesdb.cluster.nats.configuration import node_of
+from pyesdb.cluster.nats.connection import (
+    API_S,
+    NO_STREAM,
+    NatsConnection,
+    StreamError,
+    microseconds,
+)
+from pyesdb.cluster.placement import Placement
+from pyesdb.engine.log.parts import PartIndex
+from pyesdb.engine.log.periods import FIRST, LogRecord, Period
+from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node.log_records import ONLY_FIRST, LogRecords
+from pyesdb.model.errors import LeaderUnavailable, Unavailable
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
+
+_READS_MAX = 12
+"""After this many empty reads from random replicas, assume that there are no further messages."""
+
+
+class LogSize(NamedTuple):
+    """The size and the replication state of a store's log."""
+
+    store_id: str
+    incarnation: int
+    first: int
+    last: int
+    bytes: int
+    began: int
+    """The time of its first entry (us)."""
+    leader: str
+    """The node whose server leads the log; "" if the log currently has no leader."""
+    nodes: frozenset[str] = frozenset()
+    """The nodes whose servers hold a replica of the log."""
+    lacking: int = 0
+    """The number of missing replicas.
+
+    Replicas are missing after the setting was raised, or if nodes were down.
+    """
+    is_crowded: bool = False
+    """Whether one zone contains more replicas than necessary."""
+    is_moving: bool = False
+    """Whether JetStream is adding or removing replicas."""
+    full: frozenset[str] = frozenset()
+    """The nodes among `nodes` whose servers have reached their size limit."""
+    late: frozenset[str] = frozenset()
+    """The nodes whose log replica does not answer, or lags too far to replace another replica."""
+    is_asleep: bool = False
+    """Whether the log has no open period, and so no leader."""
+    is_shared: bool = False
+    """Whether the open period is in a shared stream. `bytes` and `began` describe that stream."""
+
+
+class Streams:
+    """The existing streams. Only the coroutines may ask JetStream on the connection's thread.
+
+    A stream's name consists of `prefix` and a key. The key is `Period.stream`, or the store's
+    incarnation if that is empty. The incarnation does not change when a store is recovered under
+    another id.
+    """
+
+    def __init__(
+        self,
+        connection: NatsConnection,
+        placement: Placement,
+        prefix: str,
+        last_entry: Callable[[int], int],
+    ) -> None:
+        self._connection = connection
+        self._placement = placement
+        self._last_entry = last_entry
+        self.prefix = prefix
+        self.full_servers = FullServers(connection)
+        self.records: LogRecords | None = None
+
+    def record_of(self, incarnation: int) -> LogRecord:
+        """The periods of a store's log. Until the catalog is open, only first periods are known."""
+        return self.records.of(incarnation) if self.records else ONLY_FIRST
+
+    def newest_period(self, incarnation: int) -> Period:
+        """The newest period of a log that has a stream."""
+        return (FIRST, *self.record_of(incarnation).periods)[-1]
+
+    def stream_of(self, incarnation: int, period: Period = FIRST) -> str:
+        """Return the name of a period's stream."""
+        return f"{self.prefix}-{period.stream or incarnation}"
+
+    def owner_of(self, name: str) -> tuple[int, Period] | None:
+        """The incarnation and the period that a stream is recorded for."""
+        prefix, _, key = name.rpartition("-")
+        if prefix != self.prefix:
+            return None
+        if key.isdecimal():
+            return (int(key), FIRST) if FIRST in self.record_of(int(key)).periods else None
+        return self.records.owner(key) if self.records else None
+
+    def metadata(self, incarnation: int, period: Period | None = None) -> dict[str, str]:
+        """Return the metadata of a period's stream, by default of the newest one.
+
+        Raises StreamError if the stream does not exist.
+        """
+        info = self._ask(
+            "INFO", self.stream_of(incarnation, period or self.newest_period(incarnation))
+        )
+        return dict(info["config"].get("metadata", {}))
+
+    def begins_after(self, incarnation: int, period: Period) -> int:
+        """Return the entry before the first one that a period's stream has. Raises Unavailable."""
+        request = ask_leader(self._connection, self.stream_of(incarnation, period))
+        info = self._connection.call(request, 2 * API_S)
+        if is_shared(period.stream):  # it is never truncated
+            return period.after
+        first: int = info["state"]["first_seq"]
+        if not first and leadership_of(info) is None:  # this replica may not have caught up
+            raise LeaderUnavailable("the log has no leader at the moment")
+        return period.after + max(1, first) - 1
+
+    def has_vanished(self, key: str) -> bool:
+        """Whether JetStream denies that a stream exists. A busy server may deny a new stream."""
+        try:
+            self._ask("INFO", f"{self.prefix}-{key}")
+        except Unavailable as error:
+            return isinstance(error, StreamError) and error.number == NO_STREAM
+        return False
+
+    def stream_names(self) -> list[str]:
+        """Return the keys of all streams, also of those that are not recorded."""
+        names: list[str] = []
+        while True:
+            body = {"offset": len(names), "subject": f"{self.prefix}.log.*"}
+            page = self._connection.call(self._connection.ask("STREAM.NAMES", body), 2 * API_S)
+            names += page["streams"] or []
+            if not page["streams"] or len(names) >= page["total"]:
+                return [name.rpartition("-")[2] for name in names]
+
+    def written_streams(self) -> list[str]:
+        """Return the keys of all streams with messages, recorded or not. Raises Unavailable."""
+        return [
+            key_of(stream)
+            for stream in self._connection.call(self.request_infos(whole=True), 4 * API_S)
+            if stream["config"]["name"].startswith(f"{self.prefix}-")
+            and stream["state"]["last_seq"]
+        ]
+
+    def infos(self, *, whole: bool = False) -> list[dict[str, Any]]:
+        """Return JetStream's info for each recorded or listed stream; raises Unavailable.
+
+        A log that does not answer is omitted. If `whole` is true, such a log raises Unavailable
+        instead.
+        """
+        existing = self._connection.call(self.request_infos(whole=whole), 4 * API_S)
+        shared = self.records.shared_streams() if self.records else ()
+        streams: list[dict[str, Any]] = []
+        for stream in existing:
+            if key_of(stream) in shared:
+                streams.append(stream)
+            elif owner := self.owner_of(stream["config"]["name"]):
+                streams.append(stream | {"incarnation": owner[0]})
+        return streams
+
+    async def request_infos(self, *, whole: bool = False) -> list[dict[str, Any]]:
+        """Fetch JetStream's stream info for all streams, page by page."""
+        streams: list[dict[str, Any]] = []
+        offset = 0
+        while True:
+            page = await self._connection.ask("STREAM.LIST", {"offset": offset})
+            streams += page["streams"] or []
+            if whole and page.get("missing"):
+                raise Unavailable("some logs do not answer at the moment")
+            offset += page["limit"]  # a page omits the streams that did not answer
+            if offset >= page["total"]:
+                return streams
+
+    def sizes(self, streams: Iterable[dict[str, Any]] | None = None) -> list[LogSize]:
+        """Describe the open periods in `streams`, or in all streams. Raises Unavailable."""
+        sizes: list[LogSize] = []
+        for stream in self.infos() if streams is None else streams:
+            size, key, records = self.size_of(stream), key_of(stream), self.records
+            stores = records.stores_in(key) if records and size.is_shared else [size.incarnation]
+            for incarnation in stores:
+                period = self.record_of(incarnation).current
+                if period is None or key != (period.stream or str(incarnation)):
+                    continue
+                first, last = period.after + size.first, period.after + size.last
+                if size.is_shared:
+                    first, last = period.after + 1, self._last_entry(incarnation)
+                id_ = size.store_id or (records.id_of(incarnation) if records else "")
+                sizes.append(
+                    size._replace(store_id=id_, incarnation=incarnation, first=first, last=last)
+                )
+        return sizes
+
+    def size_of(self, stream: Mapping[str, Any]) -> LogSize:
+        """Describe a stream in message numbers. A shared stream gets the incarnation -1."""
+        config, state, group = stream["config"], stream["state"], stream.get("cluster", {})
+        nodes, shares = nodes_of(stream), is_shared(key_of(stream))
+        return LogSize(
+            config.get("metadata", {}).get("store", ""),
+            -1 if shares else incarnation_of(stream),
+            state["first_seq"],
+            state["last_seq"],
+            state["bytes"],
+            microseconds(state["first_ts"]) if state["messages"] else now_us(),
+            # in a single-node cluster, a log has no Raft group
+            node_of(group.get("leader", "")) if group else self._placement.own,
+            nodes,
+            max(0, wanted_replicas(stream, self._placement) - config["num_replicas"]),
+            self._placement.is_crowded(nodes, config["num_replicas"]),
+            is_moving(stream),
+            self.full_servers.nodes() & (nodes or {self._placement.own}),
+            late_nodes(stream),
+            is_shared=shares,
+        )
+
+    def is_full(self, stream: Mapping[str, Any]) -> bool:
+        """True if at least half of a log's servers are full, so the others have no majority."""
+        nodes = nodes_of(stream) or {self._placement.own}
+        return 2 * len(self.full_servers.nodes() & nodes) >= len(nodes)
+
+    def numbers_from(self, key: str, first: int) -> list[int]:
+        """Read some messages from one replica of a stream, and return their numbers."""
+        request = self._connection.read(f"{self.prefix}-{key}", first)
+        return [message.number for message in self._connection.call(request, 4 * API_S)]
+
+    def read_parts(self, key: str) -> PartIndex:
+        """Index a shared stream, skipping its lost messages. Raises Unavailable.
+
+        After a gap, the numbers of entries are only lower bounds.
+        """
+        name, index, first = f"{self.prefix}-{key}", PartIndex(), 1
+        info = self._connection.call(ask_leader(self._connection, name), 2 * API_S)
+        last, attempts = info["state"]["last_seq"], 0
+        while first <= last and attempts < _READS_MAX:
+            attempts += 1
+            for message in self._connection.call(self._connection.read(name, first), 4 * API_S):
+                first, attempts = message.number + 1, 0
+                if message.number <= last:
+                    with suppress(msgspec.DecodeError):
+                        index.add(message.time, message.body)
+        return index
+
+    def truncate(self, incarnation: int, first: int) -> None:
+        """Remove the entries before number `first` from an open period in a store's own stream."""
+        period = self.record_of(incarnation).current
+        if period is None or is_shared(period.stream):  # the store may have begun to share just now
+            return
+        if first > period.after + 1:  # 0 would remove all messages
+            self._ask("PURGE", self.stream_of(incarnation, period), {"seq": first - period.after})
+
+    def delete_stream(self, key: str) -> None:
+        """Delete a stream, if it is still there. Raises Unavailable."""
+        self._connection.call(self.request_deletion(key), 2 * API_S)
+
+    def delete_periods(self, periods: Mapping[int, Iterable[Period]]) -> list[int]:
+        """Delete the streams of periods, by incarnation; returns the incarnations that are done."""
+
+        async def delete(incarnation: int) -> bool:
+            try:
+                for period in periods[incarnation]:
+                    await self.request_deletion(period.stream or str(incarnation))
+            except Unavailable as error:
+                logger.debug("a stream cannot be deleted yet: %s", error)
+                return False
+            return True
+
+        async def delete_all() -> list[int]:
+            deleted = await asyncio.gather(*map(delete, periods))
+            return [owner for owner, is_deleted in zip(periods, deleted, strict=True) if is_deleted]
+
+        return self._connection.call(delete_all(), 4 * API_S) if periods else []
+
+    async def request_deletion(self, key: str) -> None:
+        """Delete a stream, if it is still there. Raises Unavailable."""
+        try:
+            await self._connection.ask(f"STREAM.DELETE.{self.prefix}-{key}")
+        except StreamError as error:
+            if error.number != NO_STREAM:
+                raise
+
+    def _ask(self, verb: str, name: str, body: Any = None) -> dict[str, Any]:
+        request = self._connection.ask(f"STREAM.{verb}.{name}", body)
+        return self._connection.call(request, 2 * API_S)
