@@ -70,6 +70,8 @@ _LIMITS = {
     "CLIENT_HELLO_MAX_S": ("time until a client's first message", "disconnected"),
     "CLIENT_READ_MAX_S": ("time in which a client reads nothing", "disconnected"),
     "CLIENT_SUBSCRIPTIONS_MAX": ("subscriptions consumed on a connection", "RequestError"),
+    "REDACTION_PATHS_MAX": ("paths of a redaction", "RequestError"),
+    "REDACTION_DEPTH_MAX": ("keys in a path of a redaction", "RequestError"),
     "SQL_TEXT_BYTES_MAX": ("text of an SQL statement", "InvalidSql"),
     "SQL_CPU_MAX_S": ("CPU time of an SQL statement", "DeadlineExceeded"),
     "SQL_MEMORY_BYTES_MAX": ("memory of an SQL statement", "InvalidSql"),
@@ -170,6 +172,7 @@ _TYPES = {
     "duration": "duration",
     "size": "size",
     "int": "int",
+    "bool": "bool",
     "list": "list of text",
     "text": "text",
 }

@@ -12,13 +12,14 @@ from typing import Any, Generic, TypeVar
 
 from msgspec.structs import replace
 
-from pyesdb.api import decisions
+from pyesdb.api import decisions, requests
 from pyesdb.api.decisions import Deadline, DecideCall, Result, part_of
 from pyesdb.deciders.decider import CurrentState, Handled, keeping_of
 from pyesdb.deciders.folding import Fold
 from pyesdb.deciders.queueing import Ticket
 from pyesdb.deciders.snapshots import SnapshotCodec
 from pyesdb.model import errors as e
+from pyesdb.model.commands import RecordSnapshot, recompute_digest
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.names import EVENTS
 from pyesdb.model.results import AppendManyResult, AppendResult
@@ -181,6 +182,7 @@ class DecisionCall(ABC, Generic[S]):
         if not fold.start(loaded.snapshot):
             loaded = await result(store.load(stream))
         await self._for_each(loaded.events, fold.add_next)
+        fold.loaded_at = loaded.events.head
         return loaded.version
 
     async def _reread(self, fold: Fold[S], result: Result) -> None:
@@ -233,9 +235,8 @@ class DecisionCall(ABC, Generic[S]):
             if fold.old and isinstance(version, int) and await self._is_deleted(fold, version):
                 return  # a deleted state must not return as a snapshot
             metadata, data = keeping.metadata(fold.types), keeping.data(fold.state)
-            await self._result(
-                self._store.record_snapshot(keeping.source, stream, part.version, data, metadata)
-            )
+            command = requests.snapshot(keeping.source, stream, part.version, data, metadata)
+            await self._submit_snapshot(command, fold.loaded_at if fold.old else part.position or 0)
         except Exception as error:  # noqa: BLE001  (the command has succeeded in any case)
             logger.warning(
                 "no snapshot was stored for stream %r at version %d: %s",
@@ -243,6 +244,16 @@ class DecisionCall(ABC, Generic[S]):
                 part.version,
                 error,
             )
+
+    async def _submit_snapshot(self, command: RecordSnapshot, loaded_at: int) -> None:
+        """Store a snapshot, unless a redaction has changed the store since the load."""
+        guarded = replace(command, loaded_at=loaded_at)
+        try:
+            await self._result(
+                self._store._submit(replace(guarded, digest=recompute_digest(guarded)))
+            )
+        except (e.RequestError, e.NewerFormat):  # an earlier release, which cannot redact
+            await self._result(self._store._submit(command))
 
     async def _is_deleted(self, fold: Fold[S], version: int) -> bool:
         """True if the stream was deleted since the load. Deletion also drops its snapshots."""

@@ -97,6 +97,14 @@ def _check_kurrent(value: object) -> str:
     return str(value)
 
 
+def _check_allow_redaction(value: object) -> bool:
+    if not isinstance(value, bool):
+        raise InvalidConfig(
+            f"The setting allow_redaction must be true or false, not {value!r:.60}."
+        )
+    return value
+
+
 def _check_backup_to(value: object) -> str:
     if not isinstance(value, str) or not value or "\0" in value:
         raise InvalidConfig(f"backup_to must be the path of a directory, not {value!r:.60}")
@@ -211,6 +219,12 @@ TABLE = (
     Setting(
         "indexed_payload", _check_paths, [], "paths of JSON data that select.payload finds by index"
     ),
+    Setting(
+        "allow_redaction",
+        _check_allow_redaction,
+        default=False,
+        about="whether values inside stored events may be replaced",
+    ),
     Setting("trash_keep", _check_trash_keep, 86_400.0, "how long a removed store can be recovered"),
     Setting("description", _check_description, "", "for people"),
     Setting("tags", _check_store_tags, [], "for list_stores(tags=...)"),
@@ -219,6 +233,9 @@ TABLE = (
 
 CLUSTER_SINCE = {"replicas": 0, "raft_group": 4}
 """The settings of a store that only a cluster has, with the machine version that each needs."""
+
+SINCE = CLUSTER_SINCE | {"allow_redaction": 4}
+"""The settings that a cluster accepts only from a machine version on."""
 
 PROCESS = (
     Setting(

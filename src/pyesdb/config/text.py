@@ -14,7 +14,7 @@ from pyesdb.model.durations import Duration
 from pyesdb.model.error_text import AN_INT
 from pyesdb.model.errors import InvalidConfig
 
-Kind = Literal["duration", "size", "int", "list", "text"]
+Kind = Literal["duration", "size", "int", "bool", "list", "text"]
 
 _UNITS = {
     "ms": 0.001,
@@ -86,6 +86,8 @@ def decode_file(data: bytes) -> str:
 def _kind(name: str, hint: Any) -> Kind:
     if hint == Duration:
         return "duration"
+    if hint is bool:
+        return "bool"
     if hint is int:
         return "size" if name.endswith("_bytes") else "int"
     return "text" if hint is str or get_origin(hint) is Literal else "list"
@@ -99,6 +101,8 @@ KINDS: dict[str, Kind] = {name: _kind(name, hint) for name, hint in _HINTS.items
 def choices(name: str) -> tuple[str, ...]:
     """The allowed words of a setting, () if it accepts other values."""
     hint = _HINTS[name]
+    if hint is bool:
+        return "false", "true"
     return tuple(map(str, get_args(hint))) if get_origin(hint) is Literal else ()
 
 
@@ -116,6 +120,8 @@ def parse(name: str, text: str) -> Any:
             if not _INT.fullmatch(text.strip()):
                 raise InvalidConfig(f"{name} must be " + AN_INT + f", not {text!r:.60}")
             return int(text)
+        case "bool":
+            return {"true": True, "false": False}.get(text.strip().lower(), text)
         case "list":
             return _parse_list(name, text)
         case "text":

@@ -31,6 +31,8 @@ class Fold(Generic[S]):
         """The types of all folded events, or None if the snapshot does not record them."""
         self.stored_count = 0
         """How many of the events this call has stored."""
+        self.loaded_at = 0
+        """The store's position when the events of a stream were read."""
         self._count = self._position = 0
         """For a selector: the number of loaded events, and the position of the last one."""
         self._first: int | None = None

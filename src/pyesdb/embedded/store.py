@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from msgspec.structs import replace
 
-from pyesdb.engine.node import full_disk, scavenging
+from pyesdb.engine.node import full_disk, redaction, scavenging
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite.forking import detect_fork
 from pyesdb.engine.store.checking import verify as checking
@@ -15,13 +15,13 @@ from pyesdb.engine.store.reading.answers import BRIEF, answer
 from pyesdb.engine.store.reading.read import AllRead, Source, StreamRead, read_of
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.pending import PostedCall
-from pyesdb.model.administration import Job, Scavenge, Verify
+from pyesdb.model.administration import Job, Redaction, Scavenge, Verify
 from pyesdb.model.commands import AppendEvents, Command, SetStreamMetadata
 from pyesdb.model.errors import Corrupt, PyesdbError
 from pyesdb.model.events import Origin
 from pyesdb.model.outcomes import Outcome
 from pyesdb.model.queries import Poll, Query, ReadAll, ReadStream, Sql
-from pyesdb.model.results import ScavengeResult, VerifyResult
+from pyesdb.model.results import RedactionResult, ScavengeResult, VerifyResult
 from pyesdb.model.sql import SqlResult
 from pyesdb.model.versions import Token
 from pyesdb.runtime.concurrency.changes import Changes
@@ -153,10 +153,23 @@ class EmbeddedStore:
         check_cancelled: Callable[[], None] = lambda: None,
     ) -> T:
         """Run a long job. `going` is called between steps, and may raise an error to cancel it."""
-        typed_job = cast(Verify | Scavenge, job)
+        typed_job = cast(Verify | Scavenge | Redaction, job)
+        if isinstance(typed_job, Redaction):
+            return cast(T, self._redact(typed_job, on_progress, check_cancelled))
         if isinstance(typed_job, Scavenge):
             return cast(T, self._scavenge(typed_job, on_progress, check_cancelled))
         return cast(T, self._verify(on_progress, check_cancelled))
+
+    def _redact(
+        self, job: Redaction, on_progress: "OnProgress | None", check_cancelled: Callable[[], None]
+    ) -> RedactionResult:
+        def on_step(done: int, total: int) -> None:
+            check_cancelled()
+            if on_progress is not None:
+                on_progress(done, total)
+
+        self.node.check_writable()
+        return redaction.redact(self.node, self.runtime, job, on_step)
 
     def _scavenge(
         self, job: Scavenge, on_progress: "OnProgress | None", check_cancelled: Callable[[], None]

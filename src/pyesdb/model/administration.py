@@ -13,12 +13,16 @@ from typing import Annotated, Any, ClassVar, Generic, Literal, TypeVar
 
 import msgspec
 
+from pyesdb.model import limits
 from pyesdb.model.access import AccessToken, Need, Right
 from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
 from pyesdb.model.checks import check_int
+from pyesdb.model.commands import encoded_size
 from pyesdb.model.config import StoreConfig, StoreSettings
-from pyesdb.model.names import SYSTEM, check_store_id, check_tags, check_template_name
+from pyesdb.model.errors import RequestError
+from pyesdb.model.names import SYSTEM, check_label, check_store_id, check_tags, check_template_name
 from pyesdb.model.queries import Page
+from pyesdb.model.redaction import DATA, Replacements, check_replacements
 from pyesdb.model.results import (
     BackupInfo,
     ClientFigures,
@@ -26,6 +30,7 @@ from pyesdb.model.results import (
     ClusterUpgrade,
     CopyState,
     LogRecovery,
+    RedactionResult,
     RemoteLogServer,
     ScavengeResult,
     ServerState,
@@ -506,6 +511,37 @@ class Verify(Job[VerifyResult], frozen=True):
     """Verify the integrity of the store's file."""
 
     RIGHT = "read"
+
+
+class Redaction(Job[RedactionResult], frozen=True):
+    """Replace values inside the selected events, or inside the events at some positions."""
+
+    CHANGES = True
+    RIGHT = "manage"
+
+    target: Selector | tuple[int, ...]
+    replacements: Replacements
+    reason: str
+    keep_snapshots: bool
+    dry_run: bool
+
+    def check(self) -> None:
+        """Raise RequestError for invalid fields. The client and the node both call this."""
+        check_replacements(self.replacements)
+        positions = self.target if isinstance(self.target, tuple) else ()
+        for position in positions:
+            check_int(position, "A position", least=1)
+        if DATA in self.replacements and len(positions) != 1:
+            raise RequestError("The whole data can be replaced for only one position at a time.")
+        if self.reason != "":
+            check_label(self.reason, "The reason")
+        elif not self.dry_run:
+            raise RequestError("A redaction needs a reason for the audit, such as a ticket number.")
+        if encoded_size(self) > limits.CONTROL_CALL_BYTES_MAX:
+            raise RequestError(
+                "The selector or the positions of a redaction and its new values may have "
+                f"{limits.CONTROL_CALL_BYTES_MAX:,} bytes together. Split it."
+            )
 
 
 class Scavenge(Job[ScavengeResult], frozen=True):

@@ -129,6 +129,8 @@ class RecordSnapshot(Base, frozen=True, tag="record_snapshot"):
     data: bytes
     content_type: str
     metadata: bytes
+    loaded_at: int | UnsetType = UNSET
+    """The store's position when the state was loaded. After a redaction, nothing is stored."""
 
 
 class DeleteSnapshot(Base, frozen=True, tag="delete_snapshot"):
@@ -155,6 +157,8 @@ class Scavenge(Base, frozen=True, tag="scavenge"):
 
     after: int
     limit: int
+    resume: tuple[int, int] | UnsetType = UNSET
+    """The id of a stream, and the version past its deferred events at which to continue."""
 
 
 class Forget(Base, frozen=True, tag="forget"):
@@ -173,6 +177,17 @@ class Redact(Base, frozen=True, tag="redact"):
     """Replace the data of events with other data of the same length: (position, data)."""
 
     events: tuple[tuple[int, bytes], ...]
+
+
+class RedactEvents(Base, frozen=True, tag="redact_events"):
+    """One step of a user's redaction (`model.redaction`). Since machine version 4.
+
+    `positions` increase. `keep_snapshots`: ids of streams whose irreplaceable snapshots may stay.
+    """
+
+    positions: tuple[int, ...]
+    replacements: dict[str, bytes]
+    keep_snapshots: tuple[int, ...]
 
 
 class Cleaned(Base, frozen=True, tag="cleaned"):
@@ -365,6 +380,7 @@ Command = (
     | Scavenge
     | Forget
     | Redact
+    | RedactEvents
     | Cleaned
     | Configure
     | Seal
@@ -435,6 +451,8 @@ def needs_version_4(command: Command) -> str:
     if isinstance(command, RecordLog):
         shares = command.listed is not UNSET or command.incarnation == SHARED_LIST
         return "share streams" if shares else ""
+    if isinstance(command, RedactEvents) or getattr(command, "loaded_at", UNSET) is not UNSET:
+        return "redact events"
     has_keys = isinstance(command, AppendEvents) and command.keys is not UNSET
     return "recognize single events" if has_keys else ""
 

@@ -27,6 +27,7 @@ class StoreSettings(TypedDict, total=False):
     snapshots_keep: int
     dedup_window: float | timedelta
     indexed_payload: Sequence[str]
+    allow_redaction: bool
     trash_keep: float | timedelta
     idle_close_after: float | timedelta
     description: str
@@ -93,6 +94,7 @@ class StoreConfig(msgspec.Struct, frozen=True):
     origins: dict[str, Origin] = {}
     replicas: int = 1
     raft_group: Literal["auto", "own", "shared"] = "auto"
+    allow_redaction: bool = False
 
     def origin(self, key: str) -> Origin:
         """The layer of a setting: default < server < template < store; raises InvalidConfig."""

@@ -16,6 +16,7 @@ from pyesdb.model.errors import InvalidEvent, LimitExceeded, RequestError
 from pyesdb.model.event_classes import not_an_event, to_event_list
 from pyesdb.model.ids import derived_uuid, uuid7_bytes
 from pyesdb.model.names import check_label, check_tags, check_type
+from pyesdb.model.redaction import redacted_paths
 from pyesdb.model.versions import Cursor
 
 T = TypeVar("T")
@@ -323,6 +324,11 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
     def tags(self) -> tuple[str, ...]:
         """The tags, in the order given."""
         return tuple(encoding.decode_json(self._tags, "tags")) if self._tags else ()
+
+    @property
+    def redacted(self) -> tuple[str, ...]:
+        """The paths that `Store.redact` has replaced, such as "data.customer.email"."""
+        return redacted_paths(self._metadata)
 
     @property
     def cursor(self) -> Cursor:

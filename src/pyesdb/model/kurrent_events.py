@@ -12,6 +12,7 @@ from pyesdb.model import encoding, limits
 from pyesdb.model.encoding import JSON, OCTETS
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import NewEvent, with_metadata
+from pyesdb.model.redaction import MARK
 from pyesdb.model.refusals import over_limit
 
 LINK = "$>"
@@ -59,9 +60,12 @@ def _is_json_object(metadata: bytes) -> bool:
 
 def original_metadata(stored: bytes) -> bytes:
     """Return the metadata that a client of KurrentDB reads."""
-    if stored.startswith(_WRAP_START) and stored.endswith(_WRAP_END):
+    if not stored.startswith(_WRAP_START):
+        return stored
+    encoded, _, rest = stored[len(_WRAP_START) :].partition(b'"')
+    if rest == b"}" or rest.startswith(b',"%b":' % MARK.encode()):  # bytes cannot carry the mark
         try:
-            return a2b_base64(stored[len(_WRAP_START) : -len(_WRAP_END)], strict_mode=True)
+            return a2b_base64(encoded, strict_mode=True)
         except ValueError:  # another client has used the key for something else
             pass
     return stored

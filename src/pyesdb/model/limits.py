@@ -112,6 +112,10 @@ CLIENT_SUBSCRIPTIONS_MAX = 4096
 CONTROL_CALL_BYTES_MAX = 64 << 10
 """A watch, a job or the lookup of a store. The server decodes these on its event loop."""
 
+REDACTION_PATHS_MAX = 100
+REDACTION_DEPTH_MAX = 16
+"""A step of a redaction holds the store while it scans an event once for each key of a path."""
+
 SQL_TEXT_BYTES_MAX = 64 << 10
 """A statement with its parameters. It stays in the server's memory while it waits for its turn."""
 

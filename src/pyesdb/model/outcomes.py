@@ -63,6 +63,7 @@ def error_of(refused: Refused) -> PyesdbError:
     text, fields = text_of(refused.code, refused.fields), dict(refused.fields)
     fields.pop("expires", None)  # only for deduplication
     fields.pop("event_id", None)  # only for the text
+    fields.pop("only", None)  # likewise
     if "expected" in fields:
         fields["expected"] = expected_of(fields["expected"])
     if "actual" in fields:

@@ -28,6 +28,7 @@ _LIMITS = {
         "index rows that the condition examines",
         named("after", "pass after=") + ", or select by a rarer tag",
     ),
+    "redacted_append_bytes": ("Bytes of an append after its redaction", "use shorter new values"),
     "claim_events": ("events of one claim", "pass fewer events at a time"),
     "selector_bytes": (
         "bytes of a condition or a subscription's selector",
@@ -62,6 +63,17 @@ def _mismatch_text(f: Fields) -> str:
     return (
         "this command id already succeeded with other content: use a new id (each new NewEvent has "
         "a new id: repeat the call with the same NewEvents, or set their ids explicitly)"
+    )
+
+
+def _snapshot_conflict(f: Fields) -> str:
+    snapshot = f"snapshot of {f['stream']!r} by {f['source']!r} at version {f['version']}"
+    if not f.get("only"):
+        return f"There is another {snapshot}: delete it first"
+    return (
+        f"The {snapshot} may contain the values, and cannot be rebuilt, because the first events "
+        "of its stream are hidden or removed. Replace it with a state that has the new values, "
+        "delete it, or let it stay with " + named("keep_snapshots", "keep_snapshots") + "."
     )
 
 
@@ -126,10 +138,7 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
         + advice(": it is read-only until you call thaw_store()", "thaw_store")
     ),
     "request_error": _request_error_text,
-    "snapshot_conflict": lambda f: (
-        f"there is another snapshot of {f['stream']!r} by {f['source']!r} at version "
-        f"{f['version']}: delete it first"
-    ),
+    "snapshot_conflict": _snapshot_conflict,
     "snapshot_not_found": _snapshot_missing,
     "subscription_not_found": lambda f: f"there is no subscription {f['name']!r}",
     "subscription_removed": lambda _: "the subscription was removed",

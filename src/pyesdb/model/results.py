@@ -119,6 +119,30 @@ class ScavengeResult(msgspec.Struct, frozen=True):
     kept_by_cluster: bool = False
 
 
+class RedactionPreview(msgspec.Struct, frozen=True):
+    """The data and the metadata (JSON) that an event has after a redaction."""
+
+    position: int
+    data: bytes
+    metadata: bytes
+
+
+class RedactionResult(msgspec.Struct, frozen=True):
+    """What a redaction has changed, or what a dry run would change.
+
+    `events` of the `selected` events are changed. The others lack the paths, or have the new values
+    already. `paths` counts the changed events for each path, so a misspelled path has 0.
+    `snapshots_kept` cover changed events, but cannot be rebuilt. `preview` has up to three events.
+    """
+
+    events: int
+    selected: int
+    paths: dict[str, int]
+    snapshots_dropped: int
+    snapshots_kept: int
+    preview: tuple[RedactionPreview, ...]
+
+
 class BackupInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     """A new backup. `position` is that of its last event; `bytes` and `sha256` are the file's."""
 

@@ -18,6 +18,8 @@ from uuid import NAMESPACE_URL, UUID
 import msgspec
 
 import pyesdb
+from pyesdb.model.events import raw_metadata
+from pyesdb.model.redaction import is_original
 from pyesdb.transfer import export_format
 from pyesdb.transfer.cells import Row
 from pyesdb.transfer.errors import SourceConflict
@@ -372,12 +374,15 @@ class _LookUp:
 def _is_same(sought: _FileEvent, event: pyesdb.RecordedEvent) -> bool:
     """True if the stored event equals the event in the file."""
     expected = sought.row.event
+    has_same_content = (
+        _comparable(expected.metadata) == _comparable(event.metadata)
+        and (expected.data == event.data or _normalise(expected.data) == _normalise(event.data))
+    ) or is_original(event.data, raw_metadata(event), expected.data, raw_metadata(expected))
     return (
         (expected.type, expected.content_type, expected.tags)
         == (event.type, event.content_type, event.tags)
         and expected.time in (None, event.time)
-        and _comparable(expected.metadata) == _comparable(event.metadata)
-        and (expected.data == event.data or _normalise(expected.data) == _normalise(event.data))
+        and has_same_content
     )
 
 

@@ -20,7 +20,7 @@ WORDS: dict[text.Kind, tuple[str, ...]] = {
 
 def word(name: str) -> str:
     """A text for a setting that is allowed and not its default."""
-    for found in (*reversed(text.choices(name)), *WORDS[text.KINDS[name]]):
+    for found in (*reversed(text.choices(name)), *WORDS.get(text.KINDS[name], ())):
         try:
             if SETTINGS[name].check(text.parse(name, found)) != SETTINGS[name].default:
                 return found

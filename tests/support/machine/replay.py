@@ -96,6 +96,7 @@ NODE = (
     c.Scavenge,
     c.Forget,
     c.Redact,
+    c.RedactEvents,
     c.Cleaned,
     c.Configure,
     c.Seal,

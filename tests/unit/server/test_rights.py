@@ -50,6 +50,7 @@ ON_ITS_STORE = {
     "manage": {
         "CreateStore", "UpdateStore", "RemoveStore", "RecoverStore", "EraseFromTrash", "SetFrozen",
         "FinishErasure", "BackUpStore", "CompareBackup", "WriteBackup", "CopyStore", "Scavenge",
+        "Redaction",
     },
 }  # fmt: skip
 """The requests and jobs that each right adds. They are written here a second time on purpose."""

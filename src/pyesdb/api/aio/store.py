@@ -15,6 +15,7 @@ from pyesdb.api.aio.follower import AsyncFollower
 from pyesdb.api.binding import Binding
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.following import Following, check_not_past, is_past
+from pyesdb.api.redacting import redaction
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, Unparking
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
@@ -28,6 +29,7 @@ from pyesdb.model.outcomes import Done, Outcome
 from pyesdb.model.results import (
     AppendManyResult,
     AppendResult,
+    RedactionResult,
     ScavengeResult,
     Snapshot,
     StoreInfo,
@@ -465,6 +467,25 @@ class AsyncStore(AsyncSubscribing):
         )
         outcome = await self._submit(command)
         return requests.with_revision(await self.stream_info(stream), outcome)
+
+    async def redact(
+        self,
+        target: Selector | int | Iterable[int],
+        *,
+        data: Mapping[str, Any] | None = None,
+        metadata: Mapping[str, Any] | None = None,
+        whole_data: Any = None,
+        reason: str = "",
+        keep_snapshots: bool = False,
+        dry_run: bool = False,
+        on_progress: Callable[[int, int], None] | None = None,
+    ) -> RedactionResult:
+        """See `Store.redact`. `on_progress` runs on another thread. Cancelling stops the job."""
+        self._database.check_writable()
+        check_progress(on_progress)
+        options = {"keep_snapshots": keep_snapshots, "dry_run": dry_run}
+        job = redaction(target, data, metadata, whole_data, reason, **options)
+        return await (await self._store()).run(job, on_progress)
 
     async def scavenge(
         self,

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from pyesdb.api import appending, requests
 from pyesdb.api.binding import Binding
 from pyesdb.api.following import Following, check_not_past, is_past
+from pyesdb.api.redacting import redaction
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, Unparking
 from pyesdb.api.sync.events import Events, Loaded
 from pyesdb.api.sync.follower import Follower
@@ -26,6 +27,7 @@ from pyesdb.model.outcomes import Done, Outcome
 from pyesdb.model.results import (
     AppendManyResult,
     AppendResult,
+    RedactionResult,
     ScavengeResult,
     Snapshot,
     StoreInfo,
@@ -504,6 +506,37 @@ class Store(Subscribing):
         outcome = self._submit(command)
         return requests.with_revision(self.stream_info(stream), outcome)
 
+    def redact(
+        self,
+        target: Selector | int | Iterable[int],
+        *,
+        data: Mapping[str, Any] | None = None,
+        metadata: Mapping[str, Any] | None = None,
+        whole_data: Any = None,
+        reason: str = "",
+        keep_snapshots: bool = False,
+        dry_run: bool = False,
+        on_progress: Callable[[int, int], None] | None = None,
+    ) -> RedactionResult:
+        """Replace values inside stored events, including hidden ones. This cannot be undone.
+
+        `target` is a selector or positions. `data` and `metadata` map paths to new values:
+        `{"customer.email": "***", "guests.*.name": None}`. A missing path is skipped. `whole_data`
+        replaces all data of the event at one position. The audit records `reason`, which only a
+        `dry_run` may omit. The old bytes stay in the files until the next `scavenge`.
+
+        Snapshots that cover a changed event are dropped. If the stream's first events are gone, the
+        call raises SnapshotConflict instead, unless the snapshot has the new values already or
+        `keep_snapshots` is set. Raises InvalidConfig without the setting `allow_redaction`.
+
+        The events change in small steps. If the call is interrupted, repeat it.
+        """
+        self._database.check_writable()
+        check_progress(on_progress)
+        options = {"keep_snapshots": keep_snapshots, "dry_run": dry_run}
+        job = redaction(target, data, metadata, whole_data, reason, **options)
+        return self._store().run(job, on_progress)
+
     def scavenge(
         self,
         *,
@@ -516,7 +549,7 @@ class Store(Subscribing):
         file is rewritten at the end. A rewrite erases all traces of the removed events, and blocks
         writers for about a second per 100 MB. By default, the file is rewritten if at most 64 MiB
         remain. A larger file keeps the traces until a call with `rewrite=True`, and the result has
-        `erased=False`. In a cluster, `erased` is always False.
+        `erased=False`.
         """
         self._database.check_writable()
         check_progress(on_progress)

@@ -19,13 +19,20 @@ from pyesdb.engine.machine.refusals import (
     tombstoned,
     wrong_version,
 )
-from pyesdb.engine.machine.state import ACTIVE, DELETED, TOMBSTONED, Stream
+from pyesdb.engine.machine.state import (
+    ACTIVE,
+    DELETED,
+    ERASING_PAST_DEFERRED_SINCE,
+    TOMBSTONED,
+    Stream,
+)
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.commands import AppendEvents, Condition, StreamAppend
 from pyesdb.model.encoding import decode_json, deeper_than, encode_tags, is_json, payload_value
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import Record, record_bytes
 from pyesdb.model.outcomes import Appended, Refused, encode_outcome
+from pyesdb.model.redaction import REDACTION_SINCE, is_original
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
 _NESTED_MAX = 200
@@ -259,14 +266,25 @@ def _find_duplicate(tx: Tx, part: StreamAppend, stream: Stream, start: int) -> l
     if [row[1] for row in rows] != [event[1] for event in part.events]:
         return None
     stored = tx.all("stored_content", stream.id, start, start + count - 1)
-    if any(_content(event) != row[1:] for event, row in zip(part.events, stored, strict=True)):
+    if any(
+        _content(tx, event, row[4], row[5]) != row[1:]
+        for event, row in zip(part.events, stored, strict=True)
+    ):
         return None
     return [(stream.id, count, rows[-1][0], rows[-1][2])]
 
 
-def _content(event: Record) -> tuple[object, ...]:
-    """The columns of `stored_content` for an event, without the version."""
+def _content(
+    tx: Tx, event: Record, stored_data: bytes, stored_metadata: bytes
+) -> tuple[object, ...]:
+    """The columns of `stored_content` for an event, without the version.
+
+    Values that were redacted in the stored event count as equal, so a repetition stores nothing.
+    """
     kind, _, time, content_type, data, metadata, tags = event
+    stored = stored_data, stored_metadata
+    if tx.meta["machine"] >= REDACTION_SINCE and is_original(*stored, data, metadata):
+        data, metadata = stored
     return kind, time, content_type, data, metadata, encode_tags(tags)
 
 
@@ -354,7 +372,7 @@ def _write(tx: Tx, part: StreamAppend) -> Result:
     count = len(part.events)
     events[-2] = stored_digest(part.digest, id_, first_version, first_position, created, count)
     if tx.settings.indexed_payload:
-        _index_payload(tx, part.events, first_position)
+        index_payload(tx, part.events, first_position)
     state.position = stream.last_position = position
     state.events += count
     state.bytes += part.size
@@ -362,8 +380,16 @@ def _write(tx: Tx, part: StreamAppend) -> Result:
     stream.last_id = part.events[-1][1]
     max_count = tx.settings.max_count if stream.max_count is None else stream.max_count
     if max_count is not None or stream.state == DELETED:
+        _record_revival(tx, stream, first_position)
         _update_visibility(tx, part.stream, stream, max_count)
     return id_, count, version, position
+
+
+def _record_revival(tx: Tx, stream: Stream, position: int) -> None:
+    """Record where a deleted stream begins again. `first` does not show why events are hidden."""
+    has_deleted_events = stream.state == DELETED and stream.first > stream.swept
+    if has_deleted_events and tx.meta["machine"] >= ERASING_PAST_DEFERRED_SINCE:
+        tx.run("set_revival", stream.id, position)
 
 
 def _empty_result(stream: Stream) -> Result:
@@ -394,7 +420,8 @@ def payload_rows(paths: tuple[str, ...], data: bytes, position: int) -> list[tup
     return [(path, value, position) for path, value in values if value is not None]
 
 
-def _index_payload(tx: Tx, events: list[Record], position: int) -> None:
+def index_payload(tx: Tx, events: list[Record], position: int) -> None:
+    """Add consecutive events to the indexes of payload values."""
     for offset, event in enumerate(events):
         if event[3] is None or is_json(event[3]):
             paths = tx.settings.indexed_payload

@@ -145,7 +145,9 @@ def decide(tx: Tx, command: c.Command) -> Outcome:  # noqa: C901, PLR0911, PLR09
         case c.Forget():
             return forgetting.forget(tx, command)
         case c.Redact():
-            return redacting.redact(tx, command)
+            return redacting.redact_catalog(tx, command)
+        case c.RedactEvents():
+            return redacting.redact_events(tx, command)
         case c.Cleaned():
             return forgetting.record_rewrite(tx, command)
         case c.RecordSnapshot():

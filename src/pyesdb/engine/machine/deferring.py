@@ -7,8 +7,9 @@ Invariants: a deferred event blocks no other event. The work of a command does n
 number of deferred events.
 """
 
-from pyesdb.engine.machine.state import ACTIVE
+from pyesdb.engine.machine.state import ACTIVE, ERASING_PAST_DEFERRED_SINCE
 from pyesdb.engine.machine.subscriptions import WAKE_ROWS, Subscription
+from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.durations import LAST_US
 
 REASON = "deferred"
@@ -16,14 +17,21 @@ REASON = "deferred"
 
 
 def defer(subscription: Subscription, position: int, stream: int, until: int) -> None:
-    """Defer an event in flight without counting its attempt. Drop it if its stream is deleted."""
+    """Defer an event in flight without counting its attempt. Drop it if it was deleted."""
     tx = subscription.tx
     tx.flush()  # this entry may have deleted the stream
-    if tx.all("stream_state", stream)[0][0] == ACTIVE:
+    if tx.all("stream_state", stream)[0][0] == ACTIVE and not _precedes_revival(
+        tx, stream, position
+    ):
         until = max(tx.now, min(until, LAST_US))  # it is shown as a time, and as lag since then
         tx.run("defer_delivery", until, REASON, subscription.id, position)
     else:
         tx.find("drop_owed", [position], subscription.id)
+
+
+def _precedes_revival(tx: Tx, stream: int, position: int) -> bool:
+    is_recorded = tx.meta["machine"] >= ERASING_PAST_DEFERRED_SINCE
+    return is_recorded and bool(tx.all("revived_after", stream, position))
 
 
 def wake(subscription: Subscription) -> None:

@@ -21,6 +21,7 @@ from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.commands import AppendEvents, Command, EventKeys, stream_append, weight
 from pyesdb.model.events import Record
 from pyesdb.model.outcomes import Appended, Refused, decode_outcome
+from pyesdb.model.redaction import is_original
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
 CURSOR = "prune_keys_after"
@@ -117,9 +118,10 @@ def _find_at_version(tx: Tx, events: Sequence[_Event], stream: int, first: int) 
     rows = tx.all("stored_ids", *span)
     if [row[1] for row in rows] != [event.record[1] for event in events]:
         return False
-    stored = [(row[1], row[4]) for row in tx.all("stored_content", *span)]
-    if stored != [(event.record[0], event.record[4]) for event in events]:
-        return False
+    for event, row in zip(events, tx.all("stored_content", *span), strict=True):
+        kind, data = event.record[0], event.record[4]
+        if kind != row[1] or not (data == row[4] or is_original(row[4], row[5], data, row[5])):
+            return False
     for event, (version, _, position) in zip(events, rows, strict=True):
         event.place = _Place(stream, version, position)
     return True

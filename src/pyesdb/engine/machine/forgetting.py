@@ -33,7 +33,7 @@ def forget(tx: Tx, command: Forget) -> Done:
     count += sum(_erase_name(tx, _TAG, id_, tx.tags) for id_ in command.tags)
     count += sum(_erase_record(tx, *key) for key in command.records)
     if count:
-        tx.set_meta(FORGOTTEN, tx.meta.get(FORGOTTEN, 0) + count)
+        count_removals(tx, count)
     return Done(count)
 
 
@@ -41,6 +41,11 @@ def record_rewrite(tx: Tx, command: Cleaned) -> Done:
     """Record up to which removal the file was rewritten."""
     tx.set_meta(CLEAN, command.removed)
     return Done()
+
+
+def count_removals(tx: Tx, count: int) -> None:
+    """Record that the file has old bytes, so that the next scavenge rewrites it."""
+    tx.set_meta(FORGOTTEN, tx.meta.get(FORGOTTEN, 0) + count)
 
 
 def _erase_stream_name(tx: Tx, id_: int, key: bytes) -> bool:

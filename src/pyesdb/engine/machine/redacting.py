@@ -1,33 +1,136 @@
-"""Redact: replaces the data of an event with other data of the same length, for the catalog.
+"""Replaces values inside stored events, and renews the digests of their appends.
 
-SQLite writes a row of the same length over the old one, so the file keeps nothing of the old data.
-The digest of the append is computed again, so that the stored events can still be verified.
+Invariants:
+- A snapshot is dropped only if its stream can still be read from its first event.
+- A command has only positions and new values, so it adds no old value to a log.
 """
 
-from pyesdb.engine.machine.append import stored_digest
-from pyesdb.engine.machine.scavenge import append_length, record_of
+from typing import NamedTuple
+
+from pyesdb.engine.machine.append import index_payload
+from pyesdb.engine.machine.deferring import REASON
+from pyesdb.engine.machine.forgetting import count_removals
+from pyesdb.engine.machine.refusals import over_limit, refuse
+from pyesdb.engine.machine.stored_appends import (
+    Row,
+    append_around,
+    digest_of_rows,
+    drop_payloads,
+    is_intact,
+    record_of,
+)
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.commands import Redact, events_digest
-from pyesdb.model.outcomes import Done
+from pyesdb.model import limits, redaction
+from pyesdb.model.commands import Redact, RedactEvents, encoded_bytes
+from pyesdb.model.errors import LimitExceeded
+from pyesdb.model.outcomes import Done, Refused
+
+REDACTED_AT = "redacted_at"
+"""The row of `meta` with the store's position at the time of its last redaction."""
+_STEP_BYTES = 512 << 10
+"""A step ends after the append with which it has hashed this many bytes."""
+_APPEND_BYTES_MAX = 4 * limits.APPEND_BYTES_MAX
+"""The size to which an append may grow. Its digest needs all its events in memory."""
 
 
-def redact(tx: Tx, command: Redact) -> Done:
-    """Replace the data of events. Skip data of another length. The outcome is the count."""
+class _Change(NamedTuple):
+    """An append before and after a redaction."""
+
+    stream: int
+    old: list[Row]
+    new: list[Row]
+
+    @property
+    def events(self) -> list[tuple[Row, Row]]:
+        return [(old, new) for old, new in zip(self.old, self.new, strict=True) if old is not new]
+
+
+def redact_events(tx: Tx, command: RedactEvents) -> Done | Refused:
+    """Run one step. The outcome: changed events, dropped snapshots, the last position examined."""
     tx.flush()
-    return Done(sum(_replace(tx, position, data) for position, data in command.events))
+    try:
+        changes, reached = _plan_step(tx, command)
+    except LimitExceeded as error:
+        return over_limit(error.setting, error.limit, error.value)
+    outdated: dict[tuple[str, str, int], None] = {}
+    first_versions = {change.stream: change.events[0][0][0] for change in reversed(changes)}
+    for stream, first in first_versions.items():
+        for name, source, version, is_only_state in tx.all("snapshots_from", stream, first):
+            if not is_only_state:
+                outdated[name, source, version] = None
+            elif stream not in command.keep_snapshots:
+                return refuse(
+                    "snapshot_conflict", stream=name, source=source, version=version, only=True
+                )
+    for key in outdated:
+        tx.run("drop_snapshot", *key)
+    count = sum(_write(tx, change) for change in changes)
+    if count:
+        count_removals(tx, count)
+        tx.set_meta(REDACTED_AT, tx.state.position)
+    return Done([count, len(outdated), reached])
 
 
-def _replace(tx: Tx, position: int, data: bytes) -> bool:
-    places = tx.all("event_place", position)
-    if not places or places[0][2] != len(data):
-        return False
-    stream, version, _ = places[0]
-    previous_end = tx.all("cut_whole_before", stream, version)[0][0]
-    first = 0 if previous_end is None else previous_end + 1
-    tx.run("set_event_data", data, position)
-    rows = tx.all("events_to_sweep", stream, first, append_length(tx, stream, first))
-    content = events_digest([record_of(row) for row in rows])
-    start, end = rows[0], rows[-1]
-    digest = stored_digest(content, stream, start[0], start[1], start[10], len(rows))
-    tx.run("cut_digest", digest, end[1])
-    return True
+def _plan_step(tx: Tx, command: RedactEvents) -> tuple[list[_Change], int]:
+    changes: list[_Change] = []
+    positions, reached, hashed = set(command.positions), 0, 0
+    for position in command.positions:
+        if position <= reached or hashed >= _STEP_BYTES:
+            continue
+        reached = position
+        for stream, version, _ in tx.all("event_place", position):
+            old = append_around(tx, stream, version)
+            new = [_redact_row(row, command) if row[1] in positions else row for row in old]
+            if _size(new) > _APPEND_BYTES_MAX:
+                raise LimitExceeded(
+                    setting="redacted_append_bytes", limit=_APPEND_BYTES_MAX, value=_size(new)
+                )
+            if new != old:
+                changes.append(_Change(stream, old, new))
+            reached = min(old[-1][1], command.positions[-1])
+            hashed += max(_size(old), _size(new))
+    return changes, reached
+
+
+def _size(rows: list[Row]) -> int:
+    return sum([len(row[7]) + len(row[8]) + len(row[9]) + 100 for row in rows])
+
+
+def _redact_row(row: Row, command: RedactEvents) -> Row:
+    result = redaction.redact(row[7], row[8], command.replacements)
+    return row if result is None else (*row[:7], result.data, result.metadata, *row[9:])
+
+
+def _write(tx: Tx, change: _Change) -> int:
+    """Store the changed events of an append, and return their number."""
+    if is_intact(tx, change.stream, change.old):
+        digest, end = digest_of_rows(change.stream, change.new), change.new[-1][1]
+        tx.run("cut_digest", digest, end)
+        tx.run("renew_pruned", digest, end)
+    events = change.events
+    for old_row, new_row in events:
+        position, old, new = old_row[1], record_of(old_row), record_of(new_row)
+        tx.run("set_event_content", new[4], new[5], position)
+        tx.run("redact_reasons", position, REASON)  # a handler's error may quote the event
+        drop_payloads(tx, position, old)
+        if tx.settings.indexed_payload:
+            index_payload(tx, [new], position)
+        tx.state.bytes += encoded_bytes(new) - encoded_bytes(old)
+    tx.flush()
+    return len(events)
+
+
+def redact_catalog(tx: Tx, command: Redact) -> Done:
+    """Replace the data of events. Skip data of another length. The outcome is the count.
+
+    SQLite writes a row of the same length over the old one, so the catalog needs no scavenge.
+    """
+    tx.flush()
+    count = 0
+    for position, data in command.events:
+        for stream, version, length in tx.all("event_place", position):
+            if length == len(data):
+                old = append_around(tx, stream, version)
+                new = [(*row[:7], data, *row[8:]) if row[1] == position else row for row in old]
+                count += _write(tx, _Change(stream, old, new))
+    return Done(count)

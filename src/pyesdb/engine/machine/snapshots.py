@@ -1,5 +1,6 @@
 """Snapshots: stored by stream, source and version. A snapshot is deleted with its stream."""
 
+from pyesdb.engine.machine.redacting import REDACTED_AT
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.streams import get_active
 from pyesdb.engine.machine.transaction import Tx
@@ -16,6 +17,8 @@ def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
         return refuse(
             "request_error", stream=command.stream, version=command.version, last=stream.last
         )
+    if command.loaded_at and command.loaded_at <= tx.meta.get(REDACTED_AT, 0):
+        return Done()  # the state may have values that were redacted after the load
     key = (command.stream, command.source, command.version)
     content = (command.content_type, command.data, command.metadata)
     rows = tx.all("snapshot", *key)

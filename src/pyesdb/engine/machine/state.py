@@ -19,6 +19,9 @@ REVISIONS_SINCE = 3
 """The first version that counts the changes of a stream's metadata."""
 TRANSIENT_LIMITS_SINCE = 4
 """The first version in which a refusal by a limit does not bind a new call with the same id."""
+ERASING_PAST_DEFERRED_SINCE = 4
+"""From this version on, a scavenge skips deferred events, and a deleted event cannot be deferred
+after its stream was revived."""
 FIRST_VERSION_RECORDED_SINCE = 4
 """From this version on, a store begins at the version that the catalog records for it. Nodes of
 earlier releases would ignore that record, and create a different file."""

@@ -238,6 +238,8 @@ class Tx:
         for row in self.find("streams_by_name", list(missing)):
             stored, id_, state, first, swept, age, count, last, last_id, position = row
             version = swept - 1 if last is None else last
+            if version < first - 1:  # a scavenge has removed the events past a deferred one
+                version, last_id, position = first - 1, None, None
             name = missing[stored]
             numbers = id_, state, first, swept, age, count, version
             self.streams[name] = Stream(*numbers, last_id or b"", position or -1, name != stored)

@@ -43,7 +43,7 @@ SELECT count(*) FROM event WHERE type = ? AND position > ? AND position <= ?;
 
 -- name: streams_from
 SELECT s.name, s.state, s.first, s.swept, s.created, s.touched, s.max_age, s.max_count, NULL,
-    e.version, e.created
+    max(e.version, s.first - 1), e.created
 FROM stream_heads s LEFT JOIN event e ON e.position = s.head
 WHERE s.name >= ? AND s.name < ? ORDER BY s.name;
 

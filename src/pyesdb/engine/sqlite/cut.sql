@@ -44,6 +44,12 @@ DELETE FROM event_payload WHERE position > ?;
 -- name: cut_event_keys
 DELETE FROM event_key WHERE position > ?;
 
+-- name: cut_revivals
+DELETE FROM stream_revival WHERE stream NOT IN (SELECT id FROM stream);
+
+-- name: cut_revival_positions
+UPDATE stream_revival SET position = min(position, ? + 1);
+
 -- name: cut_prunings
 DELETE FROM pruned WHERE position > ?;
 

@@ -87,8 +87,17 @@ UPDATE sqlite_schema SET sql = replace(sql, 'iif(e.content_type IS NULL,',
             AS base)
         ) AND json_valid(CAST(e.data AS TEXT)),')
 WHERE name = 'events';
+-- A scavenge may remove the last events of a stream, and keep a deferred event before them.
+UPDATE sqlite_schema SET sql = replace(replace(sql, 'coalesce((SELECT version', 'max(coalesce((SELECT version'),
+    's.swept - 1)', '-1), s.first - 1)')
+WHERE name = 'streams';
 PRAGMA writable_schema=RESET;
 PRAGMA user_version=4;
+
+CREATE TABLE stream_revival (       -- the events before `position` were deleted, not truncated
+    stream INTEGER PRIMARY KEY,
+    position INTEGER NOT NULL
+) STRICT;
 
 CREATE TABLE event_key (            -- recognizes repeated events (machine.event_keys)
     key BLOB NOT NULL,              -- a digest of the event's id, and of its source or stream

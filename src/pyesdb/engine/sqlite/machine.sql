@@ -86,7 +86,7 @@ DELETE FROM recent_tag;
 
 -- name: save_recent_records
 INSERT OR FAIL INTO command SELECT id, digest, time, outcome FROM recent_records
-WHERE stream = ? AND version < ?;
+WHERE stream = ? AND version >= ? AND version < ?;
 
 -- name: drop_recent_tag
 DELETE FROM recent_tag WHERE tag = (SELECT id FROM tag WHERE name = ?) AND position = ?;
@@ -229,7 +229,7 @@ SELECT position, data, content_type FROM event WHERE position > ? AND position <
 ORDER BY position LIMIT ?;
 
 -- name: pruned_at
-SELECT first, digest FROM pruned WHERE position = ?;
+SELECT first, kept FROM pruned WHERE position = ?;
 
 -- name: set_pruned
 INSERT OR REPLACE INTO pruned (position, stream, first, last, digest, kept) VALUES (?, ?, ?, ?, ?, ?);
@@ -272,8 +272,20 @@ DELETE FROM tag WHERE id = ?;
 -- name: event_place
 SELECT stream, version, length(data) FROM event WHERE position = ?;
 
--- name: set_event_data
-UPDATE event SET data = ? WHERE position = ?;
+-- name: set_event_content
+UPDATE event SET data = ?, metadata = ? WHERE position = ?;
+
+-- name: renew_pruned
+UPDATE pruned SET digest = ?1, kept = ?1 WHERE position = ?2;
+
+-- name: redact_reasons
+UPDATE delivery SET reason = 'redacted'
+WHERE subscription IN (SELECT id FROM subscription) AND position = ? AND reason NOT IN ('', ?);
+
+-- name: snapshots_from
+-- The last column is true if the stream's first events cannot be read.
+SELECT n.stream, n.source, n.version, s.first > 0 FROM stream s JOIN snapshot n ON n.stream = s.name
+WHERE s.id = ? AND n.version >= ? ORDER BY n.source, n.version;
 
 -- name: record
 SELECT time, outcome FROM records WHERE id = ? AND digest = ?;
@@ -447,6 +459,16 @@ DELETE FROM delivery WHERE subscription = ? AND position IN (?);
 
 -- name: stream_state
 SELECT state FROM stream WHERE id = ?;
+
+-- name: set_revival
+INSERT OR REPLACE INTO stream_revival (stream, position) VALUES (?, ?);
+
+-- name: revived_after
+SELECT 1 FROM stream_revival WHERE stream = ? AND position > ?;
+
+-- name: is_deferred
+SELECT 1 FROM delivery
+WHERE subscription IN (SELECT id FROM subscription) AND position = ? AND +state >= 4 LIMIT 1;
 
 -- name: defer_delivery
 UPDATE delivery SET state = 5, consumer = x'', due = ?, reason = ?, attempt = attempt - 1

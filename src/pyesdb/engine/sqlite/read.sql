@@ -26,7 +26,7 @@ SELECT id, name FROM type WHERE id IN (?);
 SELECT id, name FROM type;
 
 -- name: stream_at
-SELECT s.id, s.state, s.first, s.swept, e.version, e.position,
+SELECT s.id, s.state, s.first, s.swept, max(e.version, s.first - 1), e.position,
     max(coalesce((SELECT max(position) FROM event), 0), coalesce((SELECT head FROM state), 0))
 FROM stream_heads s LEFT JOIN event e ON e.position = s.head
 WHERE s.name = ?;
@@ -86,7 +86,7 @@ SELECT name FROM stream WHERE name > ? AND name >= ? AND name < ? AND state = 0 
 
 -- name: stream_info
 SELECT s.id, s.state, s.first, s.swept, s.created, s.touched, s.max_age, s.max_count, s.custom,
-    e.version, e.created
+    max(e.version, s.first - 1), e.created
 FROM stream_heads s LEFT JOIN event e ON e.position = s.head
 WHERE s.name = ?;
 

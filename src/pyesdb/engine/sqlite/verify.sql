@@ -13,7 +13,10 @@ FROM event e LEFT JOIN stream s ON s.id = e.stream
     LEFT JOIN event p
     ON p.position = (SELECT position FROM by_stream WHERE stream = e.stream AND version = e.version - 1)
 WHERE e.position > ? AND e.position <= ? AND (s.id IS NULL OR e.version < s.swept
-    OR (p.position IS NULL AND e.version <> s.swept) OR p.position > e.position)
+    OR (p.position IS NULL AND e.version <> s.swept AND NOT (e.version <= s.first AND e.version > (
+        SELECT first FROM pruned WHERE stream = e.stream AND last >= e.version - 1 ORDER BY last LIMIT 1
+    ) IS TRUE))
+    OR p.position > e.position)
 LIMIT 1000;
 
 -- name: verify_not_by_stream
@@ -51,7 +54,7 @@ WHERE position > ? AND position < ? AND kept IS NULL;
 SELECT last - first + 1, count(*) FROM pruned WHERE kept IS NULL AND position <= ? GROUP BY 1;
 
 -- name: verify_pruned
-SELECT p.position, p.stream, p.first, p.last, p.kept IS NULL, s.name, s.swept,
+SELECT p.position, p.stream, p.first, p.last, p.kept IS NULL, s.name, s.swept, s.first,
     (SELECT e.version FROM event e WHERE e.position = p.position AND e.stream = p.stream),
     (SELECT count(*) FROM event e
         WHERE e.position > p.position - (p.last - p.first) - 1 AND e.position <= p.position)
@@ -89,7 +92,8 @@ ORDER BY x.path, x.value, x.position;
 
 -- name: verify_streams
 SELECT s.id, s.name, s.created, s.touched, s.state, s.first, s.swept,
-    (SELECT version FROM by_stream WHERE stream = s.id ORDER BY version DESC LIMIT 1)
+    max((SELECT version FROM by_stream WHERE stream = s.id ORDER BY version DESC LIMIT 1),
+        coalesce((SELECT max(last) FROM pruned WHERE stream = s.id), -1))
 FROM stream s WHERE s.id > ? AND s.id <= ? ORDER BY s.id LIMIT ?;
 
 -- name: verify_marks
@@ -97,8 +101,8 @@ SELECT seq, chain FROM mark WHERE seq > ? ORDER BY seq LIMIT ?;
 
 -- name: verify_snapshots
 SELECT n.rowid, n.source, n.stream, n.version, n.metadata, s.state,
-    coalesce((SELECT version FROM by_stream WHERE stream = s.id ORDER BY version DESC LIMIT 1),
-        s.swept - 1)
+    max(coalesce((SELECT version FROM by_stream WHERE stream = s.id ORDER BY version DESC LIMIT 1), -1),
+        s.first - 1)
 FROM snapshot n LEFT JOIN stream s ON s.name = n.stream
 WHERE n.rowid > ? ORDER BY n.rowid LIMIT ?;
 
@@ -115,7 +119,7 @@ ORDER BY d.subscription, d.position LIMIT ?;
 
 -- name: verify_event_keys
 SELECT k.key, k.content, k.position,
-    coalesce((e.stream, e.version, e.created) = (k.stream, k.version, k.time), k.version < s.swept)
+    coalesce((e.stream, e.version, e.created) = (k.stream, k.version, k.time), k.version < s.first)
 FROM event_key k LEFT JOIN event e ON e.position = k.position LEFT JOIN stream s ON s.id = k.stream
 WHERE (k.key, k.content) > (?, ?) ORDER BY k.key, k.content LIMIT ?;
 

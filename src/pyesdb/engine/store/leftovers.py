@@ -7,8 +7,8 @@ This module only reads. The machine checks each item again before it erases it.
 from pathlib import Path
 
 from pyesdb.engine.machine.forgetting import CLEAN, FORGOTTEN, names_deleted_stream, quotes_text
-from pyesdb.engine.machine.scavenge import record_of
 from pyesdb.engine.machine.still_needed import NeededEvents
+from pyesdb.engine.machine.stored_appends import record_of
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.commands import Forget, with_digest
 from pyesdb.model.ids import uuid7_bytes

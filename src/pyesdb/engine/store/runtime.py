@@ -563,13 +563,14 @@ class StoreRuntime:
         events = 0
         after: int | None = 0
         limit = min(_SWEEP, _SWEEP_FIRST)
+        resume: list[list[int]] = []
         while after is not None:
             check_cancelled()
-            command = with_digest(Scavenge, uuid7_bytes(), after, limit)
+            command = with_digest(Scavenge, uuid7_bytes(), after, limit, *map(tuple, resume))
             outcome = (submit or self.submit)(command, timeout_s)
             if not isinstance(outcome, Done):
                 break
-            swept, size, after = outcome.value
+            swept, size, after, *resume = outcome.value
             events += swept
             if size > _SWEEP_BYTES:  # steps stay short, because other calls wait for them
                 limit = max(1, limit // 4)

@@ -158,7 +158,10 @@ def start_job(call: ClientCall) -> None:
 
     def run(_: ClientCall) -> None:
         _check_cancelled(call, cancelled=call.cancelled)
-        call.succeed(client.shared.paths.answer(call.store().run(job, on_step), client.identity))
+        store, identity = call.store(), client.identity
+        with on_behalf_of(identity.name, identity.host, f"pyesdb {client.version}"):
+            result = store.run(job, on_step)
+        call.succeed(client.shared.paths.answer(result, identity))
 
     client.share.long.put(partial(call.attempt, run))
 

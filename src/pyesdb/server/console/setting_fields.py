@@ -46,7 +46,7 @@ def to_input_text(name: str, value: Any) -> str:
         words = ", ".join(value)
         is_plain = words.isprintable() and not words.lstrip().startswith("[")
         return words if is_plain and text.parse(name, words) == list(value) else json.dumps(value)
-    return str(value)
+    return json.dumps(value) if isinstance(value, bool) else str(value)
 
 
 def duration_text(seconds: float) -> str:

@@ -151,14 +151,20 @@ def check_cluster_settings(
     """
     template_record = node.catalog.template(template) if template else None
     inherited = template_record.settings if template_record else {}
-    for name, version in table.CLUSTER_SINCE.items():
-        if value := settings.get(name) or inherited.get(name):
-            check_cluster_setting(node.replication, name, value)
+    for name, version in table.SINCE.items():
+        if (value := settings.get(name) or inherited.get(name, settings.get(name))) is not None:
+            is_node_default = name in table.CLUSTER_SINCE
+            if is_node_default:
+                check_cluster_setting(node.replication, name, value)
             if name in unsupported_settings(node):
                 raise InvalidConfig(
                     f"the {name} setting needs machine version {version}, and this cluster has "
-                    f"{node.machine()}. Nothing was changed. Run `pyesdb cluster upgrade` first, "
-                    f"or set {name} in the settings file of every node"
+                    f"{node.machine()}. Nothing was changed. Run `pyesdb cluster upgrade` first"
+                    + (
+                        f", or set {name} in the settings file of every node"
+                        if is_node_default
+                        else ""
+                    )
                 )
     if node.replication is not None and settings.get("durability") == "os":
         raise InvalidConfig(
@@ -168,12 +174,10 @@ def check_cluster_settings(
 
 
 def unsupported_settings(node: Node) -> set[str]:
-    """The cluster settings that this database's catalog must not store."""
-    return {
-        name
-        for name, version in table.CLUSTER_SINCE.items()
-        if node.replication is None or node.machine() < version
-    }
+    """The settings that this database's catalog must not store."""
+    if node.replication is None:
+        return set(table.CLUSTER_SINCE)
+    return {name for name, version in table.SINCE.items() if node.machine() < version}
 
 
 def check_cluster_setting(

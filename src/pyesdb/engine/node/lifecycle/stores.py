@@ -71,7 +71,9 @@ def create_store(context: RequestContext, request: a.CreateStore) -> None:
     settings, template = request.settings, request.template
     check_template(node, template)
     check_cluster_settings(node, settings, template)
-    data: dict[str, Any] = {"settings": settings, "server": dict(context.server)}
+    unsupported = unsupported_settings(node)
+    server = {name: value for name, value in context.server.items() if name not in unsupported}
+    data: dict[str, Any] = {"settings": settings, "server": server}
     if template is not None:
         data["template"] = template
     if node.periods and node.periods.is_on:  # its first command will begin a period

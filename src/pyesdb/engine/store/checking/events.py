@@ -11,6 +11,7 @@ import msgspec
 
 from pyesdb.engine.machine.append import payload_rows, stored_digest
 from pyesdb.engine.machine.state import State, decode_state
+from pyesdb.engine.machine.stored_appends import array_bytes
 from pyesdb.engine.machine.tidy import indexed_paths
 from pyesdb.engine.sqlite.errors import FAILURES
 from pyesdb.engine.sqlite.statements import statement
@@ -39,11 +40,6 @@ class Tally:
         """The hash chain of every 1000th entry, by entry number."""
         self.complete = True
         """False if a part could not be read. Then the counters are not compared."""
-
-
-def array_bytes(count: int) -> int:
-    """The bytes of msgpack's array header. Each append counts them; a scavenge keeps the count."""
-    return 1 if count < 16 else 3 if count < 1 << 16 else 5
 
 
 class EventCheck:

@@ -32,9 +32,10 @@ from pyesdb.model.outcomes import Appended, decode_outcome
 Row = tuple[Any, ...]
 _ROWS = 2000
 _BYTES = 4 << 20
+_LATER_TABLES = "stream_revision", "event_key", "stream_revival"
 _TABLES = (
     "sqlite_schema", "meta", "state", "mark", "stream", "type", "tag", "pruned", "command",
-    "tracking", "snapshot", "subscription", "delivery", "stream_revision", "event_key",
+    "tracking", "snapshot", "subscription", "delivery", *_LATER_TABLES,
 )  # fmt: skip
 """Tables that SQLite's `integrity_check` checks. The tables of events are too large for one
 statement, and are checked here page by page."""
@@ -88,7 +89,7 @@ class TableCheck:
         """Run `integrity_check` on the tables that do not grow with the events."""
         for table in _TABLES:
             try:
-                if table in ("stream_revision", "event_key") and not self._has_table(table):
+                if table in _LATER_TABLES and not self._has_table(table):
                     continue  # a file of an older format
                 messages = self.reader.execute(f"PRAGMA integrity_check({table})").fetchall()
             except FAILURES as error:
@@ -190,11 +191,14 @@ class TableCheck:
         """Check the records of the appends from which a scavenge removed events."""
 
         def check(row: Row) -> None:
-            position, stream, first, last, is_gone, name, swept, version, remaining = row
-            if is_gone:
-                is_valid = name is not None and last < swept and remaining == 0
+            position, stream, first, last, is_gone, name, swept, visible, version, remaining = row
+            cut = last + 1 - remaining
+            if name is None or (remaining != 0 if is_gone else version != last):
+                is_valid = False
+            elif first > swept:  # a deferred event remains before it
+                is_valid = first < cut <= visible
             else:
-                is_valid = name is not None and version == last and remaining == last - swept + 1
+                is_valid = last < swept if is_gone else cut == swept
             if not is_valid or first > last:
                 place = f"pruned append at position {position} (stream {name!r}, row {stream})"
                 self.findings.add(

@@ -15,14 +15,16 @@ from collections.abc import Callable, Mapping
 from contextlib import closing
 from pathlib import Path
 
+from pyesdb.engine.machine.forgetting import FORGOTTEN
 from pyesdb.engine.machine.state import State
+from pyesdb.engine.machine.stored_appends import array_bytes
 from pyesdb.engine.sqlite import formats, pages, tail
 from pyesdb.engine.sqlite.advice import advice_for
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import FAILURES, translate
 from pyesdb.engine.sqlite.files import closed_on_error
 from pyesdb.engine.sqlite.forking import yield_to_fork
-from pyesdb.engine.store.checking.events import EventCheck, Tally, array_bytes
+from pyesdb.engine.store.checking.events import EventCheck, Tally
 from pyesdb.engine.store.checking.problems import COUNTERS, IDENTITY, LISTED_MAX, RESTORE, Findings
 from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.checking.state import ask, checked_head, last_state
@@ -94,6 +96,7 @@ def verify(
         until = checked_head(reader, start, findings)
         (ids,) = ask(reader, findings, "dictionary_ids") or [(start.streams, 0, 0)]
         begins = _check_identity(reader, identity, findings)
+        removals = _count_removals(reader)
     steps = path.stat().st_size // 4096 + until - begins + 2 * start.events + ids[0]
     progress = Progress(steps, on_progress)
     _check_pages(path, findings, progress, lambda: _checkpoint(reader))
@@ -114,7 +117,7 @@ def verify(
         message = f"a command stored events up to position {last_recorded}, after the last entry"
         findings.add("head", "the last state", message, RESTORE)
     if tally.complete and tables.complete and not findings.unreadable:
-        _check_counters(reader, start, end, tally, streams, findings)
+        _check_counters(reader, start, end, tally, streams, removals, findings)
     progress.end()
     return VerifyResult(
         ok=not findings.any,
@@ -187,22 +190,37 @@ def _check_identity(reader: Reader, identity: Mapping[str, int | str], findings:
     return begins if type(begins) is int else 0
 
 
+def _count_removals(reader: Reader) -> object:
+    """A counter that each redaction raises. None for damage, which `_check_identity` reports."""
+    try:
+        return dict(reader.all("meta")).get(FORGOTTEN)
+    except FAILURES:
+        return None
+
+
 def _check_counters(
-    reader: Reader, start: State, end: State, tally: Tally, streams: int, findings: Findings
+    reader: Reader,
+    start: State,
+    end: State,
+    tally: Tally,
+    streams: int,
+    removals: object,
+    findings: Findings,
 ) -> None:
     """Compare what was counted with the counters of the state.
 
     If a scavenge ran meanwhile, the number of events may lie within bounds, and bytes are not
-    compared.
+    compared. A redaction also changes the bytes.
     """
     size = tally.bytes + sum(
         array_bytes(length) * count
         for length, count in reader.all("verify_gone_sizes", start.position)
     )
     reclaimed = start.events + end.position - start.position - end.events
+    is_resized = reclaimed or removals != _count_removals(reader)
     for name, counted, recorded, tolerance in (
         ("events", tally.events, start.events, reclaimed),
-        ("bytes", start.bytes if reclaimed else size, start.bytes, 0),
+        ("bytes", start.bytes if is_resized else size, start.bytes, 0),
         ("streams", streams, start.streams, 0),
     ):
         if not recorded - tolerance <= counted <= recorded:

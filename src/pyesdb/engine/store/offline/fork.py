@@ -17,12 +17,20 @@ from typing import Any
 
 from pyesdb.engine.machine import Tx
 from pyesdb.engine.machine.append import stored_digest
-from pyesdb.engine.machine.state import DELETED, REVISIONS_SINCE, State, decode_state, encode_state
+from pyesdb.engine.machine.redacting import REDACTED_AT
+from pyesdb.engine.machine.state import (
+    DELETED,
+    ERASING_PAST_DEFERRED_SINCE,
+    REVISIONS_SINCE,
+    State,
+    decode_state,
+    encode_state,
+)
+from pyesdb.engine.machine.stored_appends import array_bytes
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.backup import compact
 from pyesdb.engine.sqlite.cipher import Keys, read_check
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.store.checking.events import array_bytes
 from pyesdb.model.commands import KEYS_SINCE, encoded_bytes, events_digest
 from pyesdb.model.encoding import decode_json
 from pyesdb.model.events import Record
@@ -69,6 +77,11 @@ def _cut(tx: Tx, position: int) -> None:
         size += array_bytes(len(split_events)) if split_events else 0
         size -= array_bytes(last - first + 1)
     removed = _cut_streams(tx)
+    if tx.meta["machine"] >= ERASING_PAST_DEFERRED_SINCE:
+        tx.run("cut_revivals")
+        tx.run("cut_revival_positions", position)
+    if tx.meta.get(REDACTED_AT, 0) > position:
+        tx.set_meta(REDACTED_AT, position)
     for name in ("cut_types", "cut_tags", "cut_tracking"):
         tx.run(name)
     tx.run("cut_cursors", position)

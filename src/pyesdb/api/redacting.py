@@ -1,0 +1,56 @@
+"""Converts the arguments of both `redact` methods into a job."""
+
+from collections.abc import Iterable, Mapping
+from itertools import islice
+from typing import Any, cast
+
+from pyesdb.model import limits
+from pyesdb.model.administration import Redaction
+from pyesdb.model.checks import check_bool
+from pyesdb.model.encoding import encode, encode_data
+from pyesdb.model.errors import RequestError
+from pyesdb.model.redaction import DATA, METADATA, Replacements
+from pyesdb.model.selectors import Selector
+
+
+def redaction(
+    target: object,
+    data: object,
+    metadata: object,
+    whole_data: object,
+    reason: str,
+    *,
+    keep_snapshots: object,
+    dry_run: object,
+) -> Redaction:
+    """Return the checked job. Raises RequestError."""
+    replacements = _encode_values(DATA, data) | _encode_values(METADATA, metadata)
+    if whole_data is not None:
+        replacements[DATA] = encode_data(whole_data, None, "The new data")[0]
+    flags = check_bool(keep_snapshots, "keep_snapshots"), check_bool(dry_run, "dry_run")
+    job = Redaction(_to_target(target), replacements, reason, *flags)
+    job.check()
+    return job
+
+
+def _to_target(target: object) -> Selector | tuple[int, ...]:
+    if isinstance(target, Selector):
+        return target
+    if isinstance(target, int):
+        return (target,)
+    if isinstance(target, (str, bytes, bytearray, Mapping)) or not isinstance(target, Iterable):
+        raise RequestError(
+            "A redaction takes a selector or positions. For a stream, use select.stream('order-1')."
+        )
+    return tuple(islice(cast("Iterable[int]", target), limits.CONTROL_CALL_BYTES_MAX))
+
+
+def _encode_values(part: str, values: Any) -> Replacements:
+    if values is None:
+        return {}
+    pairs = cast("Mapping[object, object]", values)
+    if not isinstance(values, Mapping) or not all(isinstance(path, str) for path in pairs):
+        raise RequestError(
+            f"The argument {part} must map paths to new values, as in {{'customer.email': '***'}}."
+        )
+    return {f"{part}.{path}": encode(value, "A new value") for path, value in pairs.items()}

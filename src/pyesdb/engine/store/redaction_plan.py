@@ -1,0 +1,133 @@
+"""Finds the events and snapshots that a redaction would change. This module only reads.
+
+The whole plan precedes the first command, so a refused redaction has changed nothing.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, cast
+
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading.poll import events_at
+from pyesdb.engine.store.reading.read import AllRead
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model import queries as q
+from pyesdb.model import redaction
+from pyesdb.model.administration import Redaction
+from pyesdb.model.encoding import decode_json, encode_data
+from pyesdb.model.errors import InvalidEvent
+from pyesdb.model.events import RecordedEvent, raw_metadata, record_bytes
+from pyesdb.model.outcomes import Refused, error_of
+from pyesdb.model.refusals import over_limit
+from pyesdb.model.results import RedactionPreview, RedactionResult
+
+_PREVIEWS = 3
+"""Each event may have a megabyte, and a result is one message."""
+
+
+class RedactionPlan:
+    """The changes of one redaction."""
+
+    def __init__(self, runtime: StoreRuntime, job: Redaction) -> None:
+        self._runtime, self._job = runtime, job
+        self.positions: list[int] = []
+        self.kept_streams: dict[int, int] = {}
+        """By position: the id of the event's stream, if the snapshots of that stream stay."""
+        self._selected = 0
+        self._paths = dict.fromkeys(job.replacements, 0)
+        self._previews: list[RedactionPreview] = []
+        self._dropped: set[tuple[str, str, int]] = set()
+        self._kept: set[tuple[str, str, int]] = set()
+
+    @property
+    def result(self) -> RedactionResult:
+        """The result of a dry run."""
+        counts = len(self.positions), self._selected, self._paths
+        return RedactionResult(*counts, len(self._dropped), len(self._kept), tuple(self._previews))
+
+    def search(self, on_position: Callable[[int], None]) -> None:
+        """Examine all selected events. Raises SnapshotConflict, LimitExceeded or InvalidEvent."""
+        for events, position in self._pages():
+            self._selected += len(events)
+            for event in events:
+                result = redaction.redact(event.data, raw_metadata(event), self._job.replacements)
+                if result is not None:
+                    self._add(event, result)
+            on_position(position)
+
+    def _pages(self) -> Iterator[tuple[list[RecordedEvent], int]]:
+        runtime, target = self._runtime, self._job.target
+        if isinstance(target, tuple):
+            for position in sorted(set(target)):
+                yield runtime.ask(lambda reader, at=position: events_at(reader, runtime, [at])), 0
+            return
+        read = AllRead(runtime, q.ReadAll(select=target))
+        yield read.begin(), read.scanned_to
+        while not read.is_done:
+            yield read.next_piece(), read.scanned_to
+
+    def _add(self, event: RecordedEvent, result: redaction.Redacted) -> None:
+        self._check_content(event, result)
+        self._runtime.ask(partial(self._check_snapshots, event.position, result))
+        self.positions.append(event.position)
+        for path in dict(result.old_values):
+            self._paths[path] += 1
+        if len(self._previews) < _PREVIEWS:
+            self._previews.append(RedactionPreview(event.position, result.data, result.metadata))
+
+    def _check_content(self, event: RecordedEvent, result: redaction.Redacted) -> None:
+        """Refuse what an append would refuse, because an export must be importable."""
+        if redaction.DATA in self._job.replacements:
+            encode_data(result.data, event.content_type, "The new data")
+        limit = self._runtime.config.max_event_bytes
+        size = record_bytes((event.type, b"", None, None, *result[:2], event.tags))
+        old_size = len(event.data) + len(raw_metadata(event))
+        if size > limit and len(result.data) + len(result.metadata) > old_size:
+            raise over_limit("max_event_bytes", limit, size)
+
+    def _check_snapshots(self, position: int, result: redaction.Redacted, reader: Reader) -> None:
+        for stream, first, _ in reader.all("event_place", position):
+            for name, source, version, is_only_state in reader.all("snapshots_from", stream, first):
+                key = name, source, version
+                if not is_only_state:
+                    self._dropped.add(key)
+                elif self._job.keep_snapshots or all(
+                    self._is_replaced(row[1], row[2], result)
+                    for row in reader.all("snapshot", *key)
+                ):
+                    self._kept.add(key)
+                    self.kept_streams[position] = stream
+                else:
+                    fields = {"stream": name, "source": source, "version": version, "only": True}
+                    raise error_of(Refused("snapshot_conflict", fields))
+
+    def _is_replaced(self, data: bytes, metadata: bytes, result: redaction.Redacted) -> bool:
+        """True if a snapshot has one of the new values, and none of the old ones.
+
+        The absence of the old values is not enough, because a state may hold them in another form.
+        """
+        with suppress(InvalidEvent):
+            state = _scalars(data) | _scalars(metadata or b"{}")
+            new = set[str]().union(*map(_scalars, self._job.replacements.values()))
+            old = set[str]().union(*(_scalars(value) for _, value in result.old_values))
+            text = "\n".join(state)
+            return bool(state & (new - old)) and not any(
+                value in text for value in old - new - {""}
+            )
+        return False
+
+
+def _scalars(text: bytes) -> set[str]:
+    """The keys and scalar values of a JSON text, in lower case. Raises InvalidEvent."""
+    scalars: set[str] = set()
+    pending = [decode_json(text, "The value")]
+    while pending:
+        value = pending.pop()
+        if isinstance(value, dict):
+            pending += cast("dict[str, Any]", value).items()
+        elif isinstance(value, (list, tuple)):
+            pending += cast("list[Any]", value)
+        elif value is not None:  # a null is too common to prove anything
+            scalars.add(str(value).casefold())
+    return scalars

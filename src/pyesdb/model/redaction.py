@@ -1,0 +1,143 @@
+"""What a redaction does to one event. The preview and the machine both use these functions.
+
+A redacted event lists its replaced paths in its metadata. So the mark reaches every protocol, every
+export and the clients of earlier releases.
+"""
+
+import re
+from typing import NamedTuple
+
+import msgspec
+
+from pyesdb.model import limits
+from pyesdb.model.encoding import json_problem
+from pyesdb.model.errors import LimitExceeded, RequestError
+from pyesdb.model.json_paths import Span, find_values
+from pyesdb.model.refusals import over_limit
+
+REDACTION_SINCE = 4
+"""The first machine version that can redact events."""
+MARK = "$redacted"
+DATA, METADATA = "data", "metadata"
+_QUOTED_MARK = b'"$redacted"'
+_PATH = re.compile(rf"data|(data|metadata)(\.[^.]+){{1,{limits.REDACTION_DEPTH_MAX}}}")
+
+Replacements = dict[str, bytes]
+"""The new JSON text by path, such as "data.customer.email". The path "data" takes any bytes."""
+
+
+class Redacted(NamedTuple):
+    """The new content of an event, and each replaced value with its path."""
+
+    data: bytes
+    metadata: bytes
+    old_values: list[tuple[str, bytes]]
+
+
+def check_replacements(replacements: Replacements) -> None:
+    """Raise RequestError for an invalid path or value."""
+    if not 0 < len(replacements) <= limits.REDACTION_PATHS_MAX:
+        raise RequestError(
+            f"A redaction needs 1 to {limits.REDACTION_PATHS_MAX} paths in the data or the "
+            "metadata, each with its new value."
+        )
+    for path, value in replacements.items():
+        part, _, inner = path.partition(".")
+        if not (_PATH.fullmatch(path) and path.isprintable()):
+            raise RequestError(
+                f"Invalid path {inner!r:.80}. A path has up to {limits.REDACTION_DEPTH_MAX} keys "
+                "with dots between them, such as customer.email or guests.*.name."
+            )
+        if part == METADATA and inner.partition(".")[0] == MARK:
+            raise RequestError(f"The metadata key {MARK} cannot be redacted.")
+        if any(path.startswith(other + ".") for other in replacements):
+            raise RequestError(f"The path {inner!r:.80} is inside another replaced value. Omit it.")
+        if path != DATA and (reason := json_problem(value)):
+            raise RequestError(f"The new value of {inner!r:.80} is not JSON: {reason}.")
+
+
+def redact(data: bytes, metadata: bytes, replacements: Replacements) -> Redacted | None:
+    """Replace values, and mark the event. None if nothing changes. Raises LimitExceeded."""
+    result = _replace(data, metadata, replacements)
+    if not result.old_values:
+        return None
+    paths = {*redacted_paths(metadata), *(path for path, _ in result.old_values)}
+    # A key inside a replaced value may be personal data, so its path must not stay.
+    outer = tuple(path + "." for path, _ in result.old_values)
+    mark = sorted(path for path in paths if not path.startswith(outer))
+    return result._replace(metadata=_with_mark(result.metadata, mark))
+
+
+def redacted_paths(metadata: bytes) -> tuple[str, ...]:
+    """The paths that the mark of an event lists."""
+    marks = _find_marks(metadata)
+    if not marks:
+        return ()
+    try:
+        paths = msgspec.json.decode(metadata[marks[-1].start : marks[-1].end], type=list[str])
+    except (msgspec.MsgspecError, UnicodeDecodeError):  # a writer's own use of the key
+        return ()
+    return tuple(filter(_PATH.fullmatch, paths))
+
+
+def is_original(stored_data: bytes, stored_metadata: bytes, data: bytes, metadata: bytes) -> bool:
+    """True if a stored event is redacted, and equals `data` and `metadata` in all other values."""
+    blanks = dict.fromkeys(redacted_paths(stored_metadata)[: limits.REDACTION_PATHS_MAX], b"0")
+    if not blanks:
+        return False
+    try:
+        stored = _replace(stored_data, _with_mark(stored_metadata, []), blanks)
+        return stored[:2] == _replace(data, _with_mark(metadata, []), blanks)[:2]
+    except LimitExceeded:
+        return False
+
+
+def _replace(data: bytes, metadata: bytes, replacements: Replacements) -> Redacted:
+    is_whole = DATA in replacements
+    in_data = [Span(0, len(data), DATA)] if is_whole else _find(data, DATA, replacements)
+    marks = _find_marks(metadata)[-1:]
+    in_metadata = [
+        span
+        for span in _find(metadata, METADATA, replacements)
+        if not any(mark.start <= span.start < mark.end for mark in marks)
+    ]
+    old_values = [
+        (path, text[start:end])
+        for text, spans in ((data, in_data), (metadata, in_metadata))
+        for start, end, path in spans
+        if text[start:end] != replacements[path]
+    ]
+    size = len(data) + len(metadata)
+    size += sum(len(replacements[path]) - len(old) for path, old in old_values)
+    if size > limits.EVENT_BYTES_MAX:  # checked first, because `*` can multiply a value
+        raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, size)
+    new_data = _splice(data, in_data, replacements)
+    return Redacted(new_data, _splice(metadata, in_metadata, replacements), old_values)
+
+
+def _find(text: bytes, part: str, replacements: Replacements) -> list[Span]:
+    prefix = part + "."
+    paths = [path.removeprefix(prefix) for path in replacements if path.startswith(prefix)]
+    return [Span(start, end, prefix + path) for start, end, path in find_values(text, paths)]
+
+
+def _splice(text: bytes, spans: list[Span], replacements: Replacements) -> bytes:
+    pieces: list[bytes] = []
+    offset = 0
+    for start, end, path in spans:
+        pieces += text[offset:start], replacements[path]
+        offset = end
+    return b"".join((*pieces, text[offset:]))
+
+
+def _find_marks(metadata: bytes) -> list[Span]:
+    return find_values(metadata, [MARK]) if _QUOTED_MARK in metadata else []
+
+
+def _with_mark(metadata: bytes, paths: list[str]) -> bytes:
+    mark = msgspec.json.encode(paths)
+    if spans := _find_marks(metadata):
+        return _splice(metadata, spans[-1:], {MARK: mark})
+    members = metadata.rstrip().removesuffix(b"}") or b"{"
+    comma = b"" if members.strip() == b"{" else b","
+    return b"%b%b%b:%b}" % (members, comma, _QUOTED_MARK, mark)

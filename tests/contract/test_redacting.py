@@ -1,0 +1,146 @@
+"""`Store.redact`: what changes, what stays, and what is refused."""
+
+from __future__ import annotations
+
+import uuid
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, StreamState, select
+from tests.support.contract.erasing import MARKER, found
+from tests.support.targets import REPLICATED
+
+MASK: dict[str, Any] = {"data": {"customer.email": "***"}, "reason": "ticket 7"}
+ADA = select.payload({"customer.email": MARKER})
+
+
+def invoice(email: str = MARKER, total: bytes = b"1.10", **options: Any) -> NewEvent:
+    data = b'{ "total":%b, "customer": {"email" : "%b"} }' % (total, email.encode())
+    return NewEvent("Issued", data, content_type="application/json", **options)
+
+
+@pytest.fixture
+def shop(db: Any) -> Any:
+    return db.create_store("shop", allow_redaction=True, indexed_payload=["customer.email"])
+
+
+def test_only_the_values_change_and_a_scavenge_erases_them(shop: Any, data_dir: Path) -> None:
+    shop.append("a", [invoice("bob"), invoice(metadata={"by": MARKER, "n": 1}, tags=["t"])])
+    shop.append("b", [invoice("bob"), invoice(), invoice("bob")])
+    shop.truncate_stream("b", before_version=1)
+    shop.scavenge()  # the append has lost its first event, and the file is clean
+    before = list(shop.read_all())
+
+    result = shop.redact(ADA, metadata={"by": None, "typo": 0}, **MASK)
+
+    assert (result.events, result.selected) == (2, 2)
+    assert result.paths == {"data.customer.email": 2, "metadata.by": 1, "metadata.typo": 0}
+    after = list(shop.read_all())
+    for name in "id", "type", "tags", "stream", "version", "position", "created":
+        assert [getattr(event, name) for event in after] == [getattr(e, name) for e in before]
+    assert (after[0], after[3], after[0].redacted) == (before[0], before[3], ())
+    assert after[1].data == result.preview[0].data == invoice("***").data
+    assert after[1].redacted == ("data.customer.email", "metadata.by")
+    assert after[1].metadata == {"by": None, "n": 1, "$redacted": list(after[1].redacted)}
+    assert list(shop.read_all(select=select.payload({"customer.email": "***"}))) == after[1:3]
+    assert not list(shop.read_all(select=ADA))
+    assert shop.verify().ok
+    scavenged = shop.scavenge()
+    assert scavenged.kept_by_cluster if REPLICATED else scavenged.erased
+    assert not found(data_dir)
+
+
+def test_hidden_events_are_redacted_and_audited(db: Any, shop: Any) -> None:
+    shop.append("a", [invoice(), invoice()])
+    shop.delete_stream("a")
+    preview = shop.redact([2, 1, 2, 99], data=MASK["data"], dry_run=True)
+    assert (preview.events, len(list(shop.read_all(select=ADA)))) == (2, 2)
+    assert shop.redact([1, 2], **MASK) == preview
+    assert shop.redact([1, 2], **MASK).events == 0
+    entries = [event for event in db.audit(store_id="shop") if event.type.startswith("Redaction")]
+    assert [event.type for event in entries] == ["RedactionStarted", "RedactionFinished"]
+    assert entries[1].json().items() >= {"events": 2, "reason": "ticket 7"}.items()
+    assert entries[1].metadata["actor"]["user"]
+
+
+def test_wrong_arguments_change_nothing(db: Any, shop: Any) -> None:
+    shop.append("a", invoice())
+    before = list(shop.read_all())
+    assert shop.redact(select.stream("b"), **MASK).selected == 0
+    assert shop.redact(ADA, data={"customer.mail": "", "total.x": 0}, reason="r").events == 0
+    for target in "a", None, 0, [True], ["1"], range(1, 10**12):
+        with pytest.raises(pyesdb.RequestError):
+            shop.redact(target, **MASK)
+    wrong: list[dict[str, Any]] = [
+        *({"data": data} for data in ({}, ["a"], {"": 1}, {"a..b": 1}, {"a": 1, "a.b": 1})),
+        {"data": {"total": float("nan")}},
+        {"metadata": {"$redacted": []}},
+        {"whole_data": {}},
+        {"data": None, "whole_data": b"not JSON"},
+        {"reason": ""},
+        {"dry_run": "no"},
+    ]
+    for options in wrong:
+        with pytest.raises(pyesdb.RequestError):
+            shop.redact(1, **MASK | options)
+    with pytest.raises(pyesdb.RequestError, match="one position"):
+        shop.redact(ADA, whole_data={}, reason="r")
+    db.update_store("shop", max_event_bytes=200)
+    with pytest.raises(pyesdb.LimitExceeded):
+        shop.redact(1, data={"total": "x" * 200}, reason="r")
+    db.freeze_store("shop")
+    with pytest.raises(pyesdb.StoreFrozen):
+        shop.redact(1, **MASK)
+    assert list(shop.read_all()) == before
+    assert not any(event.type == "RedactionStarted" for event in db.audit())
+
+
+def test_a_store_must_allow_it(store: Any) -> None:
+    store.append("a", invoice())
+    with pytest.raises(pyesdb.InvalidConfig, match="allow_redaction"):
+        store.redact(ADA, **MASK)
+
+
+def test_the_whole_data_of_one_event(shop: Any) -> None:
+    shop.append("a", NewEvent("Scanned", b"\xff secret", content_type="image/png"))
+    assert shop.redact(1, **MASK).events == 0
+    assert shop.redact(1, whole_data=b"", reason="r").events == 1
+    (event,) = shop.read("a")
+    assert (event.data, event.content_type, event.redacted) == (b"", "image/png", ("data",))
+
+
+def test_a_repeated_append_brings_nothing_back(shop: Any) -> None:
+    event, command_id = invoice(id=uuid.uuid4()), uuid.uuid4()
+    shop.append("a", event, command_id=command_id)
+    shop.redact(ADA, **MASK)
+    assert shop.append("a", event, command_id=command_id).duplicate
+    assert shop.append("a", event).duplicate
+    assert shop.append("a", event, expected=StreamState.NO_STREAM).duplicate
+    assert not list(shop.read_all(select=ADA))
+    assert not shop.append("a", invoice(total=b"2", id=event.id)).duplicate
+
+
+def test_snapshots_that_cover_a_changed_event_are_dropped(shop: Any) -> None:
+    shop.append("a", [invoice("bob"), invoice(), invoice("bob")])
+    for version in range(3):
+        shop.record_snapshot("s", "a", version, {})
+    assert shop.redact(ADA, **MASK).snapshots_dropped == 2
+    assert [snapshot.version for snapshot in shop.list_snapshots()] == [0]
+
+
+@pytest.mark.parametrize("keep", [True, False])
+def test_a_snapshot_that_is_the_only_state_is_never_dropped(shop: Any, keep: bool) -> None:
+    shop.append("earlier", [invoice() for _ in range(70)])  # more than one step
+    shop.append("a", [invoice("bob"), invoice()])
+    shop.truncate_stream("a", before_version=1)
+    for state in {"to": f"<{MARKER.upper()}>", "cc": "***"}, {"to": MARKER[::-1]}, b"\xff":
+        shop.record_snapshot("s", "a", 1, state)
+        with pytest.raises(pyesdb.SnapshotConflict, match="'a' by 's' at version 1"):
+            shop.redact(ADA, **MASK)
+        shop.delete_snapshot("s", "a")
+    snapshot = shop.record_snapshot("s", "a", 1, {"count": 2} if keep else {"to": "***"})
+    result = shop.redact(ADA, keep_snapshots=keep, **MASK)
+    assert (result.events, result.snapshots_kept, shop.list_snapshots()) == (71, 1, [snapshot])
