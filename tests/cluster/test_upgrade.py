@@ -15,7 +15,7 @@ import pytest
 from msgspec.structs import replace
 
 import pyesdb
-from pyesdb import ConflictError, NewerFormat, NewEvent, OutcomeUnknown, Unavailable
+from pyesdb import ConflictError, NewerFormat, NewEvent, OutcomeUnknown, Unavailable, select
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.embedded.database import node_of
@@ -207,6 +207,18 @@ def test_newer_arguments_are_refused_until_the_upgrade(nodes: Nodes) -> None:
         call(store)
     assert versions(nodes, "shop") == {TODAY}
     assert {db.store("shop").stream_info("kept").revision for db in nodes.databases} == {3}
+
+
+def test_no_subscription_is_replaced_before_the_upgrade(nodes: Nodes) -> None:
+    store = nodes.databases[0].create_store("shop")
+    store.save_subscription("old", select.everything)
+    with pytest.raises(NewerFormat, match="pyesdb cluster upgrade"):
+        store.save_subscription("new", select.everything, replaces="old")
+    overview(nodes).upgrade()
+    store.save_subscription("new", select.everything, replaces="old")
+    assert versions(nodes, "shop") == {TODAY}
+    names = [info.name for db in nodes.databases for info in db.store("shop").subscriptions()]
+    assert names == ["new"] * 3
 
 
 def test_the_http_api_defers_no_event_before_the_upgrade(nodes: Nodes) -> None:

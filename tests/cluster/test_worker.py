@@ -17,6 +17,7 @@ from pyesdb.worker import Worker
 from tests.support.cluster.placement import hosts
 from tests.support.cluster.served import Served
 from tests.support.cluster.serving import Cluster
+from tests.support.worker.deploys import check_replacing_a_consumer
 from tests.support.worker.harness import Harness
 
 pytestmark = pytest.mark.slow
@@ -82,6 +83,11 @@ def test_a_turn_makes_no_linearizable_read(
                 rig.until(lambda: [one.parked for one in store.subscriptions()] == [parked])  # noqa: B023
                 counts.append(reads.count("t-1"))
     assert 0 < counts[0] == reads.count("t-1")
+
+
+def test_a_consumer_is_replaced(served: Served, tmp_path: Path) -> None:
+    with pyesdb.open(served.url(1), timeout=60) as db:
+        check_replacing_a_consumer(Harness(db, served.url(1), tmp_path, is_async=True))
 
 
 def test_a_worker_continues_when_its_node_is_killed(cluster: Cluster, tmp_path: Path) -> None:

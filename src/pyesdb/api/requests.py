@@ -27,9 +27,7 @@ from pyesdb.model.outcomes import Done, Outcome
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.results import Snapshot, StreamInfo, snapshot_of
 from pyesdb.model.selectors import Selector, check_selector, restriction
-from pyesdb.model.subscriptions import (
-    check_settings,
-)
+from pyesdb.model.subscriptions import check_replaces, check_settings
 from pyesdb.model.versions import Cursor, Token, expected_code
 
 
@@ -343,6 +341,7 @@ def save_subscription(
     *,
     exclusive: object = False,
     custom: object = None,
+    replaces: object = None,
 ) -> c.SaveSubscription:
     """Build the command that creates a subscription."""
     if exist_ok is True and exclusive is True:
@@ -357,6 +356,7 @@ def save_subscription(
         check_bool(exist_ok, "exist_ok"),
         _optional_flag(exclusive, "exclusive"),
         _subscription_custom(custom) or UNSET,
+        check_replaces(name, replaces) or UNSET,
     )
 
 

@@ -25,7 +25,7 @@ from pyesdb.model.names import (
 )
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.selectors import Clause
-from pyesdb.model.subscriptions import Rules
+from pyesdb.model.subscriptions import Rules, check_replaces
 from pyesdb.model.versions import ANY, EXISTS
 
 _TIME_MIN, _TIME_MAX = -62_135_596_800_000_000, 253_402_300_799_999_999
@@ -60,10 +60,7 @@ def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
             if command.version is not None:
                 _check_int(command.version, "version")
         case c.SaveSubscription():
-            check_label(command.name, "the name of a subscription")
-            _check_clauses(command.clauses, payload=True)
-            _check_int(command.after, "after", least=c.AT_END)
-            _check_rules(command.settings, command.custom or b"")
+            _check_new_subscription(command)
         case c.UpdateSubscription():
             check_label(command.name, "the name of a subscription")
             _check_rules(command.changes, command.custom or b"")
@@ -258,6 +255,14 @@ def _check_snapshot(command: c.RecordSnapshot) -> None:
 
 
 # -- subscriptions
+
+
+def _check_new_subscription(command: c.SaveSubscription) -> None:
+    check_label(command.name, "the name of a subscription")
+    check_replaces(command.name, command.replaces or None)
+    _check_clauses(command.clauses, payload=True)
+    _check_int(command.after, "after", least=c.AT_END)
+    _check_rules(command.settings, command.custom or b"")
 
 
 def _check_rules(settings: dict[str, Any], custom: bytes) -> None:

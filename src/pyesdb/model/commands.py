@@ -241,6 +241,7 @@ class SaveSubscription(Base, frozen=True, tag="save_subscription"):
 
     `settings` are in the machine's units. `exist_ok`: an existing one stays unchanged. `exclusive`:
     an existing one is a conflict, even if it is identical. `custom` is the user's JSON object.
+    `replaces` (version 4): names that are retired. A subscription with such a name is continued.
     """
 
     name: str
@@ -250,6 +251,7 @@ class SaveSubscription(Base, frozen=True, tag="save_subscription"):
     exist_ok: bool = False
     exclusive: bool | UnsetType = UNSET
     custom: bytes | UnsetType = UNSET
+    replaces: tuple[str, ...] | UnsetType = UNSET
 
 
 class UpdateSubscription(Base, frozen=True, tag="update_subscription"):
@@ -453,6 +455,8 @@ def needs_version_4(command: Command) -> str:
         return "share streams" if shares else ""
     if isinstance(command, RedactEvents) or getattr(command, "loaded_at", UNSET) is not UNSET:
         return "redact events"
+    if isinstance(command, SaveSubscription):
+        return "" if command.replaces is UNSET else "replace a subscription"
     has_keys = isinstance(command, AppendEvents) and command.keys is not UNSET
     return "recognize single events" if has_keys else ""
 

@@ -156,6 +156,9 @@ class StoreAlreadyExists(ConflictError):
 class SubscriptionAlreadyExists(ConflictError):
     """A subscription with this name and other settings exists."""
 
+    replaced_by: str | None = None
+    """The subscription's current name, if it was replaced."""
+
 
 class SnapshotConflict(ConflictError):
     """There is a snapshot with other content for this source, stream and version."""

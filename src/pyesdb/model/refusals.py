@@ -92,6 +92,21 @@ def _request_error_text(f: Fields) -> str:
 
 
 def _subscription_exists(f: Fields) -> str:
+    if "replaced_by" in f:
+        return (
+            f"Subscription {f['name']!r} was replaced by {f['replaced_by']!r}. Nothing was "
+            "changed. Use that subscription, or replace it under a new name."
+        )
+    if "continued_by" in f:
+        return (
+            f"Subscription {f['name']!r} cannot be replaced, because {f['continued_by']!r} already "
+            "continues it. Nothing was changed. Replace that subscription instead."
+        )
+    if "beside" in f:
+        return (
+            f"Subscriptions {f['name']!r} and {f['beside']!r} both exist, and only one can be "
+            "continued. Nothing was changed. Remove one of them."
+        )
     if f.get("exclusive"):
         return f"subscription {f['name']!r} exists already: it was not changed; use another name"
     return f"subscription {f['name']!r} exists with another selector or other settings" + advice(

@@ -1,9 +1,9 @@
 """Persistent subscriptions as users see them: settings, state, delivered and parked events."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from difflib import get_close_matches
-from typing import Annotated, Any, Literal, TypedDict
+from typing import Annotated, Any, Literal, TypedDict, cast
 
 import msgspec
 from msgspec.structs import astuple
@@ -11,9 +11,15 @@ from msgspec.structs import astuple
 from pyesdb.model import limits
 from pyesdb.model.durations import Duration, seconds
 from pyesdb.model.error_text import AN_INT
-from pyesdb.model.errors import InvalidConfig
+from pyesdb.model.errors import InvalidConfig, RequestError
 from pyesdb.model.events import RecordedEvent
+from pyesdb.model.names import check_label
 from pyesdb.model.selectors import Selector
+
+GENERATION = 1 << 40
+"""Consumers know a subscription by a number: its row's id, plus this for each replacement."""
+REPLACES_MAX = 16
+"""How many previous names one call can retire. Every reader of the store loads them."""
 
 
 class SubscriptionSettings(TypedDict, total=False):
@@ -64,6 +70,16 @@ class Kept(Rules, frozen=True):
     epoch: int = 0
     custom: bytes | msgspec.UnsetType = msgspec.UNSET
     """The user's JSON object. Consumers do not get it, because older ones would refuse it."""
+    generation: int | msgspec.UnsetType = msgspec.UNSET
+    """How often the row has got a new name and selector. Consumers do not get it either."""
+
+    def number(self, row_id: int) -> int:
+        """The number that consumers of the current name and selector use."""
+        return row_id + (self.generation or 0) * GENERATION
+
+    def for_consumers(self) -> "Kept":
+        """These settings with only the fields that consumers of all releases know."""
+        return msgspec.structs.replace(self, custom=msgspec.UNSET, generation=msgspec.UNSET)
 
     @property
     def rules(self) -> Rules:
@@ -204,6 +220,19 @@ def check_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
             raise InvalidConfig(f"a subscription has no setting {name!r}{hint}")
         values[name] = _CHECKS[name](value)
     return values
+
+
+def check_replaces(name: object, replaces: object) -> tuple[str, ...]:
+    """Check the name or names that the subscription `name` replaces. Raises RequestError."""
+    if replaces is None:
+        return ()
+    is_list = isinstance(replaces, Sequence) and not isinstance(replaces, str | bytes)
+    names = cast("Sequence[object]", replaces) if is_list else [replaces]
+    if len(names) > REPLACES_MAX:
+        raise RequestError(f"A subscription can replace at most {REPLACES_MAX} names.")
+    if name in names:
+        raise RequestError(f"Subscription {name!r} cannot replace itself. Give it a new name.")
+    return tuple(sorted({check_label(old, "the name of a replaced subscription") for old in names}))
 
 
 def check_share(window: object) -> int | None:

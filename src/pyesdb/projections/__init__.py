@@ -23,7 +23,7 @@ stores only through the public API (`import pyesdb`), like a user's program.
 from typing import TYPE_CHECKING
 from typing import Any as _Any
 
-from pyesdb.projections.errors import HandlerFailed
+from pyesdb.projections.errors import HandlerFailed, ProjectionGap, ProjectionSuperseded
 from pyesdb.projections.projection import Projection, Projector
 from pyesdb.projections.status import ProjectionStatus
 
@@ -51,6 +51,8 @@ __all__ = [
     "AsyncProjector",
     "HandlerFailed",
     "Projection",
+    "ProjectionGap",
     "ProjectionStatus",
+    "ProjectionSuperseded",
     "Projector",
 ]

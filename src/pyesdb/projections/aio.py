@@ -5,21 +5,24 @@ on their own thread, and handlers for it are plain functions.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Coroutine, Generator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
+from functools import partial
 from typing import Any, TypeVar
 
 import pyesdb
+from pyesdb.projections.access import ModelAccess, StepRunner
 from pyesdb.projections.checkpoint import History
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.projector import Feed, OnProgress, Work
-from pyesdb.projections.readmodel import SQLITE
+from pyesdb.projections.readmodel import SQLITE, ReadModel
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.projections.target import Target, read_model
 from pyesdb.runtime.concurrency.blocking import finish, run_inline
 
 T = TypeVar("T")
+A = TypeVar("A", bound=ModelAccess)
 SERVER_S = 10.0
 """How long a cancelled task waits for a server to end a transaction before it disconnects."""
 
@@ -54,7 +57,7 @@ class _Uninterrupted:
     """
 
     def __init__(self, longest_s: float | None = None) -> None:
-        self.work: Work | None = None
+        self.work: ModelAccess | None = None
         self._longest_s = longest_s
 
     def start(self, step: Coroutine[Any, Any, T]) -> "asyncio.Future[T]":
@@ -104,6 +107,27 @@ class _Thread(_Uninterrupted):
         self._pool.shutdown(wait=False)
 
 
+@contextmanager
+def _accessing(
+    target: Target, create: Callable[[ReadModel, StepRunner, StepRunner], A]
+) -> Generator[A]:
+    """Create the work of one call, whose steps run in the way that the target's driver needs."""
+    model = read_model(target, is_async=True)
+    if not model.blocking:
+        shield = _Uninterrupted(SERVER_S)
+        # a connection cancelled in a statement locks SQLite until it is garbage-collected
+        run_step = shield if model.dialect is SQLITE else run_inline
+        shield.work = work = create(model, run_step, shield)
+        yield work
+        return
+    thread = _Thread()
+    try:
+        thread.work = work = create(model, thread, run_inline)
+        yield work
+    finally:
+        thread.close()
+
+
 class AsyncProjector:
     """See `Projector`."""
 
@@ -150,23 +174,8 @@ class AsyncProjector:
         if self._work is not None:
             self._work.stop()
 
-    @contextmanager
-    def _new_work(self) -> Generator[Work]:
-        model = read_model(self._target, is_async=True)
-        origin = _Origin(self._store)
-        if not model.blocking:
-            shield = _Uninterrupted(SERVER_S)
-            # a connection cancelled in a statement locks SQLite until it is garbage-collected
-            run_step = shield if model.dialect is SQLITE else run_inline
-            shield.work = Work(self._projection, origin, model, run_step, shield)
-            yield shield.work
-            return
-        thread = _Thread()
-        try:
-            thread.work = Work(self._projection, origin, model, thread)
-            yield thread.work
-        finally:
-            thread.close()
+    def _new_work(self) -> AbstractContextManager[Work]:
+        return _accessing(self._target, partial(Work, self._projection, _Origin(self._store)))
 
     @contextmanager
     def _stoppable_work(self) -> Generator[Work]:
@@ -209,6 +218,16 @@ class AsyncProjection(BaseProjection):
         """See `Projection.rebuild`."""
         with self._running(self.projector(store, to)) as projector:
             return await projector.rebuild(on_progress=on_progress)
+
+    async def forget(self, store_id: str, into: Target) -> bool:
+        """See `Projection.forget`."""
+        with _accessing(into, partial(ModelAccess, self, store_id)) as access:
+            return await access.forget()
+
+    async def stores(self, into: Target) -> list[str]:
+        """See `Projection.stores`."""
+        with _accessing(into, partial(ModelAccess, self, "")) as access:
+            return await access.stores()
 
     async def status(self, store: pyesdb.AsyncStore, to: Target) -> ProjectionStatus:
         """See `Projection.status`."""

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 import pyesdb
 from pyesdb.projections.readmodel import ReadModel
+from pyesdb.projections.selections import Uses, decode_uses, encode_uses
 
 TABLE = "pyesdb_checkpoint"
 
@@ -22,9 +23,20 @@ CREATE TABLE {TABLE} (
     owner TEXT NOT NULL,
     PRIMARY KEY (name, store)
 )"""
+ADD_COLUMNS = (
+    f"ALTER TABLE {TABLE} ADD COLUMN version BIGINT NOT NULL DEFAULT 0",
+    f"ALTER TABLE {TABLE} ADD COLUMN selections TEXT",
+)
+"""PyESDB 0.1.0 creates the table without these columns, and ignores them."""
 _READ = f"""
-SELECT incarnation, created, position, owner FROM {TABLE}
+SELECT incarnation, created, position, owner, {{release}} FROM {TABLE}
 WHERE name = :name AND store = :store"""
+_NEWEST = f"""
+SELECT store, version, selections FROM {TABLE} WHERE name = :name ORDER BY version DESC LIMIT 1"""
+_RECORD = f"""
+UPDATE {TABLE} SET version = :version, selections = :selections
+WHERE name = :name AND store = :store"""
+_DELETE = f"DELETE FROM {TABLE} WHERE name = :name AND store = :store"
 _INSERT = f"""
 INSERT INTO {TABLE} (name, store, incarnation, created, position, owner)
 VALUES (:name, :store, :incarnation, :created, 0, :owner)"""
@@ -52,12 +64,22 @@ class History:
 
 
 @dataclass(frozen=True)
+class Release:
+    """The projection's version in the checkpoint of `store`, and the selections that have run."""
+
+    store: str = ""
+    version: int = 0
+    uses: Uses = ()
+
+
+@dataclass(frozen=True)
 class CheckpointRow:
     """The contents of the row."""
 
     history: History
     position: int
     owner: str
+    release: Release
 
 
 class Checkpoint:
@@ -67,16 +89,28 @@ class Checkpoint:
         self._model = model
         self._key = {"name": name, "store": store}
         self.owner = owner
+        self.records_releases = False
+        """Whether the table had the columns `version` and `selections` when it was last read."""
 
-    async def read(self) -> CheckpointRow | None:
-        """The row, or None."""
-        if await self._model.fetch(self._model.dialect.has_table) is None:
+    async def _has_table(self) -> bool:
+        row = await self._model.fetch(self._model.dialect.has_table)
+        self.records_releases = bool(row and row[0])
+        return row is not None
+
+    async def read(self, *, lock: bool = False) -> CheckpointRow | None:
+        """The row, or None. With `lock`, it cannot change until the transaction ends."""
+        if not await self._has_table():
             return None
-        row = await self._model.fetch(_READ, **self._key)
-        return None if row is None else CheckpointRow(History(row[0], row[1]), row[2], row[3])
+        query = _READ.format(release="version, selections" if self.records_releases else "0, NULL")
+        suffix = self._model.dialect.lock_row if lock else ""
+        row = await self._model.fetch(query + suffix, **self._key)
+        if row is None:
+            return None
+        release = Release(self._key["store"], row[4], decode_uses(row[5]))
+        return CheckpointRow(History(row[0], row[1]), row[2], row[3], release)
 
     async def make_table(self) -> None:
-        """Create the table if it is missing.
+        """Create the table if it is missing, and add missing columns if this user may.
 
         Other projections cannot create tables until this transaction ends, because on PostgreSQL
         two concurrent CREATE ... IF NOT EXISTS statements conflict.
@@ -84,8 +118,40 @@ class Checkpoint:
         model = self._model
         if model.dialect.before_table:
             await model.fetch(model.dialect.before_table)
-        if await model.fetch(model.dialect.has_table) is None:
+        if not await self._has_table():
             await model.execute(_CREATE)
+        if not self.records_releases and (await model.fetch(model.dialect.may_alter))[0]:
+            for statement in ADD_COLUMNS:
+                await model.execute(statement)
+            self.records_releases = True
+
+    async def newest_release(self) -> Release:
+        """The release with the highest version among all stores of this projection."""
+        if self.records_releases and (
+            row := await self._model.fetch(_NEWEST, name=self._key["name"])
+        ):
+            return Release(row[0], row[1], decode_uses(row[2]))
+        return Release()
+
+    async def record(self, version: int, uses: Uses) -> None:
+        """Write the release into the row, which this transaction has locked."""
+        if self.records_releases:
+            values = {"version": version, "selections": encode_uses(uses)}
+            await self._model.execute(_RECORD, **self._key, **values)
+
+    async def delete(self) -> None:
+        """Delete the row."""
+        await self._model.execute(_DELETE, **self._key)
+
+    async def stores(self) -> list[str]:
+        """The sorted ids of the stores that have a checkpoint of this projection."""
+        if not await self._has_table():
+            return []
+        row = await self._model.fetch(
+            f"SELECT {self._model.dialect.join_texts}(store, ' ') FROM {TABLE} WHERE name = :name",
+            name=self._key["name"],
+        )
+        return sorted((row[0] or "").split())
 
     async def take(self, history: History, row: CheckpointRow | None) -> None:
         """Become the owner of the row. A new row starts at position 0."""

@@ -8,9 +8,11 @@ from contextlib import contextmanager
 from typing import Any, Protocol, Self, TypeVar
 
 import pyesdb
+from pyesdb.projections.selections import Selection
 
 NAME_MAX = 200
 BATCH_MAX = 10_000
+VERSION_MAX = 2**63 - 1
 GENERATOR = "must not `yield`: calling a generator function does not run it"
 
 Handler = Callable[[Any, pyesdb.RecordedEvent], Any]
@@ -36,7 +38,12 @@ class BaseProjection:
     """Whether `setup` is skipped if the read model has a checkpoint; see `resuming`."""
 
     def __init__(
-        self, name: str, select: pyesdb.Selector | None = None, *, batch: int = 500
+        self,
+        name: str,
+        select: pyesdb.Selector | None = None,
+        *,
+        batch: int = 500,
+        version: int = 0,
     ) -> None:
         if not isinstance(name, str) or not name.isprintable() or not 0 < len(name) <= NAME_MAX:  # pyright: ignore[reportUnnecessaryIsInstance]
             raise pyesdb.RequestError(
@@ -48,7 +55,12 @@ class BaseProjection:
             )
         if type(batch) is not int or not 0 < batch <= BATCH_MAX:
             raise pyesdb.RequestError(f"batch must be 1 to {BATCH_MAX:,} events, not {batch!r:.60}")
+        if type(version) is not int or not 0 <= version <= VERSION_MAX:
+            raise pyesdb.RequestError(
+                f"version must be an int from 0 to 2**63 - 1, not {version!r:.60}."
+            )
         self.name = name
+        self.version = version
         self.batch = batch
         self._select = select
         self._handlers: dict[str, Handler] = {}
@@ -153,6 +165,11 @@ class BaseProjection:
         if self._default_handler is not None:
             return pyesdb.select.everything
         return pyesdb.select.event_type(*self._handlers)
+
+    def selection(self) -> Selection:
+        """The events that reach a handler."""
+        types = frozenset(self._handlers) if self._default_handler is None else None
+        return Selection(self._select, types)
 
     def handler(self, kind: str) -> Handler | None:
         """The handler for an event type."""

@@ -12,6 +12,23 @@ class HandlerFailed(pyesdb.Fault):
     position: int
 
 
+class ProjectionSuperseded(pyesdb.ConflictError):
+    """A higher `version` of the projection has run in this read model. Nothing was changed."""
+
+    projection: str
+    store: str
+    version: int
+    """The version that the read model has."""
+
+
+class ProjectionGap(pyesdb.ConflictError):
+    """Another release of the projection has skipped the event at `position`. Rebuild it."""
+
+    projection: str
+    store: str
+    position: int
+
+
 def handler_failed(
     projection: str, event: pyesdb.RecordedEvent, error: BaseException, hint: str
 ) -> HandlerFailed:

@@ -15,7 +15,7 @@ from typing import Any
 import pyesdb
 from pyesdb.projections import locks
 from pyesdb.projections.readmodel import IN_USE, POSTGRES, chain
-from pyesdb.projections.sessions import LockSession, check, session_for
+from pyesdb.projections.sessions import LockSession, check, plain_cursor, session_for
 from pyesdb.runtime.concurrency.blocking import enter_context, exit_context, resolve
 
 log = logging.getLogger(__name__)
@@ -241,13 +241,13 @@ class PostgresModel:
 
     async def execute(self, statement: str, **values: Any) -> int:
         """See `ReadModel.execute`."""
-        cursor = self._connection.cursor()
+        cursor = plain_cursor(self._connection)
         await resolve(cursor.execute(_to_psycopg(statement), values))
         return int(cursor.rowcount)
 
     async def fetch(self, statement: str, **values: Any) -> Any:
         """See `ReadModel.fetch`."""
-        cursor = self._connection.cursor(row_factory=driver().rows.tuple_row)
+        cursor = plain_cursor(self._connection)
         await resolve(cursor.execute(_to_psycopg(statement), values))
         return await resolve(cursor.fetchone())
 

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
 import pyesdb
+from pyesdb.projections.access import ModelAccess
 from pyesdb.projections.checkpoint import History
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.projector import Feed, OnProgress, Work
@@ -136,7 +137,8 @@ class Projection(BaseProjection):
     `name`: the name under which the read model records its position in each store. `select`: the
     events to project, by default all whose types have a handler. Selected events without a handler
     are skipped. `batch`: the maximum number of events in one transaction while catching up. New
-    events are committed as they arrive.
+    events are committed as they arrive. `version`: raise it when the handlers or tables change.
+    After a version has run in a read model, lower versions can only rebuild it.
 
     A read model is the path of a SQLite file, a `sqlite3.Connection`, a `postgresql://` address, a
     psycopg connection or pool, or an engine or connection of SQLAlchemy. Its table
@@ -157,6 +159,9 @@ class Projection(BaseProjection):
         longer available, and the driver's error if the read model is gone. A transaction that is
         rolled back by a conflict or a deadlock is retried. While the store's server is unreachable,
         the call waits without a time limit.
+
+        During a deploy, it raises ProjectionSuperseded if a higher version has run, and
+        ProjectionGap if another release has skipped an event that this one handles.
         """
         with self._running(self.projector(store, to)) as projector:
             projector.run()
@@ -180,10 +185,34 @@ class Projection(BaseProjection):
         Readers see the old content until the new one is complete (in SQLite: with WAL). An error,
         `stop` or kill -9 before that leaves the old content. Events appended meanwhile are
         projected afterwards. Raises what `run` raises, except HistoryChanged: it starts with the
-        current history of the store.
+        current history of the store. It also closes a gap, and replaces a higher version.
+
+        `setup` runs first. If it fails on the previous tables, it runs again after `reset`.
         """
         with self._running(self.projector(store, to)) as projector:
             return projector.rebuild(on_progress=on_progress)
+
+    def forget(self, store_id: str, into: Target) -> bool:
+        """Delete a store's rows (`reset`) and its checkpoint, in one transaction.
+
+        The store need not exist. If it does, its next projector starts at the first event. Returns
+        False, and changes nothing, if the store has no checkpoint. Raises ProjectionBusy and
+        ProjectionSuperseded.
+        """
+        return self._access(store_id, into, ModelAccess.forget)
+
+    def stores(self, into: Target) -> list[str]:
+        """The sorted ids of the stores that have a checkpoint in a read model. Changes nothing."""
+        return self._access("", into, ModelAccess.stores)
+
+    def _access(
+        self, store_id: str, into: Target, call: Callable[[ModelAccess], Coroutine[Any, Any, T]]
+    ) -> T:
+        access = ModelAccess(self, store_id, read_model(into, is_async=False), run_inline)
+        try:
+            return finish(call(access))
+        finally:
+            finish(access.close())
 
     def status(self, store: pyesdb.Store, to: Target) -> ProjectionStatus:
         """The progress of the read model. Changes nothing. Raises HistoryChanged."""

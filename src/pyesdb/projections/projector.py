@@ -5,12 +5,9 @@ other. An event is never skipped because its handler failed. If two projectors o
 run, the effects of only one are committed.
 """
 
-import inspect
 import logging
 import os
-import socket
 import time
-import uuid
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -18,11 +15,12 @@ from datetime import timedelta
 from typing import Any, Protocol, TypeVar
 
 import pyesdb
-from pyesdb.projections import inherited
-from pyesdb.projections.checkpoint import Checkpoint, CheckpointRow, History
-from pyesdb.projections.declaration import GENERATOR, BaseProjection, Hook
-from pyesdb.projections.errors import handler_failed
+from pyesdb.projections.access import ModelAccess, StepRunner
+from pyesdb.projections.checkpoint import CheckpointRow, History, Release
+from pyesdb.projections.declaration import BaseProjection
+from pyesdb.projections.errors import ProjectionGap, handler_failed
 from pyesdb.projections.readmodel import POSTGRES, ReadModel, is_retryable_conflict
+from pyesdb.projections.selections import Absence, continue_with, find_absence
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.runtime.concurrency.blocking import run_inline
 
@@ -69,12 +67,6 @@ class Origin(Protocol):
     ) -> AbstractAsyncContextManager[Feed]: ...
 
 
-class StepRunner(Protocol):
-    """Runs steps in the read model: directly, or on their own thread."""
-
-    async def __call__(self, step: Coroutine[Any, Any, T]) -> T: ...  # noqa: D102
-
-
 class _StoppedError(Exception):
     """A run was stopped while it waited for the store's server."""
 
@@ -87,12 +79,8 @@ class ProjectionBatch:
     upto: int
 
 
-class Work:
-    """The work of a projector until it is stopped.
-
-    `do` runs steps in the read model. `whole` runs the steps that must finish even if the caller is
-    cancelled, because an unfinished step would lock out other connections.
-    """
+class Work(ModelAccess):
+    """The work of a projector until it is stopped."""
 
     def __init__(
         self,
@@ -102,19 +90,17 @@ class Work:
         do: StepRunner,
         whole: StepRunner = run_inline,
     ) -> None:
-        self._declared = declared
+        super().__init__(declared, origin.id, model, do, whole)
         self._origin = origin
-        self._model = model
-        self._do = do
-        self._run_shielded = whole
-        self._process = os.getpid()
         self._selector = declared.selector()
-        owner = f"pid {os.getpid()} on {socket.gethostname()} {uuid.uuid4().hex[:12]}"
-        self._checkpoint = Checkpoint(model, declared.name, origin.id, owner)
+        self._selection = declared.selection()
+        self._previous_release: Release | None = None
+        """The release in the checkpoint, until this projector has recorded its own."""
+        self._setup_error: Exception | None = None
+        """Why `setup` has failed before a rebuild."""
         self._history = History(0, "")
         self._position = 0
         self._feed: Feed | None = None
-        self.stopped = False
 
     def stop(self) -> None:
         """Stop after the current batch. Can be called from any thread or signal handler."""
@@ -122,17 +108,6 @@ class Work:
         feed = self._feed  # another thread may reset it now
         if feed is not None:
             feed.stop()
-
-    async def _shield(self, step: Coroutine[Any, Any, T]) -> T | None:
-        """Run a step to completion, because other connections may be waiting for it.
-
-        A child that was forked in a handler skips it, because its parent continues the transaction.
-        """
-        if os.getpid() != self._process:
-            step.close()
-            inherited.leak(self._model)
-            return None
-        return await self._run_shielded(step)
 
     # -- public operations
 
@@ -162,6 +137,7 @@ class Work:
                 raise _StoppedError
 
     async def _follow(self) -> None:
+        await self._take_over_release()
         wait = MARK_S
         async with self._open_feed(self._position) as feed:
             # logged here only, because catch_up may be called every second
@@ -181,6 +157,7 @@ class Work:
         async with self._as_owner():
             while True:
                 try:
+                    await self._take_over_release()
                     return await self._catch_up(on_progress)
                 except pyesdb.ProjectionBusy:
                     if not await self._do(self._take_back()):
@@ -191,11 +168,11 @@ class Work:
 
         A running projector continues after it: see `_take_back`.
         """
-        reset, takes_store = self._declared.reset_hook()
+        self._declared.reset_hook()  # raises RequestError if there is none
         self._checkpoint.owner = REBUILD + self._checkpoint.owner
         async with self._as_owner(rebuilding=True):
             head = await self._origin.head()
-            await self._do(self._begin_rebuild(reset, takes_store=takes_store))
+            await self._do(self._begin_rebuild())
             try:
                 await self._replay(head, on_progress)
                 await self._do(self._checkpoint.advance(self._position, head, self._history))
@@ -276,10 +253,6 @@ class Work:
 
     # -- starting
 
-    @property
-    def _name(self) -> str:
-        return self._declared.name
-
     @asynccontextmanager
     async def _as_owner(
         self, *, rebuilding: bool = False, waits: bool = False
@@ -301,10 +274,6 @@ class Work:
         finally:
             await self.close()
 
-    async def close(self) -> None:
-        """Close the read model. It can be called again after an interrupt."""
-        await self._do(self._shield(self._model.close()))
-
     async def _open(self, *, rebuilding: bool) -> None:
         model, checkpoint = self._model, self._checkpoint
         await model.open(reading=False)
@@ -316,21 +285,37 @@ class Work:
             self._position = 0 if mark is None else mark.position
             return
         try:
-            mark = await checkpoint.read() if self._declared.resumes else None
-            if mark is None:
-                await checkpoint.make_table()
-                if self._declared.setup_hook is not None:
-                    await self._run_hook(self._declared.setup_hook, "setup")
-                mark = await checkpoint.read()
-            if mark is not None and not rebuilding:
-                self._check_history(mark, self._history)
-            if mark is None or not rebuilding:  # a rebuild takes it in its own transaction
-                await checkpoint.take(self._history, mark)
+            mark = await self._set_up_and_take(rebuilding=rebuilding)
             await self._shield(model.commit(lambda: self.stopped))
         except BaseException:
             await self._shield(model.rollback())
             raise
         self._position = 0 if mark is None else mark.position
+
+    async def _set_up_and_take(self, *, rebuilding: bool) -> CheckpointRow | None:
+        """Run `setup` and take the checkpoint, in the open transaction. Returns the old row."""
+        checkpoint = self._checkpoint
+        mark = await checkpoint.read(lock=True) if self._declared.resumes else None
+        needs_setup = mark is None
+        if needs_setup:
+            await self._make_table()
+            mark = await checkpoint.read(lock=not rebuilding)
+        # a new store shares the tables of the other stores, so their release applies to it
+        release = mark.release if mark else await checkpoint.newest_release()
+        if rebuilding:
+            self._setup_error = await self._try_setup()
+        else:
+            self._check_version(release)
+            if needs_setup:
+                await self._run_setup()
+        if mark is None:
+            await checkpoint.take(self._history, None)
+            await self._record(release, 0)
+        elif not rebuilding:  # a rebuild takes it in its own transaction
+            self._check_history(mark, self._history)
+            await checkpoint.take(self._history, mark)
+            self._previous_release = release if checkpoint.records_releases else None
+        return mark
 
     async def _take_back(self) -> bool:
         """Take the checkpoint back after a rebuild. Returns False if another owner has it.
@@ -342,41 +327,19 @@ class Work:
         if not await self._shield(model.begin(lambda: self.stopped)):
             return True
         try:
-            mark = await self._checkpoint.read()
+            mark = await self._checkpoint.read(lock=True)
             if mark is None or not mark.owner.startswith(REBUILD):
                 await self._shield(model.rollback())
                 return False
             self._check_history(mark, self._history)
+            self._check_version(mark.release)
             await self._checkpoint.take(self._history, mark)
-            mark = await self._checkpoint.read()  # this transaction has locked the row now
             await self._shield(model.commit(lambda: False))
         except BaseException:
             await self._shield(model.rollback())
             raise
-        self._position = 0 if mark is None else mark.position
+        self._position, self._previous_release = mark.position, mark.release
         return True
-
-    async def _read_mark(self) -> CheckpointRow | None:
-        try:
-            await self._model.open(reading=True)
-            return await self._select_mark()
-        finally:
-            await self._shield(self._model.close())
-
-    async def _select_mark(self) -> CheckpointRow | None:
-        """Read the row in our own transaction; drivers would leave one open for the caller."""
-        await self._shield(self._model.begin(lambda: False, reading=True))
-        try:
-            return await self._checkpoint.read()
-        finally:
-            await self._shield(self._model.rollback())
-
-    async def _owner(self) -> str:
-        """The current owner, if readable: without WAL, a rebuild in SQLite locks readers out."""
-        with suppress(Exception):
-            mark = await self._select_mark()
-            return mark.owner if mark else ""
-        return ""
 
     @property
     def _label(self) -> str:
@@ -403,6 +366,60 @@ class Work:
                 f"{self._label} is at {position}, but the store ends at {head}: the store has lost "
                 "events that were projected, so rebuild() the projection"
             ) from None
+
+    # -- other releases of the projection
+
+    async def _take_over_release(self) -> None:
+        """If another release has run last, check that it has left no gap, and record this one."""
+        previous = self._previous_release
+        if previous is None:
+            return
+        is_new_version = self._declared.version > previous.version
+        if is_new_version or not previous.uses or previous.uses[-1].selection != self._selection:
+            absence = find_absence(previous.uses, self._selection, is_new_version=is_new_version)
+            if absence is not None and absence.after < self._position:
+                await self._check_gap(absence)
+            if not self.stopped:  # a stop may have ended the check early
+                await self._do(self._commit_release(previous))
+        self._previous_release = None
+
+    async def _check_gap(self, absence: Absence) -> None:
+        candidates = absence.candidates(self._selector)
+        if candidates is None:
+            return
+        cursor = pyesdb.Cursor(self._history.incarnation, absence.after)
+        async with self._origin.follow(candidates, cursor) as feed:
+            while feed.position < self._position and not self.stopped:
+                event = await feed.get(0)
+                if event is None:
+                    if feed.position < self._position:  # this node lags
+                        await self._origin.sleep(POLL_S[1])
+                elif event.position <= self._position and absence.has_missed(event):
+                    raise ProjectionGap(
+                        f"Another release of projection {self._name!r} has skipped event "
+                        f"{event.position} ({event.type}) of store {self._store_id!r}, which this "
+                        "release handles. Rebuild the projection. A higher version= keeps the "
+                        "other release from skipping more events.",
+                        projection=self._name,
+                        store=self._store_id,
+                        position=event.position,
+                    )
+
+    async def _commit_release(self, previous: Release) -> None:
+        model = self._model
+        if not await self._shield(model.begin(lambda: self.stopped)):
+            return
+        try:
+            await self._checkpoint.claim(self._position)
+            await self._record(previous, self._position)
+            await self._shield(model.commit(lambda: self.stopped))
+        except BaseException:
+            await self._shield(model.rollback())
+            raise
+
+    async def _record(self, previous: Release, position: int) -> None:
+        uses = continue_with(previous.uses, self._selection, position)
+        await self._checkpoint.record(self._declared.version, uses)
 
     # -- events
 
@@ -509,23 +526,30 @@ class Work:
         if committed:
             self._position = batch.upto
 
-    async def _begin_rebuild(self, reset: Hook, *, takes_store: bool) -> None:
+    async def _begin_rebuild(self) -> None:
         model = self._model
         if self.stopped or not await self._shield(model.begin(lambda: self.stopped)):
             raise self._rebuild_stopped()
         try:
-            await self._checkpoint.take(self._history, await self._checkpoint.read())
-            mark = await self._checkpoint.read()  # as the running projector has left it
+            mark = await self._checkpoint.read(lock=True)  # as the running projector has left it
+            await self._checkpoint.take(self._history, mark)
             self._position = 0 if mark is None else mark.position
-            if not takes_store and await self._checkpoint.count() > 1:
-                raise pyesdb.RequestError(
-                    f"several stores feed projection {self._name!r}: its `reset` must take the "
-                    "store's id, and remove only the rows of that store"
-                )
-            await self._run_hook(reset, "reset", *([self._origin.id] if takes_store else []))
+            await self._record(mark.release if mark else Release(), 0)
+            await self._empty_tables()
         except BaseException:
             await self._shield(model.rollback())
             raise
+
+    async def _empty_tables(self) -> None:
+        """Run `reset`, and then `setup` if it has failed on the previous tables."""
+        try:
+            await self._run_reset()
+        except Exception as error:
+            if self._setup_error is None:
+                raise
+            raise self._setup_error from error  # without `setup`, the tables may be missing
+        if self._setup_error is not None:
+            await self._run_setup()
 
     async def _handle(self, events: list[pyesdb.RecordedEvent]) -> None:
         model, declared, tx = self._model, self._declared, self._model.tx
@@ -555,35 +579,6 @@ class Work:
             raise pyesdb.Forked(
                 f"this process was forked in a handler of projection {self._name!r}, which "
                 "continues in its parent: end the child, or use multiprocessing with 'spawn'"
-            )
-
-    async def _run_hook(self, hook: Hook, what: str, *args: str) -> None:
-        try:
-            await self._await_result(hook(self._model.tx, *args), what)
-        except Exception as error:
-            if hint := self._model.refusal_hint():
-                text = f"{what} of projection {self._name!r}: {error}: {hint}"
-                raise pyesdb.RequestError(text) from error
-            raise
-        if problem := self._model.check():
-            raise pyesdb.RequestError(f"{what} of projection {self._name!r}: {problem}")
-
-    async def _await_result(self, result: Any, what: str) -> None:
-        """Await a handler's result. It must be awaitable exactly if the connection is async."""
-        if inspect.isgenerator(result) or inspect.isasyncgen(result):
-            raise pyesdb.RequestError(f"a {what} {GENERATOR}")
-        is_awaitable = hasattr(result, "__await__")
-        if is_awaitable and self._model.blocking:
-            if inspect.iscoroutine(result):
-                result.close()
-            raise pyesdb.RequestError(
-                f"a {what} for this read model must be a plain `def`: its connection is synchronous"
-            )
-        if is_awaitable:
-            await result
-        elif not self._model.blocking:
-            raise pyesdb.RequestError(
-                f"a {what} for this read model must be `async def`: its connection is asynchronous"
             )
 
 

@@ -12,15 +12,32 @@ class Dialect:
     """SQL that differs between databases."""
 
     has_table: str
-    """Returns a row if the table of checkpoints exists."""
+    """Returns a row if the table of checkpoints exists: whether it has the column `selections`."""
+    may_alter: str
+    """Returns whether this user may add columns to that table."""
+    join_texts: str
+    """The aggregate function that joins texts with a separator."""
+    lock_row: str = ""
+    """Makes a SELECT wait for other writers of its row, and lock it."""
     before_table: str = ""
     """Prevents other projections from creating tables until the transaction ends."""
 
 
-SQLITE = Dialect("SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = 'pyesdb_checkpoint'")
+SQLITE = Dialect(
+    has_table="SELECT instr(sql, 'selections') FROM sqlite_master "
+    "WHERE type = 'table' AND name = 'pyesdb_checkpoint'",
+    may_alter="SELECT 1",
+    join_texts="group_concat",
+)
 POSTGRES = Dialect(
-    "SELECT 1 WHERE to_regclass('pyesdb_checkpoint') IS NOT NULL",
-    "SELECT pg_advisory_xact_lock(3489274010291457)",
+    has_table="SELECT EXISTS (SELECT 1 FROM pg_attribute "
+    "WHERE attrelid = to_regclass('pyesdb_checkpoint') AND attname = 'selections') "
+    "WHERE to_regclass('pyesdb_checkpoint') IS NOT NULL",
+    may_alter="SELECT pg_has_role(relowner, 'USAGE') FROM pg_class "
+    "WHERE oid = to_regclass('pyesdb_checkpoint')",
+    join_texts="string_agg",
+    lock_row=" FOR UPDATE",
+    before_table="SELECT pg_advisory_xact_lock(3489274010291457)",
 )
 
 

@@ -86,8 +86,20 @@ class LockSession:
                 await resolve(connection.close())
 
 
+def plain_cursor(connection: Any) -> Any:
+    """A cursor with tuples and % placeholders, whatever factories the application has set."""
+    import psycopg
+    from psycopg.rows import tuple_row
+
+    if issubclass(connection.cursor_factory, psycopg.RawCursor):
+        return psycopg.Cursor(connection, row_factory=tuple_row)
+    if issubclass(connection.cursor_factory, psycopg.AsyncRawCursor):
+        return psycopg.AsyncCursor(connection, row_factory=tuple_row)
+    return connection.cursor(row_factory=tuple_row)
+
+
 async def _fetch_value(connection: Any, statement: str, *values: object) -> Any:
-    cursor = connection.cursor()
+    cursor = plain_cursor(connection)
     await resolve(cursor.execute(statement, values))
     return (await resolve(cursor.fetchone()))[0]
 

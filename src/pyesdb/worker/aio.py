@@ -5,15 +5,17 @@ from collections.abc import Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
 from os import PathLike
-from typing import Any
+from typing import Any, TypeVar, cast
 
 import pyesdb
 from pyesdb.model.durations import seconds
 from pyesdb.projections import AsyncProjection
 from pyesdb.projections.target import Target
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
-from pyesdb.worker.base import BaseWorker, OnProgress
+from pyesdb.worker.base import BaseWorker
+from pyesdb.worker.deploys import OnProgress, rebuild_stores
 
+T = TypeVar("T")
 Source = pyesdb.AsyncDatabase | str | PathLike[str] | None
 
 
@@ -52,11 +54,16 @@ class AsyncWorker(BaseWorker):
         await self._run_loops(database, seconds(timeout, "timeout"))
 
     async def rebuild(
-        self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
-    ) -> None:
+        self,
+        name: str,
+        database: Source = None,
+        *,
+        store_id: str | None = None,
+        on_progress: OnProgress | None = None,
+    ) -> list[str]:
         """See `Worker.rebuild`."""
         async with self._open_database(database) as db:
-            await self._rebuild(name, db, on_progress)
+            return await rebuild_stores(self, name, db, store_id, on_progress)
 
     def _open_database(self, database: Source) -> AbstractAsyncContextManager[pyesdb.AsyncDatabase]:
         kind = pyesdb.AsyncDatabase
@@ -72,7 +79,6 @@ class AsyncWorker(BaseWorker):
                         group.create_task(loop)
 
 
-def run_in_loop(call: Coroutine[Any, Any, None] | None) -> None:
-    """For the command line: run an AsyncWorker's coroutine. A Worker's method returns None."""
-    if call is not None:
-        asyncio.run(call)
+def run_in_loop(call: Coroutine[Any, Any, T] | T) -> T:
+    """For the command line: run an AsyncWorker's coroutine, or pass a Worker's result through."""
+    return cast("T", asyncio.run(call) if asyncio.iscoroutine(call) else call)

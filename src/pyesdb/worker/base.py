@@ -7,15 +7,12 @@ from os import PathLike
 from signal import SIGTERM
 from typing import Any, TypeVar, cast
 
-from pyesdb.model.checks import check_progress
-from pyesdb.model.errors import RequestError, StoreNotFound, StoreRemoved
-from pyesdb.runtime.concurrency.blocking import resolve
+from pyesdb.model.errors import RequestError
 from pyesdb.worker.declaration import Declaration
 from pyesdb.worker.running import Run, Waiter, stop_on_signal
 from pyesdb.worker.status import WorkerStatus
 
 T = TypeVar("T")
-OnProgress = Callable[[int, int], None]
 
 
 class BaseWorker(Declaration):
@@ -64,22 +61,3 @@ class BaseWorker(Declaration):
             run.check()
         finally:
             self._run, self._stop_requested = None, False
-
-    async def _rebuild(self, name: str, database: Any, on_progress: OnProgress | None) -> None:
-        plan = self.projection_plan(name)
-        plan.projection.reset_hook()  # raises RequestError if there is none
-        check_progress(on_progress)
-        store_ids = await resolve(database.list_stores(prefix=self.prefix, tags=self.tags))
-        report: OnProgress = on_progress or (lambda _done, _total: None)
-        report(0, len(store_ids))
-        for done, store_id in enumerate(store_ids, 1):
-            store = database.store(store_id, types=self.types)
-            try:
-                await resolve(plan.projection.rebuild(store, plan.into(store_id)))
-            except (StoreNotFound, StoreRemoved):
-                pass  # it was removed after the list was made
-            except Exception as error:
-                error.add_note(f"in store {store_id!r}; the stores before it are rebuilt")
-                raise
-            await resolve(database._backend.close_files(store_id))
-            report(done, len(store_ids))

@@ -1,7 +1,7 @@
 """What an application declares: the stores, the consumers and the projections. It runs nothing."""
 
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, Literal, TypeVar, Unpack
@@ -13,7 +13,7 @@ from pyesdb.api.typed import resolve_types
 from pyesdb.model.durations import seconds
 from pyesdb.model.errors import RequestError
 from pyesdb.model.names import check_tags
-from pyesdb.model.subscriptions import int_setting
+from pyesdb.model.subscriptions import check_replaces, int_setting
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.target import Target, read_model
 
@@ -34,6 +34,7 @@ class ConsumerPlan:
     """A persistent subscription that each store gets, and the handler of its events."""
 
     name: str
+    replaces: tuple[str, ...]
     select: pyesdb.Selector
     after: Literal[0, "end"]
     settings: pyesdb.SubscriptionSettings
@@ -51,6 +52,10 @@ class ProjectionPlan:
 
 
 Plan = ConsumerPlan | ProjectionPlan
+
+
+def _subscription_names(plan: Plan) -> set[str]:
+    return {plan.name, *plan.replaces} if isinstance(plan, ConsumerPlan) else set()
 
 
 class Declaration:
@@ -82,6 +87,7 @@ class Declaration:
         name: str,
         select: pyesdb.Selector,
         *,
+        replaces: str | Sequence[str] | None = None,
         after: Literal[0, "end"] = 0,
         delay: pyesdb.Duration | None = None,
         **settings: Unpack[pyesdb.SubscriptionSettings],
@@ -94,11 +100,15 @@ class Declaration:
         event is deferred until that long after it was created, and only then given to the handler.
         An event that is already deferred keeps its time if you change `delay`.
 
+        To change `select`, choose a new name and pass the previous names as `replaces`. The
+        consumer continues at their position, with their deferred and parked events.
+
         If the handler returns, the event is acknowledged. If it returns `Defer(until)`, the event
         is delivered again then. If it raises, the event is retried and finally parked, as in
         `Consumer.handling`.
         """
         requests.save_subscription(name, select, after, exist_ok=True, settings=settings)  # checks
+        previous_names = check_replaces(name, replaces)
         if after not in (0, "end"):
             raise RequestError(
                 f'after must be 0 or "end", not {after!r}: each store has its own positions.'
@@ -109,7 +119,7 @@ class Declaration:
             check_run(handler, 1)
             if is_any(handler, inspect.iscoroutinefunction) and not self.is_async:
                 raise RequestError("An asynchronous handler needs AsyncWorker.")
-            self._add(ConsumerPlan(name, select, after, settings, handler, wait))
+            self._add(ConsumerPlan(name, previous_names, select, after, settings, handler, wait))
             return handler
 
         return register
@@ -134,6 +144,12 @@ class Declaration:
                 f"This worker already has a consumer or a projection named {plan.name!r}. Choose "
                 "another name."
             )
+        for other in self.plans.values():
+            if shared := _subscription_names(plan) & _subscription_names(other):
+                raise RequestError(
+                    f"Consumers {other.name!r} and {plan.name!r} both use or replace subscription "
+                    f"{min(shared)!r}. Only one consumer can continue it."
+                )
         self.plans[plan.name] = plan
 
     def projection_plan(self, name: str) -> ProjectionPlan:

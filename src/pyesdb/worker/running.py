@@ -23,13 +23,16 @@ from pyesdb.model.errors import (
     StoreNotFound,
     StoreRemoved,
     StoreStarting,
+    SubscriptionNotFound,
+    SubscriptionRemoved,
     Unavailable,
 )
 from pyesdb.model.results import StoreReport
 from pyesdb.runtime.concurrency.blocking import resolve
 from pyesdb.runtime.concurrency.signals import AsyncWaiter, SyncWaiter
 from pyesdb.runtime.telemetry.log import logger
-from pyesdb.worker.declaration import Declaration
+from pyesdb.worker.declaration import ConsumerPlan, Declaration
+from pyesdb.worker.deploys import is_superseded
 from pyesdb.worker.schedule import Job, Schedule, Tenant
 from pyesdb.worker.turns import Misuse, Turns, record_failure
 
@@ -42,8 +45,15 @@ REPORT_S = 0.01
 
 Waiter = SyncWaiter | AsyncWaiter
 _OUTAGES = Unavailable, OutcomeUnknown
-_TRANSIENT = StoreFrozen, StoreNotFound, StoreRemoved, StoreStarting
-"""Errors that are not logged: the next report removes the store, or the store is ready soon."""
+_TRANSIENT = (
+    StoreFrozen,
+    StoreNotFound,
+    StoreRemoved,
+    StoreStarting,
+    SubscriptionNotFound,
+    SubscriptionRemoved,
+)
+"""Errors that are not logged: the next report or the next turn resolves them."""
 
 
 class Run:
@@ -69,6 +79,8 @@ class Run:
         self._report_waiter, self._stop_waiter = new_waiter(), new_waiter()
         self._idle: dict[Waiter, None] = {}
         """The waiters of the loops that have no turn to run."""
+        self._superseded: set[str] = set()
+        """The names for which a later release was logged."""
         self._stopped = False
         self._error: BaseException | None = None
 
@@ -188,12 +200,22 @@ class Run:
         except (DatabaseClosed, Forked):
             raise
         except Exception as error:
-            if self._timeout_s is None:
+            if self._timeout_s is None and is_superseded(error):
+                self._record_superseded(job, error)
+                paused = isinstance(job.plan, ConsumerPlan)  # each attempt would commit a refusal
+            elif self._timeout_s is None:
                 due, paused = time.monotonic() + _pause_after(job, error), True
             elif not await self._is_store_gone(job):
                 raise
         finally:
             self.schedule.end_turn(job, time.monotonic(), due, paused=paused)
+
+    def _record_superseded(self, job: Job, error: Exception) -> None:
+        """Record that a later release has taken over a job, and log it once for all stores."""
+        record_failure(job, error)
+        if job.plan.name not in self._superseded:
+            self._superseded.add(job.plan.name)
+            logger.warning("This worker leaves %r to a later release: %s", job.plan.name, error)
 
     async def _is_store_gone(self, job: Job) -> bool:
         """Whether a handler has removed or frozen the job's store since the last report."""

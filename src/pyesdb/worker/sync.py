@@ -12,7 +12,8 @@ from pyesdb.projections import Projection
 from pyesdb.projections.target import Target
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.runtime.concurrency.signals import SyncWaiter
-from pyesdb.worker.base import BaseWorker, OnProgress
+from pyesdb.worker.base import BaseWorker
+from pyesdb.worker.deploys import OnProgress, rebuild_stores
 
 Source = pyesdb.Database | str | PathLike[str] | None
 
@@ -64,15 +65,23 @@ class Worker(BaseWorker):
         self._run_loops(database, seconds(timeout, "timeout"))
 
     def rebuild(
-        self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
-    ) -> None:
+        self,
+        name: str,
+        database: Source = None,
+        *,
+        store_id: str | None = None,
+        on_progress: OnProgress | None = None,
+    ) -> list[str]:
         """Rebuild the projection `name` for one store after the other; see `Projection.rebuild`.
 
         Workers may keep running. `on_progress(done, total)` counts stores. An error ends the
         rebuild, and leaves the remaining read models unchanged.
+
+        With `store_id`, only that store is rebuilt. Otherwise the result lists the stores that are
+        gone, but still have a checkpoint in a rebuilt read model; see `Projection.forget`.
         """
         with self._open_database(database) as db:
-            finish(self._rebuild(name, db, on_progress))
+            return finish(rebuild_stores(self, name, db, store_id, on_progress))
 
     def _open_database(self, database: Source) -> AbstractContextManager[pyesdb.Database]:
         source = (

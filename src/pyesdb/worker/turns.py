@@ -16,13 +16,12 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import (
     ProjectionBusy,
     RequestError,
-    SubscriptionAlreadyExists,
-    SubscriptionNotFound,
 )
-from pyesdb.model.subscriptions import DeliveredEvent, SubscriptionInfo, check_settings
+from pyesdb.model.subscriptions import DeliveredEvent, SubscriptionInfo
 from pyesdb.runtime.concurrency.blocking import enter_context, exit_context, resolve
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.worker.declaration import ConsumerPlan, Declaration, Defer, ProjectionPlan
+from pyesdb.worker.deploys import ensure_subscription
 from pyesdb.worker.schedule import Job, Tenant
 from pyesdb.worker.status import Failure
 
@@ -126,7 +125,7 @@ class Turns:
         consumer = self._unfinished.pop(job, None) or self._consumers.get(job)
         if consumer is None:
             if not job.prepared:
-                await _ensure_subscription(plan, store)
+                await ensure_subscription(plan, store)
                 job.prepared = True
             # a linearizable read commits, which would cause another turn
             with q.from_any_replica():
@@ -252,26 +251,6 @@ def _call_or_defer(plan: ConsumerPlan, store: Any, event: DeliveredEvent) -> Any
         if to_datetime(now_us()) < due:
             return Defer(due)
     return plan.handler(store, event)
-
-
-async def _ensure_subscription(plan: ConsumerPlan, store: Any) -> None:
-    """Create a store's subscription, or apply the declared settings to the existing one."""
-    try:
-        info = await resolve(store.subscription_info(plan.name))
-    except SubscriptionNotFound:
-        info = await resolve(
-            store.save_subscription(
-                plan.name, plan.select, after=plan.after, exist_ok=True, **plan.settings
-            )
-        )
-    if set(info.select.clauses) != set(plan.select.clauses):
-        raise SubscriptionAlreadyExists(
-            f"Subscription {plan.name!r} of store {store.id!r} selects {info.select}, but the "
-            f"worker's consumer selects {plan.select}. No events were handled. Give the consumer a "
-            "new name, or remove the subscription."
-        )
-    if not check_settings(plan.settings).items() <= check_settings(info.settings).items():
-        await resolve(store.update_subscription(plan.name, **plan.settings))
 
 
 def _awaitable_error(job: Job, result: object) -> Misuse:

@@ -77,6 +77,9 @@ def test_a_signal_lets_the_event_in_flight_finish(
 def test_the_command_rebuilds_a_projection(start: Start, tmp_path: Path, data_dir: Path) -> None:
     with pyesdb.open(data_dir) as db:
         db.create_store("t-1").append("s", [NewEvent("E"), NewEvent("E")])
+        db.create_store("t-2")
+    assert start("tasks", "--data", data_dir, "--rebuild", "counts", "--store", "t-2").wait() == 0
+    assert [path.name for path in tmp_path.glob("t-*.db")] == ["t-2.db"]
     assert start("tasks", "--data", data_dir, "--rebuild", "counts").wait() == 0
     assert counted(tmp_path / "t-1.db", "t-1") == (2, 3)
 

@@ -192,8 +192,11 @@ class Kit:
 
         return waiting if self.waits else plain
 
-    def projection(self, name: str = "totals", *, batch: int = 500, select: Any = None) -> Any:
-        made: Any = (AsyncProjection if self.is_async else Projection)(name, select, batch=batch)
+    def projection(
+        self, name: str = "totals", *, batch: int = 500, select: Any = None, version: int = 0
+    ) -> Any:
+        kind = AsyncProjection if self.is_async else Projection
+        made: Any = kind(name, select, batch=batch, version=version)
         made.setup(self.hook(TABLE))
         made.reset(self.hook(CLEAR, "store"))
         made.on("Counted")(

@@ -21,9 +21,9 @@ def result_of(call: Any) -> Any:
     return asyncio.run(call) if inspect.iscoroutine(call) else call
 
 
-def counting(kind: type[Any] = Projection) -> Any:
+def counting(kind: type[Any] = Projection, version: int = 0) -> Any:
     """A projection that counts and sums the positions of each store. A repeated event shows."""
-    counts = kind("counts")
+    counts = kind("counts", version=version)
 
     @counts.setup
     def table(tx: Any) -> None:
@@ -68,8 +68,8 @@ class Harness:
         kind = AsyncWorker if self.is_async else Worker
         return kind(self.target, **{"prefix": "t-", "concurrency": 3, **options})
 
-    def projection(self) -> Any:
-        return counting(AsyncProjection if self.is_async else Projection)
+    def projection(self, version: int = 0) -> Any:
+        return counting(AsyncProjection if self.is_async else Projection, version)
 
     def into(self, store_id: str) -> Path:
         return self.folder / f"{store_id}.db"

@@ -656,3 +656,14 @@ def test_the_cost_of_a_claim_and_of_acks_does_not_grow_with_what_waits(lab: Lab)
         costs.append(steps.taken())
         made.close()
     assert costs[1] < costs[0] * 1.2
+
+
+def test_a_claim_for_a_replaced_subscription_only_settles(lab: Lab) -> None:
+    desk = Desk(lab)
+    desk.claim(A, 1, 2)
+    replacing = lab.make(c.SaveSubscription, "new", (), 0, {}, replaces=("sub",))
+    assert c.needs_version_4(replacing)
+    value(lab.send(replacing)[0])
+    assert desk.claim(A, 4, to=8, acks=(1,)) == []
+    assert (desk.cursor, desk.deliveries()) == (2, {2: (IN_FLIGHT, 1)})
+    assert desk.gone(A, well=True) == 1

@@ -138,12 +138,20 @@ class AsyncSubscribing(AsyncStoreCalls):
         exist_ok: bool = False,
         exclusive: bool = False,
         custom: Mapping[str, Any] | None = None,
+        replaces: str | Sequence[str] | None = None,
         **settings: Unpack[SubscriptionSettings],
     ) -> SubscriptionInfo:
         """See `Store.save_subscription`."""
         await self._submit(
             requests.save_subscription(
-                name, select, after, exist_ok, settings, exclusive=exclusive, custom=custom
+                name,
+                select,
+                after,
+                exist_ok,
+                settings,
+                exclusive=exclusive,
+                custom=custom,
+                replaces=replaces,
             )
         )
         return await self.subscription_info(name)

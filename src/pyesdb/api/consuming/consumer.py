@@ -290,6 +290,7 @@ class ConsumerSteps(Claims):
         )
         self._outage.on_answer()
         if poll is None:
+            yield from self._settle(timeout_s)  # a subscription that replaces it accepts the acks
             raise SubscriptionRemoved("removed")
         self._apply_poll(poll)
         if poll.late:

@@ -140,6 +140,7 @@ class Subscribing(StoreCalls):
         exist_ok: bool = False,
         exclusive: bool = False,
         custom: Mapping[str, Any] | None = None,
+        replaces: str | Sequence[str] | None = None,
         **settings: Unpack[SubscriptionSettings],
     ) -> SubscriptionInfo:
         """Create a persistent subscription that starts after a position ("end": new events only).
@@ -148,10 +149,22 @@ class Subscribing(StoreCalls):
         selector or the settings differ, the call raises SubscriptionAlreadyExists. With `exist_ok`,
         it keeps the existing subscription unchanged instead. With `exclusive`, it raises that error
         even if they are equal. `custom` is your own metadata, a JSON object of up to 16 KiB.
+
+        `replaces` is the subscription's previous name, or several. If such a subscription exists,
+        the new one takes over its position and all its unacknowledged events, and `after` is
+        ignored. Its consumers end with SubscriptionRemoved. While the new subscription exists,
+        saving a previous name raises SubscriptionAlreadyExists, even with `exist_ok`.
         """
         self._submit(
             requests.save_subscription(
-                name, select, after, exist_ok, settings, exclusive=exclusive, custom=custom
+                name,
+                select,
+                after,
+                exist_ok,
+                settings,
+                exclusive=exclusive,
+                custom=custom,
+                replaces=replaces,
             )
         )
         return self.subscription_info(name)

@@ -107,9 +107,18 @@ def sub() -> None:
     help="Only positions above N; end: only new events.",
 )
 @click.option("--exist-ok", is_flag=True, help="No error if it exists; it stays unchanged.")
+@click.option(
+    "--replaces", multiple=True, metavar="OLD", help="Continue this subscription, and remove it."
+)
 @_subscription_options(preset=True)
 @common_options
-def create(name: str, after: int | Literal["end"], exist_ok: bool, **settings: Any) -> None:
+def create(
+    name: str,
+    after: int | Literal["end"],
+    exist_ok: bool,
+    replaces: tuple[str, ...],
+    **settings: Any,
+) -> None:
     """Create the subscription NAME.
 
     It receives all events, or the events that the options select.
@@ -117,7 +126,12 @@ def create(name: str, after: int | Literal["end"], exist_ok: bool, **settings: A
     selector = selection() or select.everything
     with database() as db:
         info = db.store(current().store).save_subscription(
-            name, selector, after=after, exist_ok=exist_ok, **_specified_settings(settings)
+            name,
+            selector,
+            after=after,
+            exist_ok=exist_ok,
+            replaces=replaces,
+            **_specified_settings(settings),
         )
     _print_summary(info)
 

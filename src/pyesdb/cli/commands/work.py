@@ -19,9 +19,10 @@ if TYPE_CHECKING:
 @click.command()
 @click.argument("name", metavar="MODULE:NAME")
 @click.option("--rebuild", metavar="PROJECTION", help="Rebuild it for all stores, then exit.")
+@click.option("--store", "store_id", metavar="ID", help="With --rebuild: only this store.")
 @data_option
 @url_option
-def work(name: str, rebuild: str | None) -> None:
+def work(name: str, rebuild: str | None, store_id: str | None) -> None:
     """Run consumers and projections for all stores.
 
     MODULE:NAME is a Worker or an AsyncWorker, such as booking.worker:worker. The module is looked
@@ -32,6 +33,8 @@ def work(name: str, rebuild: str | None) -> None:
     from pyesdb.worker.aio import run_in_loop
     from pyesdb.worker.running import stop_on_signal
 
+    if store_id is not None and rebuild is None:
+        raise click.UsageError("--store needs --rebuild. A running worker serves all its stores.")
     raise_descriptor_limit()  # first: the application may open a database when it is imported
     worker, settings = _import_worker(name), current()
     target = settings.url or settings.data
@@ -42,8 +45,14 @@ def work(name: str, rebuild: str | None) -> None:
             run_in_loop(worker.run(target))
         return
     with progress(f"rebuilding {rebuild}") as bar:
-        run_in_loop(worker.rebuild(rebuild, target, on_progress=bar.at))
+        gone = run_in_loop(worker.rebuild(rebuild, target, store_id=store_id, on_progress=bar.at))
     click.echo(f"rebuilt {rebuild}")
+    if gone:
+        click.echo(
+            f"These stores are gone, but still have a checkpoint: {', '.join(gone)}. "
+            "Projection.forget() deletes their rows.",
+            err=True,
+        )
 
 
 def _import_worker(name: str) -> "Worker | AsyncWorker":

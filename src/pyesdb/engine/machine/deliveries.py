@@ -330,6 +330,8 @@ def claim(tx: Tx, command: c.Claim) -> Done | Refused:
         return Done([epoch, subscription.cursor, 0, [], 0, [], False])
     tx.flush()
     handler = ClaimHandler(subscription, command)
+    if command.subscription != subscription.rules.number(subscription.id):  # a previous selector
+        return Done([epoch, subscription.cursor, handler.settled_count, [], 0, [], False])
     if has_pending_task(tx, subscription.id):  # each claim runs a step, so retries advance the work
         run_pending_tasks(tx)
         return Done([epoch, subscription.cursor, handler.settled_count, [], 0, [], False])

@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 
-from pyesdb.engine.machine import tidy
+from pyesdb.engine.machine import retired_names, tidy
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.subscriptions import (
     DUE,
@@ -36,10 +36,31 @@ def _parse_rules(settings: dict[str, Any]) -> Rules | Refused:
 
 
 def save(tx: Tx, command: c.SaveSubscription) -> Done | Refused:
-    """Create a subscription. An identical one changes nothing."""
+    """Create a subscription, or continue one under a new name. An identical one changes nothing."""
     rules = _parse_rules(command.settings)
     if isinstance(rules, Refused):
         return rules
+    previous = retired_names.find_previous(tx, command)
+    if isinstance(previous, Refused):
+        return previous
+    outcome = _replace(previous, command, rules) if previous else _create(tx, command, rules)
+    if isinstance(outcome, Done):
+        retired_names.retire(tx, command.replaces or (), outcome.value)
+    return outcome
+
+
+def _replace(subscription: Subscription, command: c.SaveSubscription, rules: Rules) -> Done:
+    """Give the row a new name and selector. Its cursor and its deliveries stay in place."""
+    previous = subscription.rules
+    subscription.tx.run(
+        "replace_subscription", command.name, _encode(command.clauses), subscription.id
+    )
+    generation = (previous.generation or 0) + 1
+    _change(subscription, rules, custom=command.custom or previous.custom, generation=generation)
+    return Done(subscription.id)
+
+
+def _create(tx: Tx, command: c.SaveSubscription, rules: Rules) -> Done | Refused:
     subscription = find_by_name(tx, command.name)
     if isinstance(subscription, Subscription):
         if command.exclusive:
@@ -76,14 +97,20 @@ def update(tx: Tx, command: c.UpdateSubscription) -> Done | Refused:
     custom = previous.custom if command.custom is msgspec.UNSET else command.custom or msgspec.UNSET
     if rules == previous.rules and custom == previous.custom:
         return Done(subscription.id)
-    subscription.save_rules(Kept(**_fields(rules), epoch=previous.epoch, custom=custom))
+    _change(subscription, rules, custom=custom)
+    return Done(subscription.id)
+
+
+def _change(subscription: Subscription, rules: Rules, **fields: Any) -> None:
+    """Store new settings, and apply them to the existing deliveries."""
+    tx, previous = subscription.tx, subscription.rules
+    subscription.save_rules(msgspec.structs.replace(previous, **_fields(rules), **fields))
     if rules.ack_timeout != previous.ack_timeout:
         tx.run("shift_leases", rules.ack_timeout - previous.ack_timeout, subscription.id)
     if rules.in_order != previous.in_order:
         tidy.order(tx, subscription.id, WAITING if rules.in_order else DUE)
     elif rules.parks_streams != previous.parks_streams:
         tidy.order(tx, subscription.id, None)
-    return Done(subscription.id)
 
 
 def remove(tx: Tx, command: c.RemoveSubscription) -> Done | Refused:
@@ -92,6 +119,7 @@ def remove(tx: Tx, command: c.RemoveSubscription) -> Done | Refused:
     if isinstance(subscription, Refused):
         return subscription
     tx.run("drop_subscription", subscription.id)
+    retired_names.release(tx, subscription.id)
     tidy.drop_deliveries(tx, subscription.id)
     return Done(subscription.id)
 

@@ -15,9 +15,11 @@ from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.outcomes import Refused
 from pyesdb.model.selectors import Clause
-from pyesdb.model.subscriptions import Kept
+from pyesdb.model.subscriptions import GENERATION, Kept
 
 DUE, IN_FLIGHT, PARKED, WAITING, OVERDUE, DEFERRED = range(6)
+REPLACING_SINCE = 4
+"""The first machine version in which a subscription can replace another."""
 WAKE_ROWS = 256
 """How many deferred events one step puts into their queues."""
 
@@ -116,8 +118,9 @@ def find_by_name(tx: Tx, name: str) -> Subscription | Refused:
 
 
 def find_by_number(tx: Tx, number: int) -> Subscription | Refused:
-    """Find a subscription by number."""
-    rows = tx.all("subscription_at", number)
+    """Find a subscription by its number, or by the number of one that it has replaced."""
+    row_id = number % GENERATION if tx.meta["machine"] >= REPLACING_SINCE else number
+    rows = tx.all("subscription_at", row_id)
     if rows:
         return Subscription(tx, rows[0])
     return refuse("subscription_removed")

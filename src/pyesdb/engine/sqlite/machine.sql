@@ -352,6 +352,12 @@ DROP INDEX IF EXISTS delivery_by_stream;
 -- name: set_subscription
 UPDATE subscription SET settings = ? WHERE id = ?;
 
+-- name: replace_subscription
+UPDATE subscription SET name = ?, clauses = ? WHERE id = ?;
+
+-- name: subscription_name
+SELECT name FROM subscription WHERE id = ?;
+
 -- name: set_cursor
 UPDATE subscription SET cursor = ? WHERE id = ?;
 

@@ -7,6 +7,7 @@ only a read, and none has to be repeated.
 from collections.abc import Callable, Iterable
 
 from pyesdb.model import commands as c
+from pyesdb.model.subscriptions import GENERATION
 from pyesdb.runtime.concurrency.groups import Groups
 from pyesdb.runtime.concurrency.signals import Head, Signal
 
@@ -49,6 +50,9 @@ def notify_consumers(groups: Groups, commands: Iterable[c.Command]) -> None:
                 pass
             case c.Claim() | c.Settle() | c.Gone() | c.Tick():
                 groups.changed(command.subscription)
+                groups.changed(command.subscription + GENERATION)  # it may have been replaced
+            case c.SaveSubscription() if command.replaces:
+                groups.notify_all()
             case c.ResetSubscription() | c.RemoveSubscription():
                 groups.reset()
             case c.UpdateSubscription() | c.Unpark():

@@ -19,7 +19,7 @@ from pyesdb.engine.store.reading.read import AllRead, OneConnection, Source, bui
 from pyesdb.model import queries as q
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
-from pyesdb.model.subscriptions import Kept
+from pyesdb.model.subscriptions import GENERATION, Kept
 
 PIECES = 16
 """Pieces of the store that one poll examines at most. Each is as large as a page can grow."""
@@ -32,18 +32,21 @@ Row = tuple[Any, ...]
 
 def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.PollResult | None:
     """Poll a subscription; None if it no longer exists. `clock` is the clock of the store's log."""
+    row_id = query.number % GENERATION
     with reader.transaction():
-        rows = reader.all("subscription_at", query.number)
+        rows = reader.all("subscription_at", row_id)
         if not rows:
             return None
         rules, cursor = decode_rules(rows[0][2]), rows[0][3]
+        if rules.number(row_id) != query.number:  # it was replaced
+            return None
         last = state(reader)
         now = clock.after(last.clock)
-        in_flight = reader.all("deliveries_in_flight", query.number)
+        in_flight = reader.all("deliveries_in_flight", row_id)
         free = rules.window - len(in_flight) + query.settling
-        next_due, next_late = reader.all("next_times", query.number, now)[0]
-        rows = reader.all("due_deliveries", query.number, now, len(in_flight) + 1)
-        deferred = reader.all("next_deferred", query.number)[0][0] if free > 0 else None
+        next_due, next_late = reader.all("next_times", row_id, now)[0]
+        rows = reader.all("due_deliveries", row_id, now, len(in_flight) + 1)
+        deferred = reader.all("next_deferred", row_id)[0][0] if free > 0 else None
         is_deferred_due = deferred is not None and deferred <= now  # the claim will queue it
         due = is_deferred_due or (free > 0 and _can_claim_any(rows, query, rules, in_flight))
         scanned = max(cursor, query.scanned) if cursor == query.cursor else cursor
@@ -69,7 +72,7 @@ def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.Po
     if deferred is not None:
         times.append(min(deferred, now + _LONGEST_WAIT_US))
     return q.PollResult(
-        kept=replace(rules, custom=UNSET),
+        kept=rules.for_consumers(),
         cursor=cursor,
         scanned=scanned,
         events=events,

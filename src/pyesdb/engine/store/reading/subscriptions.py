@@ -2,9 +2,6 @@
 
 from datetime import timedelta
 
-from msgspec import UNSET
-from msgspec.structs import replace
-
 from pyesdb.engine.machine.subscriptions import decode_clauses, decode_rules
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.progress import head
@@ -31,9 +28,9 @@ def subscription_row(reader: Reader, name: str) -> q.SubscriptionRow:
 
 
 def to_consume(reader: Reader, name: str) -> q.SubscriptionRow:
-    """A subscription's row without its custom metadata; raises SubscriptionNotFound."""
+    """A subscription's row as consumers get it; raises SubscriptionNotFound."""
     row = subscription_row(reader, name)
-    return row._replace(kept=replace(row.kept, custom=UNSET))
+    return row._replace(number=row.kept.number(row.number), kept=row.kept.for_consumers())
 
 
 def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionInfo:

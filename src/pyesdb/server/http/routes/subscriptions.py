@@ -165,6 +165,10 @@ class NewSubscription(SubscriptionChanges, kw_only=True):
     select: Select = ()
     after: _After = 0
     exclusive: Annotated[bool, doc("Fail even if an identical subscription exists.")] = False
+    replaces: Annotated[
+        tuple[str, ...],
+        doc("Previous names. Such a subscription is continued, with its unacknowledged events."),
+    ] = ()
 
 
 @routes.add(
@@ -190,6 +194,7 @@ async def create_subscription(
     except e.SubscriptionNotFound:
         request.status = 201
     after, exclusive, custom = (fields.pop(name, None) for name in ("after", "exclusive", "custom"))
+    replaces = fields.pop("replaces", None)
     command = requests.save_subscription(
         query.name,
         selector,
@@ -198,6 +203,7 @@ async def create_subscription(
         settings=fields,
         exclusive=exclusive,
         custom=custom,
+        replaces=replaces,
     )
     await request.submit(command)
     return _subscription_of(await request.store.subscription_info(query.name))

@@ -1,0 +1,219 @@
+"""A projection's steps in a read model that need no store: hooks, reading, and `forget`."""
+
+import inspect
+import os
+import socket
+import uuid
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Protocol, TypeVar
+
+import pyesdb
+from pyesdb.projections import inherited
+from pyesdb.projections.checkpoint import ADD_COLUMNS, Checkpoint, CheckpointRow, Release
+from pyesdb.projections.declaration import GENERATOR, BaseProjection, Hook
+from pyesdb.projections.errors import ProjectionSuperseded
+from pyesdb.projections.readmodel import ReadModel
+from pyesdb.runtime.concurrency.blocking import run_inline
+
+T = TypeVar("T")
+
+
+class StepRunner(Protocol):
+    """Runs steps in the read model: directly, or on their own thread."""
+
+    async def __call__(self, step: Coroutine[Any, Any, T]) -> T: ...  # noqa: D102
+
+
+class ModelAccess:
+    """One call's access to the tables and the checkpoint of a projection.
+
+    `do` runs steps in the read model. `whole` runs the steps that must finish even if the caller is
+    cancelled, because an unfinished step would lock out other connections.
+    """
+
+    def __init__(
+        self,
+        declared: BaseProjection,
+        store_id: str,
+        model: ReadModel,
+        do: StepRunner,
+        whole: StepRunner = run_inline,
+    ) -> None:
+        self._declared = declared
+        self._store_id = store_id
+        self._model = model
+        self._do = do
+        self._run_shielded = whole
+        self._process = os.getpid()
+        owner = f"pid {os.getpid()} on {socket.gethostname()} {uuid.uuid4().hex[:12]}"
+        self._checkpoint = Checkpoint(model, declared.name, store_id, owner)
+        self.stopped = False
+
+    @property
+    def _name(self) -> str:
+        return self._declared.name
+
+    def stop(self) -> None:
+        """Stop waiting for other connections."""
+        self.stopped = True
+
+    async def close(self) -> None:
+        """Close the read model. It can be called again after an interrupt."""
+        await self._do(self._shield(self._model.close()))
+
+    async def _shield(self, step: Coroutine[Any, Any, T]) -> T | None:
+        """Run a step to completion, because other connections may be waiting for it.
+
+        A child that was forked in a handler skips it, because its parent continues the transaction.
+        """
+        if os.getpid() != self._process:
+            step.close()
+            inherited.leak(self._model)
+            return None
+        return await self._run_shielded(step)
+
+    # -- public operations
+
+    async def stores(self) -> list[str]:
+        """The ids of the stores that have a checkpoint. The read model is not changed."""
+        return await self._do(self._open_and_select(self._checkpoint.stores))
+
+    async def forget(self) -> bool:
+        """Delete the store's rows and its checkpoint. Returns False if it has no checkpoint."""
+        store_id = self._store_id
+        if not isinstance(store_id, str) or not store_id or not store_id.isprintable():  # pyright: ignore[reportUnnecessaryIsInstance]
+            raise pyesdb.InvalidStoreId(f"forget needs the id of a store, not {store_id!r:.60}.")
+        self._declared.reset_hook()  # raises RequestError if there is none
+        if await self._do(self._read_mark()) is None:  # so that no file or table is created
+            return False
+        try:
+            return await self._do(self._forget())
+        finally:
+            await self.close()
+
+    async def _forget(self) -> bool:
+        model, checkpoint = self._model, self._checkpoint
+        await model.open(reading=False)
+        if not await self._shield(model.lock(self._name, self._store_id)):
+            raise checkpoint.busy("another projector runs it", await self._owner())
+        if not await self._shield(model.begin(lambda: self.stopped)):
+            return False
+        try:
+            mark = await checkpoint.read(lock=True)
+            if mark is not None:
+                self._check_version(mark.release)  # a later version may have more tables
+                await self._run_reset()
+                await checkpoint.delete()
+            committed = await self._shield(model.commit(lambda: self.stopped))
+        except BaseException:
+            await self._shield(model.rollback())
+            raise
+        return bool(mark and committed)
+
+    # -- the checkpoint
+
+    async def _read_mark(self) -> CheckpointRow | None:
+        return await self._open_and_select(self._checkpoint.read)
+
+    async def _select_mark(self) -> CheckpointRow | None:
+        return await self._select(self._checkpoint.read)
+
+    async def _open_and_select(self, query: Callable[[], Awaitable[T]]) -> T:
+        try:
+            await self._model.open(reading=True)
+            return await self._select(query)
+        finally:
+            await self._shield(self._model.close())
+
+    async def _select(self, query: Callable[[], Awaitable[T]]) -> T:
+        """Run a query in our own transaction; drivers would leave one open for the caller."""
+        await self._shield(self._model.begin(lambda: False, reading=True))
+        try:
+            return await query()
+        finally:
+            await self._shield(self._model.rollback())
+
+    async def _owner(self) -> str:
+        """The current owner, if readable: without WAL, a rebuild in SQLite locks readers out."""
+        with suppress(Exception):
+            mark = await self._select_mark()
+            return mark.owner if mark else ""
+        return ""
+
+    async def _make_table(self) -> None:
+        await self._checkpoint.make_table()
+        if self._declared.version and not self._checkpoint.records_releases:
+            raise pyesdb.RequestError(
+                f"Projection {self._name!r} has a version, but this database user may not add the "
+                f"columns for it. Run this as the table's owner: {'; '.join(ADD_COLUMNS)}"
+            )
+
+    def _check_version(self, release: Release) -> None:
+        if release.version > self._declared.version:
+            raise ProjectionSuperseded(
+                f"Projection {self._name!r} has version {self._declared.version}, but version "
+                f"{release.version} has run for store {release.store!r}. The read model was not "
+                "changed. To go back, stop the newer release, then rebuild with this one.",
+                projection=self._name,
+                store=self._store_id,
+                version=release.version,
+            )
+
+    # -- hooks
+
+    async def _run_setup(self) -> None:
+        if self._declared.setup_hook is not None:
+            await self._run_hook(self._declared.setup_hook, "setup")
+
+    async def _try_setup(self) -> Exception | None:
+        """Run `setup` in a savepoint. If it fails, undo its changes and return its error."""
+        await self._model.execute("SAVEPOINT pyesdb_setup")
+        try:
+            await self._run_setup()
+        except pyesdb.RequestError:  # the hook is wrong for any tables
+            raise
+        except Exception as error:
+            with suppress(Exception):  # this fails if the connection or the transaction is lost
+                await self._model.execute("ROLLBACK TO SAVEPOINT pyesdb_setup")
+                return error
+            raise
+        return None
+
+    async def _run_reset(self) -> None:
+        reset, takes_store = self._declared.reset_hook()
+        if not takes_store and await self._checkpoint.count() > 1:
+            raise pyesdb.RequestError(
+                f"several stores feed projection {self._name!r}: its `reset` must take the "
+                "store's id, and remove only the rows of that store"
+            )
+        await self._run_hook(reset, "reset", *([self._store_id] if takes_store else []))
+
+    async def _run_hook(self, hook: Hook, what: str, *args: str) -> None:
+        try:
+            await self._await_result(hook(self._model.tx, *args), what)
+        except Exception as error:
+            if hint := self._model.refusal_hint():
+                text = f"{what} of projection {self._name!r}: {error}: {hint}"
+                raise pyesdb.RequestError(text) from error
+            raise
+        if problem := self._model.check():
+            raise pyesdb.RequestError(f"{what} of projection {self._name!r}: {problem}")
+
+    async def _await_result(self, result: Any, what: str) -> None:
+        """Await a handler's result. It must be awaitable exactly if the connection is async."""
+        if inspect.isgenerator(result) or inspect.isasyncgen(result):
+            raise pyesdb.RequestError(f"a {what} {GENERATOR}")
+        is_awaitable = hasattr(result, "__await__")
+        if is_awaitable and self._model.blocking:
+            if inspect.iscoroutine(result):
+                result.close()
+            raise pyesdb.RequestError(
+                f"a {what} for this read model must be a plain `def`: its connection is synchronous"
+            )
+        if is_awaitable:
+            await result
+        elif not self._model.blocking:
+            raise pyesdb.RequestError(
+                f"a {what} for this read model must be `async def`: its connection is asynchronous"
+            )

@@ -1,0 +1,108 @@
+"""The selections that have advanced a checkpoint, and the events that one of them has missed.
+
+During a rolling deploy, two releases of a projection take turns at one checkpoint. Each moves it
+past the events that only the other handles. This module performs no I/O.
+"""
+
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+import pyesdb
+
+SELECTIONS_MAX = 8
+"""A checkpoint remembers this many selections, so that its row stays small."""
+
+
+class Selection(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The events that reach a handler: `select` matches, and `types` has the type. None: any."""
+
+    select: pyesdb.Selector | None = None
+    types: frozenset[str] | None = None
+
+    def handles(self, event: pyesdb.RecordedEvent) -> bool:
+        """Whether the event reaches a handler."""
+
+        def document() -> Any:
+            try:
+                return event.json()
+            except pyesdb.InvalidEvent:
+                return None
+
+        return (self.types is None or event.type in self.types) and (
+            self.select is None
+            or self.select.matches(event.stream, event.type, event.tags, document)
+        )
+
+
+class Use(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A selection, and the position at which another one last took over. None: it is current."""
+
+    selection: Selection
+    until: int | None = None
+
+
+Uses = tuple[Use, ...]
+"""Each selection once, in the order of their last use."""
+
+_decode = msgspec.json.Decoder(Uses).decode
+
+
+def decode_uses(text: str | None) -> Uses:
+    """Decode the column `selections`. It is NULL in a row that PyESDB 0.1.0 has created."""
+    return _decode(text) if text else ()
+
+
+def encode_uses(uses: Uses) -> str:
+    """Encode the column `selections`."""
+    return msgspec.json.encode(uses, order="deterministic").decode()
+
+
+def continue_with(uses: Uses, selection: Selection, position: int) -> Uses:
+    """Return the uses after `selection` has taken over at `position`; 0 is a rebuild."""
+    others = [
+        Use(use.selection, position if use.until is None else min(use.until, position))
+        for use in uses
+        if use.selection != selection
+    ]
+    return (*others, Use(selection))[-SELECTIONS_MAX:]
+
+
+@dataclass(frozen=True)
+class Absence:
+    """After position `after`, `others` have advanced the checkpoint instead of `selection`."""
+
+    selection: Selection
+    after: int
+    others: Uses
+
+    def candidates(self, selector: pyesdb.Selector) -> pyesdb.Selector | None:
+        """Narrow the projection's selector to events that may be missing. None: there are none."""
+        own, types = self.selection, set[str]()
+        for other in (use.selection for use in self.others):
+            if other.select not in (None, own.select):
+                return selector
+            if other.types is not None:
+                if own.types is None:
+                    return selector
+                types |= own.types - other.types
+        return pyesdb.select.event_type(*types) if types else None
+
+    def has_missed(self, event: pyesdb.RecordedEvent) -> bool:
+        """Whether another selection may have skipped an event that this selection handles."""
+        return self.selection.handles(event) and any(
+            (use.until is None or event.position <= use.until) and not use.selection.handles(event)
+            for use in self.others
+        )
+
+
+def find_absence(uses: Uses, selection: Selection, *, is_new_version: bool) -> Absence | None:
+    """Return the part of the history that a starting projection must check, if any.
+
+    A selection that has never run accepts the past, unless it comes with a higher version.
+    """
+    for index, use in enumerate(uses):
+        if use.selection == selection:
+            return None if use.until is None else Absence(selection, use.until, uses[index + 1 :])
+    return Absence(selection, 0, uses[-1:]) if is_new_version else None

@@ -1,0 +1,69 @@
+"""Workers of two releases side by side, and rebuilds after a restore or a purge."""
+
+from __future__ import annotations
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, select
+from pyesdb.projections import ProjectionSuperseded
+from tests.support.worker.deploys import check_replacing_a_consumer
+from tests.support.worker.harness import Harness, counted, result_of
+
+
+def test_a_consumer_replaces_that_of_a_running_worker(rig: Harness) -> None:
+    check_replacing_a_consumer(rig)
+
+
+def test_a_lower_version_waits_until_it_is_rebuilt(
+    rig: Harness, caplog: pytest.LogCaptureFixture
+) -> None:
+    stores = [rig.db.create_store(f"t-{number}") for number in range(2)]
+    old, new = rig.worker(), rig.worker()
+    old.projection(rig.projection(version=1), into=rig.into)
+    new.projection(rig.projection(version=2), into=rig.into)
+    result_of(new.run_until_idle())
+    stores[0].append("s", NewEvent("E"))
+    with pytest.raises(ProjectionSuperseded):
+        result_of(old.run_until_idle())
+    with rig.running(old):
+        rig.until(lambda: len(old.status().failures) == 2)
+        assert rig.count("t-0") == 0
+        result_of(old.rebuild("counts"))
+        for store in stores:
+            store.append("s", NewEvent("E"))
+        rig.until(lambda: rig.count("t-0") == 2 and not old.status().failures)
+    assert caplog.text.count("version 2 has run") == 1
+
+
+def test_a_rebuild_takes_one_store_or_names_the_stores_that_are_gone(rig: Harness) -> None:
+    model, projection = rig.into("all"), rig.projection()
+    for store_id in "t-1", "t-10", "t-gone", "other":
+        rig.db.create_store(store_id).append("s", NewEvent("E"))
+    worker, for_all = rig.worker(), rig.worker(prefix="")
+    worker.projection(projection, into=model)
+    for_all.projection(projection, into=model)
+    result_of(for_all.run_until_idle())
+    for store_id in "t-1", "t-gone":
+        rig.db.remove_store(store_id)
+    rig.db.create_store("t-1").append("s", [NewEvent("E"), NewEvent("E")])
+    rig.db.store("t-10").append("s", NewEvent("E"))
+
+    assert result_of(worker.rebuild("counts", store_id="t-1")) == []
+    assert [counted(model, store_id)[0] for store_id in ("t-1", "t-10")] == [2, 1]
+    with pytest.raises(pyesdb.StoreNotFound):
+        result_of(worker.rebuild("counts", store_id="t-never"))
+    for store_id in "other", "", 7:
+        with pytest.raises(pyesdb.RequestError):
+            result_of(worker.rebuild("counts", store_id=store_id))
+    assert result_of(worker.rebuild("counts")) == ["t-gone"]
+    result_of(projection.forget("t-gone", model))
+    assert result_of(worker.rebuild("counts")) == []
+
+
+@pytest.mark.parametrize(("name", "replaces"), [("a", None), ("c", "a"), ("c", "b"), ("c", "c")])
+def test_a_name_belongs_to_one_consumer(local: Harness, name: str, replaces: str | None) -> None:
+    worker = local.worker()
+    worker.consumer("b", select.everything, replaces="a")(local.note)
+    with pytest.raises(pyesdb.RequestError):
+        worker.consumer(name, select.everything, replaces=replaces)(local.note)
