@@ -50,10 +50,10 @@ def remote(
     if exclusive or durability != "fsync" or config is not None:
         raise RequestError(
             "exclusive, durability and config apply only to directories: a server has its own "
-            "settings"
+            "settings."
         )
     if find_spec("websockets") is None:
-        raise RequestError('to open a server: pip install "pyesdb[client]"')
+        raise RequestError('To open a server: pip install "pyesdb[client]"')
     return parse(target), None if timeout is _DEFAULT_TIMEOUT else timeout_s(timeout)
 
 
@@ -153,8 +153,8 @@ class Opening:
     async def __aenter__(self) -> AsyncDatabase:
         if self._entered:  # one `async with` could close only the last of two databases
             raise RequestError(
-                "this open_async() was already entered: use the database of its `async with`, or "
-                "call open_async() again"
+                "This open_async() was already entered: use the database of its `async with`, or "
+                "call open_async() again."
             )
         self._entered = True
         try:

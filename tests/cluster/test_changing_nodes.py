@@ -96,7 +96,7 @@ def test_the_command_ends_when_another_one_takes_it_back(
     monkeypatch.setattr("pyesdb.operations.cluster.drain", drain_and_return)
     answer = run_here("cluster", "drain", "d", "--url", served.url(0))
     assert answer.code
-    assert "another command has undone the drain of node d" in answer.err
+    assert "Another command has undone the drain of node d" in answer.err
 
 
 def test_a_drained_node_that_does_not_run_has_what_the_others_lack(

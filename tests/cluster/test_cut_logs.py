@@ -85,7 +85,7 @@ def test_a_catalog_that_could_not_follow_its_log_is_copied_once(
     for _ in range(2):
         nodes.close()
         nodes.open()
-    assert caplog.text.count("the catalog was copied from another node") == 1
+    assert caplog.text.count("The catalog was copied from another node") == 1
 
 
 def crash_and_cut(cluster: Cluster, nodes: dict[str, Node]) -> None:
@@ -118,17 +118,17 @@ def test_a_late_node_and_a_damaged_log_lose_no_event_and_no_store(
     nodes = {name: cluster.begin(name) for name in "ab"}
     nodes["a"].wait_until_ready()
     of_shop = {
-        "own": "the log of store shop has lost its newest entries",
+        "own": "The log of store shop has lost its newest entries",
         "shared": "has lost entries, which this node may have applied",
     }
-    for report in of_shop[raft_group], "the log of store $system has lost its newest entries":
+    for report in of_shop[raft_group], "The log of store $system has lost its newest entries":
         until(lambda report=report: report in nodes["b"].said)
     with pytest.raises((Unavailable, OutcomeUnknown)), pyesdb.open(cluster.url("a")) as db:
         db.store("shop").append("seat", NewEvent("second-sale"), expected=0, timeout=1)
 
     cluster.begin("c")
     nodes["a"].process.wait()
-    assert "the catalog of this node is too old" in nodes["a"].said
+    assert "The catalog of this node is too old" in nodes["a"].said
     cluster.begin("a").wait_until_ready()
     wait_until_healthy(cluster.url("a"))
     with pyesdb.open(cluster.url("a")) as db:

@@ -46,7 +46,7 @@ def check(routes: dict[str, str], leader: str, problem: str) -> None:
 @pytest.mark.parametrize(
     ("routes", "leader", "problem", "obstacle"),
     [
-        ({"a": "b"}, "a", "", "node b does not answer"),
+        ({"a": "b"}, "a", "", "Node b does not answer"),
         ({"a": "c", "b": "c"}, "a", "", "of a and b are not connected"),
         (CONNECTED, "a", "no majority", "do not answer"),
         (CONNECTED, "", "", "the log of store shop"),
@@ -74,14 +74,14 @@ def test_damaged_data_is_kept_until_it_can_be_replaced(
     name, snapshot = server.server_name, snapshots_of(server.folder) / "snap.1.1"
     snapshot.write_bytes(content)
 
-    server.check_replaceable = guard = Mock(side_effect=Unavailable("node b does not answer"))
+    server.check_replaceable = guard = Mock(side_effect=Unavailable("Node b does not answer"))
     server.start()
     until(lambda: guard.call_count > 2 or not snapshot.exists())
     assert snapshot.exists()
     assert caplog.text.count("Nothing was deleted") == 1
     with monkeypatch.context() as patch, server._process_lock:
         patch.setattr(supervisor, "START_S", 0.0)
-        with pytest.raises(Fault, match=r"node b does not answer.* move .* out of its directory"):
+        with pytest.raises(Fault, match=r"Node b does not answer.* move .* out of its directory"):
             server.wait_until_started()
 
     guard.side_effect = None
@@ -125,7 +125,7 @@ def test_a_node_repairs_its_logs_when_all_other_nodes_run(cluster: Cluster) -> N
     shop.nodes["c"].stop()
     (snapshots_of(cluster.folder / "c") / "snap.999.999").write_bytes(b"cut")
     shop.start("c")
-    until(lambda: "node b does not answer. Nothing was deleted" in shop.nodes["c"].said)
+    until(lambda: "Node b does not answer. Nothing was deleted" in shop.nodes["c"].said)
     shop.start("b")
     shop.nodes["c"].wait_until_ready()
     wait_until_healthy(cluster.url("c"))

@@ -202,7 +202,7 @@ def test_a_node_returns_after_its_streams_were_deleted(
     wait_until_healthy(running.url)
     assert store.scavenge().erased
     assert finish_erasure(db, "left")
-    assert "the catalog was copied" in running.nodes["c"].said
+    assert "The catalog was copied" in running.nodes["c"].said
 
 
 def test_a_copy_that_was_set_aside_is_reported(db: pyesdb.Database, running: Running) -> None:

@@ -151,7 +151,7 @@ def test_the_caller_has_its_own_rights_and_name_on_another_node(served: Served) 
         token = operations.add_token(db, "ada", stores=["tenant-1"], may=["manage"])
         with pyesdb.open(served.servers[0].url(token)) as own:
             assert own.store("tenant-1").read("s").first().type == "E"
-            with pytest.raises(AccessDenied, match="the token 'ada' may not read"):
+            with pytest.raises(AccessDenied, match="The token 'ada' may not read"):
                 own.store("tenant-2").read("s").first()
             own.freeze_store("tenant-1")
         (event,) = tools.events(db, "StoreFrozen")

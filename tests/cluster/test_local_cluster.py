@@ -88,7 +88,7 @@ def test_nodes_can_be_killed_and_started_again(tmp_path: Path) -> None:
 def test_an_even_number_of_nodes_is_refused(tmp_path: Path) -> None:
     answer = run_here("cluster", "dev", "--nodes", "2", "--data", str(tmp_path / "cluster"))
     assert answer.code == 2
-    assert "a cluster of 2 nodes stops as soon as one of them fails" in answer.err
+    assert "A cluster of 2 nodes stops as soon as one of them fails" in answer.err
     assert not (tmp_path / "cluster").exists()
 
 
@@ -107,7 +107,7 @@ def test_without_nats_server_no_node_starts_and_the_error_says_how_to_get_it(
     answer = run_here("cluster", "dev", "--data", str(tmp_path), "--json")
     assert answer.code == 2
     message = json.loads(answer.err)["message"]
-    assert message.startswith("a cluster needs the program nats-server")
+    assert message.startswith("A cluster needs the program nats-server")
     for command in "apt install", "brew install", "pip install":
         assert f"`{command} nats-server" in message
     assert list(tmp_path.glob("*.log")) == []

@@ -140,7 +140,7 @@ def test_two_nodes_of_one_name(make: Make, tmp_path: Path, monkeypatch: pytest.M
     second.start()
     # the first one hears of it from the others, and `wait` waits for those only
     until(lambda: nodes[0].server.server_name in second.group.connected())
-    with pytest.raises(InvalidConfig, match="another node with the name a runs"):
+    with pytest.raises(InvalidConfig, match="Another node with the name a runs"):
         Checks(second).wait()
     until(lambda: group_size(second) == 4)
     second.stop()
@@ -219,7 +219,7 @@ def test_without_tokens_only_the_secret_opens_a_cluster(
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     cluster.members = {"a": cluster.members["a"]}
     cluster.begin("a", "--insecure").wait_until_ready()
-    with pytest.raises(pyesdb.Unauthenticated, match="a token is needed"):
+    with pytest.raises(pyesdb.Unauthenticated, match="A token is needed"):
         pyesdb.open(cluster.url("a"))
     monkeypatch.setenv("PYESDB_TOKEN_FILE", str(cluster.secret))
     with pyesdb.open(cluster.url("a")) as db:

@@ -381,7 +381,7 @@ def test_a_node_whose_catalog_is_too_old_ends_and_copies_it(cluster: Cluster) ->
     assert code == 0
     assert logs["$system"]["late"]["b"] > 0
     assert shop.nodes["b"].process.wait() not in (0, -15)  # so a supervisor starts it again
-    assert "the catalog of this node is too old: restart the node" in shop.nodes["b"].said
+    assert "The catalog of this node is too old: restart the node" in shop.nodes["b"].said
     shop.start("b")
     shop.nodes["b"].wait_until_ready()
     with pyesdb.open(cluster.url("b"), timeout=60) as db:

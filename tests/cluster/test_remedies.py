@@ -623,7 +623,7 @@ def test_nodes_whose_catalogs_are_all_newer_than_the_log_get_new_logs(cluster: C
     while run_here("cluster", "status", "--url", cluster.url("a")).code:
         for name, node in list(shop.nodes.items()):
             if node.process.poll() is not None:  # it had stopped before the last entry
-                assert "the catalog of this node is too old" in node.said
+                assert "The catalog of this node is too old" in node.said
                 shop.start(name)
         time.sleep(0.5)
     with pyesdb.open(cluster.url("b"), timeout=60) as db:

@@ -79,7 +79,7 @@ def test_a_list_without_some_logs_is_no_list_of_all() -> None:
     answers: Any = Answers(listed, listed)
     logs = Replication(answers, PLACED, answers)
     assert logs.streams.infos() == []
-    with pytest.raises(Unavailable, match="some logs do not answer"):
+    with pytest.raises(Unavailable, match="Some logs do not answer"):
         logs.streams.infos(whole=True)
 
 

@@ -463,7 +463,7 @@ def test_no_empty_file_replaces_the_last_copy_of_a_sleeping_store(upgraded: Node
         shutil.rmtree(upgraded.base / name / "stores" / "shop")
     upgraded.open()
     for database in upgraded.databases:
-        with pytest.raises(pyesdb.Unavailable, match="no other node"):
+        with pytest.raises(pyesdb.Unavailable, match="No other node"):
             database.store("shop").append("s", NewEvent("E"))
     assert not list(upgraded.base.glob("*/stores/shop"))
 

@@ -78,7 +78,7 @@ def test_a_backup_does_not_wait_for_them_until_its_deadline(
 ) -> None:
     monkeypatch.setattr(forwarding, "PATIENCE_S", 0.2)
     keeping, (own, _) = shop(served)
-    refused = pytest.raises(pyesdb.LeaderUnavailable, match="no node that has a copy")
+    refused = pytest.raises(pyesdb.LeaderUnavailable, match="No node that has a copy")
     with pyesdb.open(served.url(own)) as db, unreachable(served, keeping), refused:
         db.backup_store("shop", tmp_path / "backup")
 

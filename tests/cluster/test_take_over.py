@@ -115,7 +115,7 @@ def test_after_a_refusal_the_others_begin_with_empty_directories(
         started.wait_until_ready()
     nodes["a"].stop()
     refused = cluster.begin("a", "--take-over").wait_for_refusal()
-    assert "the cluster has stores already" in refused
+    assert "The cluster has stores already" in refused
     for name in "bc":
         nodes[name].stop()
     nodes = {name: cluster.begin(name) for name in "bc"}
@@ -242,7 +242,7 @@ def test_a_new_cluster_without_stores_does_not_use_them_either(
     for cluster in clusters:
         answer_others(connection, cluster, tmp_path / cluster.node)
     replication.create("default", 1, 40)
-    with pytest.raises(Unavailable, match="node a has to delete the logs of an earlier cluster"):
+    with pytest.raises(Unavailable, match="Node a has to delete the logs of an earlier cluster"):
         find_or_make_catalog(replication, connection, clusters[1], 0.1)
     find_or_make_catalog(replication, connection, clusters[0], 10)
     assert [log.store_id for log in replication.streams.sizes()] == ["$system"]
@@ -279,7 +279,7 @@ def test_a_take_over_that_comes_too_late_leaves_the_directory_as_it_was(
     fill(data_dir)
     TakeOver(data_dir, None).finish()
     replication.create("$system", 0, 0, {"database": "another one"})
-    with pytest.raises(pyesdb.InvalidConfig, match="the cluster has stores already"):
+    with pytest.raises(pyesdb.InvalidConfig, match="The cluster has stores already"):
         make_logs(data_dir, replication)
     with pyesdb.open(data_dir) as db:
         assert len(list(db.store("shop").read("s"))) == 4
@@ -313,7 +313,7 @@ def test_no_new_catalog_is_made_while_a_node_has_stores(
         pass
     for cluster in clusters[:2]:
         answer_others(connection, cluster, tmp_path / cluster.node)
-    with pytest.raises(Unavailable, match="no answer from c: see"):
+    with pytest.raises(Unavailable, match="No answer from c: see"):
         find_or_make_catalog(replication, connection, clusters[0], 0.1)
     answer_others(connection, clusters[2], tmp_path / "c")
     with pytest.raises(Unavailable, match=r"stores on b, but their logs are missing: .* recover"):
@@ -335,14 +335,14 @@ def test_the_option_can_stay_when_the_node_has_lost_its_stores_and_all_logs_are_
     for cluster in (a, b, c):
         answer_others(connection, cluster, tmp_path / cluster.node)
     assert others_with_stores(connection, b, 10) == []
-    with pytest.raises(Unavailable, match="there are stores on a"):  # which may have a wrong path
+    with pytest.raises(Unavailable, match="There are stores on a"):  # which may have a wrong path
         find_or_make_catalog(replication, connection, b, 0.1)
     with pytest.raises(pyesdb.InvalidTarget, match="no stores to take over"):
         join._find_logs(replication, connection, a, tmp_path / "a")
     with pyesdb.open(tmp_path / "c"):
         pass
     monkeypatch.setattr(join, "FORMING_S", 0.1)
-    with pytest.raises(Unavailable, match=r"there are stores on c, but their logs are missing"):
+    with pytest.raises(Unavailable, match=r"There are stores on c, but their logs are missing"):
         join._find_logs(replication, connection, a, tmp_path / "a")
 
 

@@ -137,7 +137,7 @@ def test_the_copy_for_nats_server_takes_only_checked_files(
         caplog.clear()
         assert not copy.renew(lambda: None)
         assert not copy.renew(lambda: None)
-        assert caplog.text.count("keeps its former certificate") == 1
+        assert caplog.text.count("keeps its previous certificate") == 1
         assert copy.tls.cert.read_text() == first
     authority.sign("a")
     assert not copy.renew(refuse)

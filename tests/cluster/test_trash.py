@@ -71,5 +71,5 @@ def test_a_damaged_and_an_outdated_copy_are_replaced(cluster: Cluster, tmp_path:
     damaged.write_bytes(content.replace(b"the last event", b"THE LAST EVENT"))
     assert damaged.read_bytes() != content
     start(shop, "b")
-    until(lambda: "store shop in the trash was copied" in shop.nodes["b"].said)
+    until(lambda: "Store shop in the trash was copied" in shop.nodes["b"].said)
     assert b"THE LAST EVENT" not in damaged.read_bytes()

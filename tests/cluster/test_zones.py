@@ -412,5 +412,5 @@ def test_a_bad_zone_is_refused(zone: str, tmp_path: Path) -> None:
         f"--zone={zone}",
     )
     assert answer.code == 2
-    assert ("the name of a zone must match" if zone else "the value is empty") in answer.err
+    assert ("The name of a zone must match" if zone else "The value is empty") in answer.err
     assert not (tmp_path / "a").exists()

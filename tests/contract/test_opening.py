@@ -274,7 +274,7 @@ def test_what_follows_a_store_keeps_its_database_open(
     gc.collect()
     with following:
         assert following.get(30).position == 1
-    with pytest.warns(ResourceWarning, match="unclosed database"):
+    with pytest.warns(ResourceWarning, match="Unclosed database"):
         del following
 
 
@@ -287,7 +287,7 @@ def test_a_read_keeps_its_database_open(forgetful: Any, data_dir: Path, use: str
     events = iter(result.events if use == "load" else result)
     del result
     assert [next(events).version for _ in range(100)] == list(range(100))
-    with pytest.warns(ResourceWarning, match="unclosed database"):
+    with pytest.warns(ResourceWarning, match="Unclosed database"):
         del events
 
 

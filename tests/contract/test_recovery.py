@@ -239,7 +239,7 @@ def test_an_id_that_was_recovered_over_another_ones_trash(db: Any) -> None:
 
 
 def test_nothing_to_recover(db: Any) -> None:
-    with pytest.raises(pyesdb.StoreNotFound, match="there is no store 'a'"):
+    with pytest.raises(pyesdb.StoreNotFound, match="There is no store 'a'"):
         db.recover_store("a")
     db.create_store("a")
     for target in (None, "b"):

@@ -130,11 +130,11 @@ def appends_of(appends: object) -> list[Append]:
     """Validate the argument of `append_many` and return it as a list."""
     if isinstance(appends, (Append, str, bytes, Mapping)) or not isinstance(appends, Iterable):
         name = type(appends).__name__  # pyright: ignore[reportUnknownArgumentType]
-        raise InvalidEvent(f"append_many takes an iterable of Append, not {name}")
+        raise InvalidEvent(f"append_many takes an iterable of Append, not {name}.")
     items: list[Append] = []
     for item in appends:
         if not isinstance(item, Append):
-            raise InvalidEvent(f"append_many takes Append objects, not {type(item).__name__}")
+            raise InvalidEvent(f"append_many takes Append objects, not {type(item).__name__}.")
         items.append(item)
     return items
 
@@ -143,26 +143,26 @@ def _check_many(parts: list[c.StreamAppend]) -> None:
     events = sum(len(part.events) for part in parts)
     if events > limits.APPEND_EVENTS_MAX:
         raise limit_error(
-            "events in one append", "max_append_events", limits.APPEND_EVENTS_MAX, events
+            "Events in one append", "max_append_events", limits.APPEND_EVENTS_MAX, events
         )
     size = sum(part.size for part in parts)
     if size > limits.APPEND_BYTES_MAX:
-        raise limit_error("bytes in one append", "max_append_bytes", limits.APPEND_BYTES_MAX, size)
+        raise limit_error("Bytes in one append", "max_append_bytes", limits.APPEND_BYTES_MAX, size)
     if len(parts) > limits.APPEND_EVENTS_MAX:
         raise limit_error(
-            "streams in one append", "max_append_events", limits.APPEND_EVENTS_MAX, len(parts)
+            "Streams in one append", "max_append_events", limits.APPEND_EVENTS_MAX, len(parts)
         )
 
 
 def _check_condition(condition: object) -> c.Condition:
     if not isinstance(condition, AppendCondition):
-        raise RequestError(f"condition must be an AppendCondition, not {type(condition).__name__}")
+        raise RequestError(f"condition must be an AppendCondition, not {type(condition).__name__}.")
     return c.condition_of(condition.fail_if_events_match, condition.after)
 
 
 def _check_tracking(tracking: object) -> tuple[str, int]:
     if not isinstance(tracking, tuple) or len(tracking) != 2:  # pyright: ignore[reportUnknownArgumentType]
-        raise RequestError(f"tracking must be (source, position), not {tracking!r:.60}")
+        raise RequestError(f"tracking must be (source, position), not {tracking!r:.60}.")
     pair: tuple[Any, Any] = tracking  # pyright: ignore[reportUnknownVariableType]
     return check_label(pair[0], "tracking source"), check_int(pair[1], "tracking position")
 
@@ -193,7 +193,7 @@ def _to_result(
     outcome: Outcome, streams: list[str], token: Token
 ) -> AppendResult | AppendManyResult:
     if not isinstance(outcome, Appended):
-        raise RequestError("this command id belongs to a call that was not an append: use a new id")
+        raise RequestError("This command id belongs to another kind of call: use a new id.")
     results = tuple(
         _stream_result(stream, outcome, token, index)
         for index, stream in zip(range(len(outcome.results)), streams, strict=True)

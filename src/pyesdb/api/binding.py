@@ -53,8 +53,8 @@ class Binding(Generic[S]):
 
     def _replaced_error(self) -> StoreRemoved:
         return StoreRemoved(
-            f"store {self.store_id!r} was removed, and another store has its id now"
-            + advice(": get a new handle with store()", "new_handle")
+            f"Store {self.store_id!r} was removed, and another store has its id now"
+            + advice(": get a new handle with store().", "new_handle")
         )
 
     def error(self, error: PyesdbError) -> PyesdbError:

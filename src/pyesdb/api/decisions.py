@@ -58,15 +58,15 @@ def order_of(
 ) -> DecideCall[S]:
     """Validate the arguments of `handle` before anything is read, and return a `DecideCall`."""
     if not isinstance(decider, Decider):  # pyright: ignore[reportUnnecessaryIsInstance]
-        raise RequestError(f"decider must be a Decider, not {type(decider).__name__}")
+        raise RequestError(f"decider must be a Decider, not {type(decider).__name__}.")
     if not callable(decide):
-        raise RequestError(f"decide must be a function of the state, not {decide!r:.60}")
+        raise RequestError(f"decide must be a function of the state, not {decide!r:.60}.")
     check_optional_int(retries, "retries")
     check_optional_int(snapshot_every, "snapshot_every", least=1)
     if isinstance(target, Selector):
         AppendCondition(target)  # raises an error if the selector is not a valid condition
         if snapshot_every is not None:
-            raise RequestError("snapshots need a single stream as target: omit snapshot_every")
+            raise RequestError("Snapshots need a single stream as target: omit snapshot_every.")
     else:
         check_target(target)
     repeated = command_id is not None
@@ -86,7 +86,7 @@ def call_decide(decide: Callable[[S], Any], state: S) -> Any:
     try:
         return decide(state)
     except StopIteration as error:
-        raise RuntimeError("decide raised StopIteration") from error
+        raise RuntimeError("decide raised StopIteration.") from error
 
 
 def decision_of(answer: Any) -> list[Any]:
@@ -95,7 +95,7 @@ def decision_of(answer: Any) -> list[Any]:
         if iscoroutine(answer):
             answer.close()
         raise RequestError(
-            "decide is asynchronous: use AsyncStore.handle, because Store.handle cannot await it"
+            "decide is asynchronous: use AsyncStore.handle, because Store.handle cannot await it."
         )
     return listed_or_one(answer, NewEvent, Append)
 
@@ -149,7 +149,7 @@ class Deadline:
         if left_s <= 0:
             raise DeadlineExceeded(
                 "handle() timed out before its decision could be appended; nothing was stored: use "
-                "a longer timeout, or speed up loading with snapshot_every"
+                "a longer timeout, or speed up loading with snapshot_every."
             )
         return left_s
 
@@ -178,8 +178,8 @@ def build_append(
         guarded.insert(0, Append(stream, plain, expected=expected))
     if sum(item.stream == stream for item in guarded) > 1:  # its parts would lose their order
         raise RequestError(
-            "the target appears twice in one decision; nothing was stored: return its events "
-            "either directly or in one Append"
+            "The target appears twice in one decision; nothing was stored: return its events "
+            "either directly or in one Append."
         )
     return "append_many", [guarded], options
 

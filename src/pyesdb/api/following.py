@@ -74,7 +74,7 @@ class Following:
         self._events: Sequence[RecordedEvent] = ()
         self._next = 0
         store.changes.head.on_read(head)
-        self.outage = Outage(store, f"a follower of store {store.store_id!r}")
+        self.outage = Outage(store, f"A follower of store {store.store_id!r}")
 
     def take(self) -> RecordedEvent | None:
         """Return the next fetched event, or None if no fetched events remain."""

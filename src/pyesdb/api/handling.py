@@ -167,7 +167,7 @@ class DecisionCall(ABC, Generic[S]):
             version = await self._fold_stream(fold, target)
             if not fold.has_gap(version):
                 return fold, version
-        raise e.Corrupt(f"stream {target!r} has a gap in its events: run verify()")
+        raise e.Corrupt(f"Stream {target!r} has a gap in its events: run verify().")
 
     async def _fold_stream(self, fold: Fold[S], stream: str) -> StreamVersion:
         store, result, source = self._store, self._result, fold.source or None
@@ -196,9 +196,9 @@ class DecisionCall(ABC, Generic[S]):
                 await self._for_each(self._store.read_all(**span), fold.add_stored)
         except Exception as error:
             error.add_note(
-                f"the decision is stored (command id {self._order.command_id}); the error occurred "
+                f"The decision is stored (command id {self._order.command_id}); the error occurred "
                 "afterwards, while its events were folded into the state: do not repeat the "
-                "decision"
+                "decision."
             )
             raise
 
@@ -211,8 +211,8 @@ class DecisionCall(ABC, Generic[S]):
         if not _may_belong_to(outcome, target) and not _has_no_stream(outcome):
             where = repr(target) if isinstance(target, str) else "the events of the selector"
             raise e.CommandMismatch(
-                f"command id {command_id} belongs to an append that did not change {where}: use "
-                "a new id"
+                f"Command id {command_id} belongs to an append that did not change {where}: use "
+                "a new id."
             )
         fold, _ = await self._load()
         outcome = replace(outcome, duplicate=True)
@@ -239,7 +239,7 @@ class DecisionCall(ABC, Generic[S]):
             await self._submit_snapshot(command, fold.loaded_at if fold.old else part.position or 0)
         except Exception as error:  # noqa: BLE001  (the command has succeeded in any case)
             logger.warning(
-                "no snapshot was stored for stream %r at version %d: %s",
+                "No snapshot was stored for stream %r at version %d: %s",
                 stream,
                 part.version,
                 error,

@@ -82,7 +82,7 @@ def stream_metadata(
     if max_count is not UNCHANGED:
         if max_count is not None and (type(max_count) is not int or not 0 < max_count < 1 << 63):
             raise InvalidConfig(
-                "max_count must be " + AN_INT + f" of at least 1, not {max_count!r:.60}"
+                "max_count must be " + AN_INT + f" of at least 1, not {max_count!r:.60}."
             )
         changes["max_count"] = max_count
     if custom is not UNCHANGED:
@@ -108,7 +108,7 @@ def _encode_custom(custom: object) -> bytes:
     encoded = encoding.encode_metadata(custom, "custom metadata")
     if len(encoded) > limits.EVENT_BYTES_MAX:
         raise limit_error(
-            "bytes of custom", "max_event_bytes", limits.EVENT_BYTES_MAX, len(encoded)
+            "Bytes of custom", "max_event_bytes", limits.EVENT_BYTES_MAX, len(encoded)
         )
     return encoded
 
@@ -121,7 +121,7 @@ def snapshot(
     meta = encoding.encode_metadata(metadata)
     if len(encoded) + len(meta) > limits.APPEND_BYTES_MAX:
         size = len(encoded) + len(meta)
-        raise limit_error("bytes of a snapshot", "max_append_bytes", limits.APPEND_BYTES_MAX, size)
+        raise limit_error("Bytes of a snapshot", "max_append_bytes", limits.APPEND_BYTES_MAX, size)
     return c.with_digest(
         c.RecordSnapshot,
         uuid7_bytes(),
@@ -263,8 +263,8 @@ def position_after(after: object, store_id: str, incarnation: int) -> int | None
     if isinstance(after, Cursor):
         if after.incarnation != incarnation:
             raise HistoryChanged(
-                f"cursor {after} belongs to another history of store {store_id!r}: start again "
-                "with after=0"
+                f"Cursor {after} belongs to another history of store {store_id!r}: start again "
+                "with after=0."
             )
         return after.position
     if after == "end":
@@ -272,7 +272,7 @@ def position_after(after: object, store_id: str, incarnation: int) -> int | None
     if isinstance(after, str):
         raise RequestError(
             f'after must be a position, a Cursor or "end", not {after!r:.60}; convert the text of '
-            "a cursor with Cursor.parse(text)"
+            "a cursor with Cursor.parse(text)."
         )
     return check_int(after, "after")
 
@@ -293,7 +293,7 @@ def has_reached(found: q.Reached, at_least: Token | int, store_id: str, incarnat
     if not isinstance(at_least, Token):
         return found.position >= at_least
     if at_least.incarnation != incarnation:
-        raise HistoryChanged(f"token {at_least} belongs to another history of store {store_id!r}")
+        raise HistoryChanged(f"Token {at_least} belongs to another history of store {store_id!r}.")
     return found.applied >= at_least.applied
 
 
@@ -321,14 +321,14 @@ PARKED_PAGE = 200
 
 def check_subscription(name: object) -> str:
     """Validate a subscription name: 1-512 bytes, no control characters. Raises RequestError."""
-    return check_label(name, "the name of a subscription")
+    return check_label(name, "The name of a subscription")
 
 
 def _after(after: object) -> int:
     if after == "end":
         return c.AT_END
     if isinstance(after, str):
-        raise RequestError(f'after must be a position or "end", not {after!r:.60}')
+        raise RequestError(f'after must be a position or "end", not {after!r:.60}.')
     return check_int(after, "after")
 
 
@@ -345,7 +345,7 @@ def save_subscription(
 ) -> c.SaveSubscription:
     """Build the command that creates a subscription."""
     if exist_ok is True and exclusive is True:
-        raise RequestError("exist_ok and exclusive contradict each other: pass only one of them")
+        raise RequestError("exist_ok and exclusive contradict each other: pass only one of them.")
     return c.with_digest(
         c.SaveSubscription,
         uuid7_bytes(),
@@ -421,8 +421,8 @@ class Unparking:
 def _parts(positions: object) -> list[tuple[int, ...]]:
     if isinstance(positions, (str, bytes, Mapping)) or not isinstance(positions, Iterable):
         name = type(positions).__name__  # pyright: ignore[reportUnknownArgumentType]
-        raise RequestError(f"positions must be an iterable of positions, not {name}")
-    unique = sorted({check_int(position, "a position", least=1) for position in positions})
+        raise RequestError(f"positions must be an iterable of positions, not {name}.")
+    unique = sorted({check_int(position, "A position", least=1) for position in positions})
     step = CLAIM_EVENTS_MAX
     # an empty list still yields one command, which checks that the subscription exists
     return [tuple(unique[i : i + step]) for i in range(0, len(unique) or 1, step)]

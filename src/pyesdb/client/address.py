@@ -75,22 +75,22 @@ def parse(target: str) -> Address:
     secret, _, rest = target.partition("://")[2].rpartition("@")
     if has_token(rest) or _SECRET_AS_HOST.search(re.split("[/?]", rest)[0]):
         raise InvalidTarget(  # otherwise the token would be sent to DNS and shown in errors
-            f"the host is missing after the token: {SCHEME}://TOKEN@HOST"
+            f"The host is missing after the token: {SCHEME}://TOKEN@HOST"
         )
     host_list = re.split("[/?#]", rest)[0]  # urlsplit refuses a list that has an IPv6 address
     parts = urlsplit(f"//{rest.removeprefix(host_list)}")
     options = dict(parse_qsl(parts.query, keep_blank_values=True))
     for name in options:
         if name not in _OPTIONS:
-            raise InvalidTarget(f"unknown option {name!r} in the address. Use one of {_OPTIONS}")
+            raise InvalidTarget(f"Unknown option {name!r} in the address. Use one of {_OPTIONS}")
     hosts = tuple(_parse_host(entry) for entry in host_list.split(","))
     tls, authority = _parse_tls(options, hosts)
     consistency = options.get("consistency", "local")
     if consistency not in ("local", "linearizable"):
-        raise InvalidTarget(f"consistency must be local or linearizable, not {consistency!r}")
+        raise InvalidTarget(f"consistency must be local or linearizable, not {consistency!r}.")
     spread = options.get("spread", "on")
     if spread not in ("on", "off"):
-        raise InvalidTarget(f"spread must be on or off, not {spread!r}")
+        raise InvalidTarget(f"spread must be on or off, not {spread!r}.")
     default = unquote(parts.path.strip("/")) or None
     prefix = options.get("path", "").strip("/")
     token, token_file = _find_token(secret)
@@ -115,13 +115,13 @@ def _parse_tls(
     is_local = all(host in _LOOPBACK for host, _ in hosts)
     tls = options.get("tls", "off" if is_local and authority is None else "on")
     if tls not in ("on", "off"):
-        raise InvalidTarget(f"tls must be on or off, not {tls!r}")
+        raise InvalidTarget(f"tls must be on or off, not {tls!r}.")
     if authority is None:
         return tls == "on", None
     if tls == "off":
-        raise InvalidTarget("tls=off contradicts tls_ca, which implies TLS. Remove one of them")
+        raise InvalidTarget("tls=off contradicts tls_ca, which implies TLS. Remove one of them.")
     if not authority or "\0" in authority:
-        raise InvalidTarget("tls_ca needs the path of a file with the authority's certificate")
+        raise InvalidTarget("tls_ca needs the path of a file with the authority's certificate.")
     authority = _absolute(authority)
     tls_context(authority)  # fail early on a wrong path; later the client waits for the file
     return True, authority
@@ -135,9 +135,9 @@ def _parse_host(entry: str) -> tuple[str, int]:
     try:
         port = parts.port or PORT
     except ValueError:
-        raise InvalidTarget(f"invalid port in {entry!r}. Use a number from 1 to 65535") from None
+        raise InvalidTarget(f"Invalid port in {entry!r}. Use a number from 1 to 65535.") from None
     if not parts.hostname:
-        raise InvalidTarget("the address has no host. Write it like pyesdb://127.0.0.1:2115")
+        raise InvalidTarget("The address has no host. Write it like pyesdb://127.0.0.1:2115")
     return parts.hostname, port
 
 

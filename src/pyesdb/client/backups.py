@@ -146,7 +146,7 @@ def _fetch(
             file.flush()
             flush(file.fileno())
     if (size, digest.hexdigest()) != (info.bytes, info.sha256):
-        raise Corrupt("the backup was damaged during the download and was not saved. Try again")
+        raise Corrupt("The backup was damaged during the download and was not saved. Try again.")
 
 
 def restore(
@@ -200,7 +200,7 @@ def _check_outside_database(target: Path) -> None:
     path = target.parent.resolve() / target.name
     for base in path.parents:
         if path.relative_to(base).parts[0] in _DATA_ENTRIES and (base / "pyesdb.json").is_file():
-            raise RequestError(f"{target} is among a database's own files. Choose another path")
+            raise RequestError(f"{target} is among a database's own files. Choose another path.")
 
 
 def carry_out(ask: Ask, begin: Begin, request: Any, on_progress: OnProgress | None) -> Any:

@@ -136,7 +136,7 @@ class BlockingConnection:
         except PyesdbError:
             raise
         except Exception as error:  # noqa: BLE001  (a network error or an invalid message)
-            logger.debug("closing the blocking connection: %r", error)
+            logger.debug("The blocking connection is closing: %r", error)
             self._close_socket()
             raise LostError from None
         except BaseException:  # the caller has given up, so a queued command must not be stored
@@ -197,7 +197,7 @@ class BlockingConnection:
             if not isinstance(welcome, m.Welcome) or welcome.outage:
                 raise ConnectionError(f"{welcome!r:.80}")
         except Exception as error:  # noqa: BLE001  (the link sends the call instead)
-            logger.debug("cannot open the blocking connection: %r", error)
+            logger.debug("Cannot open the blocking connection: %r", error)
             self._close_socket()
             return False
         self._not_before = 0.0

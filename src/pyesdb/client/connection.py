@@ -203,7 +203,7 @@ class RemoteConnection:
     def check_writable(self) -> None:
         """Raise AccessDenied if the database was opened read-only."""
         if self.read_only:
-            raise AccessDenied("the database was opened with read_only=True, so it cannot write")
+            raise AccessDenied("The database was opened with read_only=True, so it cannot write.")
 
     def history(self, store_id: str, found: m.Found) -> StoreHistory:
         """Return the shared state of a store. There is one object for each history."""

@@ -21,11 +21,11 @@ def check_token(text: str, origin: str) -> Secret:
     text = Secret(text.removeprefix("\ufeff").strip())
     if not text.isprintable() or max(text, default="") > "\xff":  # a header is Latin-1
         raise InvalidTarget(
-            f"the token in {origin} is malformed. It must be one line of printable ASCII "
-            "characters, without comments"
+            f"The token in {origin} is malformed. It must be one line of printable ASCII "
+            "characters, without comments."
         )
     if text.startswith(("'", '"')) and has_token(text):
-        raise InvalidTarget(f"the token in {origin} is malformed. Remove the quotes around it")
+        raise InvalidTarget(f"The token in {origin} is malformed. Remove the quotes around it.")
     return text
 
 

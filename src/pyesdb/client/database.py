@@ -128,7 +128,7 @@ class RemoteDatabase:
         histories = self.connection.histories_of(request.store_id) if is_removal else []
         yield
         for history in histories:
-            history.end(StoreRemoved(f"store {history.store_id!r} was removed"))
+            history.end(StoreRemoved(f"Store {history.store_id!r} was removed."))
 
     def _begin(self, request: Request[T]) -> Callable[[], T]:
         """Send a request without blocking. Return a function that waits for the answer."""
@@ -341,7 +341,7 @@ class AsyncRemoteDatabase(RemoteDatabase):
 
 def _warn(database: RemoteDatabase) -> None:
     warnings.warn(
-        f"unclosed database {database}: use `with`, or call close()", ResourceWarning, stacklevel=4
+        f"Unclosed database {database}: use `with`, or call close().", ResourceWarning, stacklevel=4
     )
 
 

@@ -82,10 +82,10 @@ class Dialer:
                 if next_token != token:
                     continue
                 if self._file_problem:  # the new token may be written in a moment
-                    raise ConnectionLost(f"the token was refused, and {self._file_problem}")
+                    raise ConnectionLost(f"The token was refused, and {self._file_problem}")
             self._refusal = result
             raise result
-        raise ConnectionLost("the token was replaced during each attempt to connect")
+        raise ConnectionLost("The token was replaced during each attempt to connect.")
 
     def second_endpoint(
         self, first: WebSocket | None, host: str, port: int
@@ -104,7 +104,7 @@ class Dialer:
 
     def unreachable(self, cause: BaseException | None) -> PyesdbError:
         """Build the error for a first connection that has failed on every host."""
-        text = f"no connection to {self._address}: {cause}"
+        text = f"No connection to {self._address}: {cause}"
         if not isinstance(cause, ConnectionLost):  # a ConnectionLost already includes advice
             text += ". Check the address, and that `pyesdb serve` runs there"
         return ConnectionLost(text)
@@ -161,9 +161,9 @@ class Dialer:
             if not proxied:
                 raise
             return ConnectionLost(
-                "the proxy in the environment (https_proxy, http_proxy or a similar variable) is "
+                "The proxy in the environment (https_proxy, http_proxy or a similar variable) is "
                 "malformed. Write it as http://[USER:PASSWORD@]HOST:PORT, with special characters "
-                f"percent-encoded, or add {host} to no_proxy"
+                f"percent-encoded, or add {host} to no_proxy."
             )
         assert isinstance(socket, WebSocket)
         if proxied:
@@ -202,14 +202,14 @@ def _refusal(address: Address, response: Response, token: Secret) -> PyesdbError
     why = " ".join(text.split())[:500]
     if not is_own:
         return ConnectionLost(
-            f"the answer was HTTP status {status}{f' ({why})' if why else ''} instead of a PyESDB "
+            f"The answer was HTTP status {status}{f' ({why})' if why else ''} instead of a PyESDB "
             "WebSocket. Check the address and any proxy in between. A server under a path prefix "
-            "needs ?path=/PREFIX in the address"
+            "needs ?path=/PREFIX in the address."
         )
     if status == HTTPStatus.UNAUTHORIZED:
         return Unauthenticated(
-            f"{address} refused the connection: {why}. Specify a token in the address "
-            "(pyesdb://TOKEN@host), in PYESDB_TOKEN or in a file that PYESDB_TOKEN_FILE names"
+            f"{address} refused the connection: {why.rstrip('.')}. Specify a token in the address "
+            "(pyesdb://TOKEN@host), in PYESDB_TOKEN or in a file that PYESDB_TOKEN_FILE names."
         )
     if status == HTTPStatus.FORBIDDEN:
         return AccessDenied(f"{address} refused the connection: {why}")

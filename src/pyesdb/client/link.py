@@ -211,10 +211,10 @@ class Link:
     def ended(self) -> PyesdbError | None:
         """The error that all calls raise from now on; None while the database is open."""
         if not self._mark[0]:
-            return Forked("this database was opened before a fork. Open it in the child process")
+            return Forked("This database was opened before a fork. Open it in the child process.")
         if self.closed is None and self.loop.is_closed():
             self.closed = DatabaseClosed(
-                "this database's event loop is closed. Open the database again"
+                "This database's event loop is closed. Open the database again."
             )
         return self.closed
 
@@ -353,7 +353,7 @@ class Link:
         try:
             call.on_done(value, applied, error)
         except Exception:  # noqa: BLE001  (the other calls must be answered)
-            logger.exception("the callback for the answer to a call failed")
+            logger.exception("The callback for the answer to a call failed.")
 
     # -- deadlines: one timer for all calls
 
@@ -408,7 +408,7 @@ class Link:
         sent, self._sent, self.sent_bytes = self._sent, {}, 0
         for call in reversed(sent.values()):
             if call.sent.kind == "job":
-                error = ConnectionLost("the connection was lost during the operation. Try again")
+                error = ConnectionLost("The connection was lost during the operation. Try again.")
                 self._complete(call, b"", 0, error)
                 continue
             call.n, call.doubtful = 0, call.changes
@@ -522,11 +522,11 @@ def _not_sent_error(call: PendingCall, reconnector: Reconnector) -> PyesdbError:
     if reconnector.socket is None:
         reason = f" ({reconnector.last_error})" if reconnector.last_error else ""
         return ConnectionLost(
-            f"there was no connection to {reconnector.address} before the deadline{reason}, so "
-            "nothing was stored. Check the server, and try again"
+            f"There was no connection to {reconnector.address} before the deadline{reason}, so "
+            "nothing was stored. Check the server, and try again."
         )
     return DeadlineExceeded(
-        "the deadline passed while the call waited for other calls, so nothing was stored. Try "
+        "The deadline passed while the call waited for other calls, so nothing was stored. Try "
         "again" + advice(", or pass a longer timeout=", "longer_timeout")
     )
 
@@ -535,17 +535,17 @@ def _unknown_outcome(call: OutgoingCall, reason: str) -> OutcomeUnknown:
     command_id = UUID(bytes=call.id[:16])  # the id of a keyed request is longer
     if call.kind == "request":
         return OutcomeUnknown(
-            f"it is unknown whether the request was carried out ({reason})"
+            f"It is unknown whether the request was carried out ({reason})"
             + advice(
-                ". Check with list_stores() or audit(), and repeat the call if it had no effect",
+                ". Check with list_stores() or audit(), and repeat the call if it had no effect.",
                 "check_outcome",
             ),
             command_id=command_id,
         )
     return OutcomeUnknown(
-        f"it is unknown whether the command was stored ({reason})"
+        f"It is unknown whether the command was stored ({reason})"
         + advice(
-            f". Repeat the call with command_id={command_id}, or check store.outcome(command_id)",
+            f". Repeat the call with command_id={command_id}, or check store.outcome(command_id).",
             "check_outcome",
         ),
         command_id=command_id,

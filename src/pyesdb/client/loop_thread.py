@@ -65,8 +65,8 @@ class LoopThread:
         while self.is_blocked:
             if time.monotonic() > end:
                 raise WrongEventLoop(
-                    "under gevent, a synchronous client of a server cannot work while an asyncio "
-                    "loop runs in the same thread. Nothing was sent. Use open_async() in that loop"
+                    "Under gevent, a synchronous client of a server cannot work while an asyncio "
+                    "loop runs in the same thread. Nothing was sent. Use open_async() in that loop."
                 )
             time.sleep(_POLL_S)
 

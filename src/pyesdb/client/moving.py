@@ -109,7 +109,7 @@ class Moving:
         if self._transfers or "job" in self._calls.kinds_in_flight():
             return False
         cause = Unavailable(
-            self.outage or f"{self._reconnector.place[0]} is cut off from other nodes"
+            self.outage or f"{self._reconnector.place[0]} is cut off from other nodes."
         )
         return self._reconnector.switch_to(host, cause)
 

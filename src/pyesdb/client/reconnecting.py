@@ -166,7 +166,7 @@ class Reconnector:
         if isinstance(first, m.Failed):
             raise decode_error(first)
         if not isinstance(first, m.Welcome):
-            raise ConnectionLost(f"{name} is not a PyESDB server. Check the address")
+            raise ConnectionLost(f"{name} is not a PyESDB server. Check the address.")
         return next(
             (message for message in reversed(later) if isinstance(message, m.Welcome)), first
         )
@@ -187,7 +187,7 @@ class Reconnector:
         if not task.cancelled() or self._caller is not None:
             self._calls.end(
                 DatabaseClosed(
-                    "this database's event loop is shutting down. Open the database again"
+                    "This database's event loop is shutting down. Open the database again."
                 )
             )
             return
@@ -223,7 +223,7 @@ class Reconnector:
                 self._started.set_exception(self.dialer.unreachable(self.last_error))
                 return
             if self._caller is not None:
-                self._calls.end(ConnectionLost(f"the connection to {self.address} was lost"))
+                self._calls.end(ConnectionLost(f"The connection to {self.address} was lost."))
                 return
             if self._skips_pause:
                 self._skips_pause = False
@@ -258,7 +258,7 @@ class Reconnector:
                 self._started.set_result(None)
             if self._is_loss_logged:
                 self._is_loss_logged = False
-                _log(logging.INFO, "connected to %s again", self.address)
+                _log(logging.INFO, "Connected to %s again.", self.address)
             while True:
                 calls.receive(await socket.recv(decode=False))
         except ConnectionClosed as error:
@@ -298,7 +298,7 @@ class Reconnector:
         if not self._is_loss_logged and now >= self._reported_at + _WARN_EVERY_S:
             self._is_loss_logged, self._reported_at = True, now
             why = str(self.last_error or "the server closed it")
-            text = "the connection to %s was lost (%s): calls, followers and consumers wait for it"
+            text = "The connection to %s was lost (%s): calls, followers and consumers wait for it."
             _log(logging.WARNING, text, self.address, why)
 
 

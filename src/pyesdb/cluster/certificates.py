@@ -75,7 +75,7 @@ class CheckedCopy:
         texts = self._read()
         check_tls(self._source, self._host)
         if texts != self._read():
-            raise RequestError(f"{self._source.cert} changed while it was checked. Try again")
+            raise RequestError(f"{self._source.cert} changed while it was checked. Try again.")
         self._write(texts)
 
     def renew(self, validate: Callable[[], object]) -> bool:
@@ -93,7 +93,7 @@ class CheckedCopy:
             if self._copied != previous:
                 self._write(previous)
             if texts != self._refused:
-                logger.warning("nats-server keeps its former certificate: %s", error)
+                logger.warning("nats-server keeps its previous certificate: %s", error)
             self._refused, self._retry_at = texts, time.monotonic() + RETRY_S
             return False
         return True

@@ -141,8 +141,8 @@ class LocalCluster:
         while not all(node.ready for node in self.nodes):
             for node in self._wait():
                 raise Fault(
-                    f"node {node.name} did not start: {node.last_log_line()} "
-                    f"(the log is {node.log})"
+                    f"Node {node.name} did not start: {node.last_log_line()} "
+                    f"(the log is {node.log})."
                 )
 
     def kill(self, node: LocalNode) -> None:
@@ -213,15 +213,15 @@ def _members(folder: Path, count: int | None) -> tuple[Member, ...]:
     except FileNotFoundError:
         if folder.exists() and not all(is_system_entry(path.name) for path in folder.iterdir()):
             raise InvalidTarget(
-                f"{folder} has other files and no local cluster: specify an empty directory"
+                f"{folder} has other files and no local cluster: specify an empty directory."
             ) from None
         plan = Plan({_LETTERS[number]: (0, 0) for number in range(count or NODES)})
     except (NotADirectoryError, msgspec.MsgspecError) as error:
-        raise InvalidTarget(f"{file} cannot be read ({error}): specify another directory") from None
+        raise InvalidTarget(f"{file} cannot be read ({error}): use another directory.") from None
     if count not in (None, len(plan.ports)):
         raise RequestError(
             f"{folder} has a cluster of {len(plan.ports)} nodes: omit --nodes, or specify another "
-            "directory"
+            "directory."
         )
     free = iter(free_ports(*[port for ports in plan.ports.values() for port in ports]))
     plan.ports = {name: (next(free), next(free)) for name in plan.ports}

@@ -140,7 +140,7 @@ def join(
         health = HealthWatch(connection, cluster, [base, server.folder], server.is_disabled)
         health.heartbeats.start()
         if marker is None or takeover is not None or is_unfinished(base):
-            logger.info("waiting for the other nodes of cluster %s", cluster.name)
+            logger.info("Waiting for the other nodes of cluster %s.", cluster.name)
             server.wait_until_formed(FORMING_S, checks.check)
             checks.check_clock()
         replication = _replicate(server, connection, placement, peers, stack)
@@ -213,11 +213,11 @@ def _watch_clock(checks: Checks, health: HealthWatch, leadership: Leadership) ->
     is_wrong = checks.is_clock_wrong()
     if is_wrong and not health.is_clock_wrong:
         logger.error(
-            "the clock of this node is wrong, so its clients move to other nodes, and it leads no "
-            "logs: synchronize it, for example with chrony"
+            "The clock of this node is wrong, so its clients move to other nodes, and it leads no "
+            "logs: synchronize it, for example with chrony."
         )
     elif health.is_clock_wrong and not is_wrong:
-        logger.info("the clock of this node no longer differs from a majority")
+        logger.info("The clock of this node no longer differs from a majority.")
     health.is_clock_wrong = is_wrong
     if is_wrong:
         leadership.hand_over_logs()
@@ -231,15 +231,15 @@ def _check_settings(config: Config | None) -> None:
     settings = load(config, os.environ)
     if settings.encryption is not None:
         raise InvalidConfig(
-            "the settings contain encryption keys, and a cluster cannot have encrypted stores yet: "
+            "The settings contain encryption keys, and a cluster cannot have encrypted stores yet: "
             "its logs would hold their events in clear. Remove [encryption] from the settings of "
-            "this node, and encrypt its disk instead. Keep encrypted stores on a single server"
+            "this node, and encrypt its disk instead. Keep encrypted stores on a single server."
         )
     durability = settings.effective("durability")
     if durability.value != "fsync":
         raise InvalidConfig(
             f'{durability.origin}: a cluster has no durability "os", because it acknowledges '
-            "events only after a majority of the nodes has them on disk. Remove that setting"
+            "events only after a majority of the nodes has them on disk. Remove that setting."
         )
 
 
@@ -252,7 +252,7 @@ def _take_over(
     if not cluster.take_over:
         raise InvalidTarget(
             f"{base} has a database of its own, not the data of a cluster node: specify an empty "
-            "directory, or add --take-over to start a new cluster with these stores"
+            "directory, or add --take-over to start a new cluster with these stores."
         )
     return TakeOver(base, config)
 
@@ -308,7 +308,7 @@ def _find_logs(
             # if other nodes have stores, this node has lost its stores and all logs are lost
             and not others_with_stores(connection, cluster, FORMING_S)
         ):
-            raise InvalidTarget(f"{base} has no stores to take over: check the path")
+            raise InvalidTarget(f"{base} has no stores to take over: check the path.")
         directory.join(base, find_or_make_catalog(replication, connection, cluster, FORMING_S))
     return True
 
@@ -324,12 +324,12 @@ def _claim_directory(cluster: Cluster, base: Path) -> None:
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise Corrupt(
                 f"{path} is damaged ({error}): if this is the directory of node {cluster.node}, "
-                "delete the file, and the node will create it again at its next start"
+                "delete the file, and the node will create it again at its next start."
             ) from None
     if owner != expected:
         raise InvalidConfig(
             f"{base} belongs to node {owner.node!r} of cluster {owner.cluster!r}, not to node "
-            f"{expected.node!r} of {expected.cluster!r}: use a separate directory for this node"
+            f"{expected.node!r} of {expected.cluster!r}: use a separate directory for this node."
         )
 
 
@@ -341,16 +341,16 @@ def _check_identity(replication: Replication, database: str, base: Path) -> bool
     try:
         facts = find_catalog(replication)
     except Unavailable as error:
-        logger.warning("the cluster does not answer yet, so this node only reads: %s", error)
+        logger.warning("The cluster does not answer yet, so this node only reads: %s", error)
         return False
     if facts is None:
         logger.error(
-            "the logs of all stores are lost, so this node only reads: `pyesdb cluster recover` "
-            "makes new ones"
+            "The logs of all stores are lost, so this node only reads: `pyesdb cluster recover` "
+            "makes new ones."
         )
     elif facts.get(DATABASE) != database:
         raise InvalidConfig(
             f"{base} belongs to another cluster of the same name: give an empty directory, into "
-            "which this node will copy the stores from the other nodes"
+            "which this node will copy the stores from the other nodes."
         )
     return facts is not None

@@ -89,19 +89,19 @@ def cluster_of(
     if node not in names:
         raise RequestError(
             f"{node!r} is not one of the nodes of this cluster: {', '.join(names)}. Use one of "
-            "these names, or add this node to the list on every node"
+            "these names, or add this node to the list on every node."
         )
     _check_reachable(checked)
     if len(secret) < SECRET_MIN:
         raise RequestError(
-            f"the cluster secret has {len(secret)} characters, and needs at least {SECRET_MIN}: "
+            f"The cluster secret has {len(secret)} characters, and needs at least {SECRET_MIN}: "
             "anyone who knows it can change every store. `openssl rand -hex 32` generates a "
-            "suitable secret"
+            "suitable secret."
         )
     if not (secret.isascii() and secret.isprintable()):
         raise RequestError(
-            "the cluster secret must be one line of letters, digits and ASCII punctuation: clients "
-            "send it as an access token. `openssl rand -hex 32` generates a suitable secret"
+            "The cluster secret must be one line of letters, digits and ASCII punctuation: clients "
+            "send it as an access token. `openssl rand -hex 32` generates a suitable secret."
         )
     cluster = Cluster(name, node, checked, Secret(secret))
     return cluster._replace(replicas=_replicas(replicas, len(checked)))
@@ -112,12 +112,12 @@ def _replicas(count: int | None, nodes: int) -> int:
         return min(REPLICAS, nodes)
     if count % 2 == 0 or not 0 < count <= REPLICAS_MAX:
         raise RequestError(
-            f"a store has 1, 3 or 5 copies, not {count}: more than half of them must answer, so "
-            "an even number survives no more failures than the odd number below it"
+            f"A store has 1, 3 or 5 copies, not {count}: more than half of them must answer, so "
+            "an even number survives no more failures than the odd number below it."
         )
     if count > nodes:
         raise RequestError(
-            f"a cluster of {nodes} nodes cannot have {count} copies of a store: add nodes, or use "
+            f"A cluster of {nodes} nodes cannot have {count} copies of a store: add nodes, or use "
             f"{min(REPLICAS, nodes)}"
         )
     return count
@@ -127,7 +127,7 @@ def check_zone(zone: str) -> str:
     """Return the name of a zone if it is valid; raises RequestError."""
     if not _ZONE.match(zone):
         raise RequestError(
-            f"the name of a zone must match [a-z0-9][a-z0-9._-]{{0,62}}, not {zone!r:.80}: specify "
+            f"The name of a zone must match [a-z0-9][a-z0-9._-]{{0,62}}, not {zone!r:.80}: specify "
             "the single zone of this node, such as eu-west-1a"
         )
     return zone
@@ -148,7 +148,7 @@ def check_members(members: Iterable[Member]) -> tuple[Member, ...]:
         _check_name("node", member.name)
         _check_host(member)
     if len(checked) == 0:
-        raise RequestError(f"a cluster needs nodes: {_FORM}")
+        raise RequestError(f"A cluster needs nodes: {_FORM}")
     _check_distinct(checked)
     if len(checked) % 2 == 0:
         fewer = len(checked) - 1
@@ -158,8 +158,8 @@ def check_members(members: Iterable[Member]) -> tuple[Member, ...]:
             else f"survives no more failures than a cluster of {fewer}"
         )
         raise RequestError(
-            f"a cluster of {len(checked)} nodes {more}, because more than half of the nodes must "
-            f"work: use {fewer} or {fewer + 2} nodes"
+            f"A cluster of {len(checked)} nodes {more}, because more than half of the nodes must "
+            f"work: use {fewer} or {fewer + 2} nodes."
         )
     return checked
 
@@ -238,14 +238,14 @@ def _port(text: str, digits: str | None, default: int) -> int:
     if digits.isascii() and digits.isdigit() and 0 < int(digits[:6]) < 1 << 16:
         return int(digits)
     raise RequestError(
-        f"{digits!r:.20} in {text!r:.80} is not a port: use a number from 1 to 65535"
+        f"{digits!r:.20} in {text!r:.80} is not a port: use a number from 1 to 65535."
     )
 
 
 def _check_name(kind: str, name: str) -> None:
     if not _NAME.match(name):
         raise RequestError(
-            f"the name of a {kind} must match [a-z][a-z0-9_-]{{0,62}}, not {name!r:.80}"
+            f"The name of a {kind} must match [a-z][a-z0-9_-]{{0,62}}, not {name!r:.80}."
         )
 
 
@@ -269,7 +269,7 @@ def _check_distinct(members: tuple[Member, ...]) -> None:
     names = [member.name for member in members]
     for name in names:
         if names.count(name) > 1:
-            raise RequestError(f"two nodes have the name {name!r}: every node needs a unique name")
+            raise RequestError(f"Two nodes have the name {name!r}: every node needs a unique name.")
     owners: dict[tuple[str, int], str] = {}
     for member in members:
         for port in (member.port, member.log_port):
@@ -278,7 +278,7 @@ def _check_distinct(members: tuple[Member, ...]) -> None:
                 raise RequestError(
                     f"{in_url(member.host)}:{port} is given twice, for {owners[address]} and "
                     f"{member.name}: every node needs two ports of its own, one for clients and "
-                    "one for logs"
+                    "one for logs."
                 )
             owners[address] = member.name
 

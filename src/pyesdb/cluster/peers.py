@@ -69,7 +69,7 @@ class Peers:
         """
         began = time.monotonic()
         if began < self._skip_until.get(member.name, 0.0) and not self._is_connected(member):
-            raise Unavailable(f"node {member.name} does not answer: see its log")
+            raise Unavailable(f"Node {member.name} does not answer: see its log.")
         try:
             return self.database(member, timeout_s).ask_soon(request, timeout_s)
         except Unavailable:
@@ -122,13 +122,13 @@ class Peers:
             try:
                 self.database(member).copy_store(store_id, path, removed)
             except PyesdbError as error:
-                logger.warning("store %s cannot be copied from %s: %s", store_id, member, error)
+                logger.warning("Store %s cannot be copied from %s: %s", store_id, member, error)
                 path.unlink(missing_ok=True)
                 continue
             return
         raise Unavailable(
-            f"no other node can provide its copy of store {store_id!r} at the moment: try again "
-            "when the other nodes are running"
+            f"No other node can provide its copy of store {store_id!r} at the moment: try again "
+            "when the other nodes are running."
         )
 
     def have_all(self, copy: CopyState, hosts: Collection[str]) -> bool:
@@ -160,8 +160,8 @@ class Peers:
         ):
             if time.monotonic() >= deadline:
                 raise Unavailable(
-                    f"store {store_id!r} exists, and the other nodes have no copy of it yet: they "
-                    "copy it when they are running"
+                    f"Store {store_id!r} exists, and the other nodes have no copy of it yet: they "
+                    "copy it when they are running."
                 )
             time.sleep(_POLL_S)
 
@@ -193,7 +193,7 @@ class Peers:
         """
         connecting = self._connecting[member.name]
         if not connecting.acquire(timeout=timeout_s):
-            raise Unavailable(f"node {member.name} does not answer: see its log")
+            raise Unavailable(f"Node {member.name} does not answer: see its log.")
         try:
             remote = self._open.get(member.name)
             if remote is None or remote.connection.link.ended:

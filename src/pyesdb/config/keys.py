@@ -66,16 +66,16 @@ class KeySource:
             if name not in (*_SOURCES, "required"):
                 similar = get_close_matches(name, (*_SOURCES, "required"), 1, 0.5)
                 hint = f": did you mean {similar[0]!r}?" if similar else ""
-                raise InvalidConfig(f"unknown setting {name!r:.60} in encryption{hint}")
+                raise InvalidConfig(f"Unknown setting {name!r:.60} in encryption{hint}")
         sources = [name for name in _SOURCES if name in mapping]
         if len(sources) != 1:
             raise InvalidConfig(
                 "encryption takes exactly one of key_file, key_env and key, "
-                f"not {' and '.join(sources) or 'none'}"
+                f"not {' and '.join(sources) or 'none'}."
             )
         required = mapping.get("required")
         if "required" in mapping and not isinstance(required, bool):
-            raise InvalidConfig("encryption.required must be true or false")
+            raise InvalidConfig("encryption.required must be true or false.")
         value: Any = mapping[sources[0]]
         lookup, location, fault = _READERS[sources[0]](value)
         return cls(lookup, location, required=required, given=value, fault=fault)
@@ -91,10 +91,10 @@ class KeySource:
             raise
         except Exception as error:  # a function of the user may raise anything
             raise AccessDenied(
-                f"the key of store {store_id!r} could not be read from {self._location} "
-                f"({type(error).__name__}): correct the cause, then try again"
+                f"The key of store {store_id!r} could not be read from {self._location} "
+                f"({type(error).__name__}): correct the cause, then try again."
             ) from error
-        return _parse_keys(value, f"the value from {self._location} for store {store_id!r}")
+        return _parse_keys(value, f"The value from {self._location} for store {store_id!r}")
 
     def private_paths(self) -> tuple[str, ...]:
         """The forms in which messages may mention the paths of the key files."""
@@ -122,18 +122,18 @@ class KeySource:
         if keys:
             return keys[0]
         if fault := self.fault():
-            raise InvalidConfig(f"{fault}; store {store_id!r} was not created")
+            raise InvalidConfig(f"{fault}; store {store_id!r} was not created.")
         if store_id == SYSTEM:
             return None
-        missing = f"store {store_id!r} has no key in {self._location}"
+        missing = f"Store {store_id!r} has no key in {self._location}"
         if self._required:
             raise AccessDenied(
-                f"{missing}, but encryption is required: create a key with `pyesdb key new`"
+                f"{missing}, but encryption is required: create a key with `pyesdb key new`."
             )
         if self._required is None and not callable(self._setting):
             warnings.warn(
                 f"{missing}, so it is created without encryption; encryption.required = true "
-                "refuses that, required = false marks it as intended",
+                "refuses that, required = false marks it as intended.",
                 UserWarning,
                 stacklevel=2,
             )
@@ -173,7 +173,7 @@ def _unknown_placeholder(pattern: str, valid: str, name: str) -> str:
 
 def _file_reader(pattern: Any) -> Reader:
     if not isinstance(pattern, (str, os.PathLike)) or not os.fspath(pattern):
-        raise InvalidConfig('encryption.key_file must be a path such as "/keys/{store}.key"')
+        raise InvalidConfig('encryption.key_file must be a path such as "/keys/{store}.key".')
     setting = str(os.fspath(pattern))  # type: ignore[arg-type]  # pyright: ignore[reportUnknownArgumentType]
     path = os.path.abspath(expand_home(setting))
 
@@ -196,7 +196,7 @@ def _file_reader(pattern: Any) -> Reader:
 
 def _variable_reader(pattern: Any) -> Reader:
     if not isinstance(pattern, str) or not pattern:
-        raise InvalidConfig('encryption.key_env must be a name such as "KEY_{STORE}"')
+        raise InvalidConfig('encryption.key_env must be a name such as "KEY_{STORE}".')
 
     def lookup(store_id: str) -> str | None:
         store_name = store_id.upper().replace("-", "_").replace("$", "_")
@@ -211,7 +211,7 @@ def _variable_reader(pattern: Any) -> Reader:
 
 def _function_reader(function: Any) -> Reader:
     if not callable(function):
-        raise InvalidConfig("encryption.key must be a function of the store id")
+        raise InvalidConfig("encryption.key must be a function of the store id.")
     return function, "the function encryption.key", str
 
 

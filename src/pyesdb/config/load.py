@@ -106,10 +106,10 @@ def _from_file(path: str | PathLike[str]) -> LoadedConfig:
         origin = None
     if not isinstance(origin, str) or not origin or "\0" in origin:
         raise InvalidConfig(
-            f"config must be a mapping or the path of a TOML file, not {type(path).__name__}"
+            f"config must be a mapping or the path of a TOML file, not {type(path).__name__}."
         )
     if looks_like_an_address(origin) and not os.path.exists(origin):  # it may contain a token
-        raise InvalidConfig("config must be a mapping or the path of a TOML file, not an address")
+        raise InvalidConfig("config must be a mapping or the path of a TOML file, not an address.")
     import tomllib  # imported only if there is a file
 
     try:
@@ -118,12 +118,12 @@ def _from_file(path: str | PathLike[str]) -> LoadedConfig:
     except tomllib.TOMLDecodeError as error:
         raise InvalidConfig(f"{origin} is not TOML: {error}") from None
     except UnicodeDecodeError:
-        raise InvalidConfig(f"{origin} is not TOML: it must be text in UTF-8") from None
+        raise InvalidConfig(f"{origin} is not TOML: it must be text in UTF-8.") from None
     except RecursionError:
-        raise InvalidConfig(f"{origin} is not TOML: it is nested too deeply") from None
+        raise InvalidConfig(f"{origin} is not TOML: it is nested too deeply.") from None
     except OSError as error:
         raise InvalidConfig(
-            f"{origin} cannot be read: {error.strerror}; `pyesdb config example` prints such a file"
+            f"{origin} cannot be read: {error.strerror}; `pyesdb config example` prints an example."
         ) from None
     return _from_mapping(values, origin)
 
@@ -156,7 +156,7 @@ def _check_table(value: object, origin: str) -> Mapping[str, Any]:
     table = cast("Mapping[object, Any]", value) if isinstance(value, Mapping) else None
     if table is None or not all(isinstance(key, str) for key in table):
         kind = "keys that are not text" if table else f"a {type(cast('Any', value)).__name__}"
-        raise InvalidConfig(f"{origin}: {ENCRYPTION} must be a table of names, not {kind}")
+        raise InvalidConfig(f"{origin}: {ENCRYPTION} must be a table of names, not {kind}.")
     return cast("Mapping[str, Any]", table)
 
 

@@ -68,7 +68,7 @@ def check_not_an_address(path: str) -> None:
             "server lacks. Rename it, then export the events"
         )
     elif re.search(_CERTAIN, text):
-        state = "Nothing was created"
+        state = "Nothing was created."
     else:
         state = "Nothing was created. For a directory of that name, begin the path with ./"
     raise InvalidTarget(f"{_describe_mistake(path, text)}. {state}")
@@ -96,13 +96,13 @@ def _describe_mistake(path: str, text: str) -> str:
     if not text.lower().startswith("pyesdb://"):
         if "pyesdb:/" in text.lower():
             return (
-                "the address of a server was changed into a path, for example by pathlib. Pass the "
+                "The address of a server was changed into a path, for example by pathlib. Pass the "
                 "address as plain text that begins with pyesdb://"
             )
-        return "this looks like the address of a server. Write it as pyesdb://[TOKEN@]HOST[:PORT]"
+        return "This looks like the address of a server. Write it as pyesdb://[TOKEN@]HOST[:PORT]"
     if text != path:
         return (
-            "the address has quotes, spaces or other characters before pyesdb://. Remove them "
+            "The address has quotes, spaces or other characters before pyesdb://. Remove them "
             "(`docker --env-file` keeps the quotes of a value)"
         )
-    return "this is the address of a server, but the path of a directory is needed here"
+    return "This is the address of a server, but the path of a directory is needed here"

@@ -30,7 +30,7 @@ class Setting(NamedTuple):
 
 def _check_durability(value: object) -> str:
     if value not in ("fsync", "os"):
-        raise InvalidConfig(f'durability must be "fsync" or "os", not {value!r:.60}')
+        raise InvalidConfig(f'durability must be "fsync" or "os", not {value!r:.60}.')
     return str(value)
 
 
@@ -38,20 +38,20 @@ def _check_replicas(value: object) -> int:
     if type(value) is not int or value not in (1, 3, 5):
         raise InvalidConfig(
             f"replicas must be 1, 3 or 5, not {value!r:.60}: a majority of the replicas must "
-            "answer, so an even number survives no more failures than the odd number below it"
+            "answer, so an even number survives no more failures than the odd number below it."
         )
     return value
 
 
 def _check_raft_group(value: object) -> str:
     if value not in ("auto", "own", "shared"):
-        raise InvalidConfig(f'raft_group must be "auto", "own" or "shared", not {value!r:.60}')
+        raise InvalidConfig(f'raft_group must be "auto", "own" or "shared", not {value!r:.60}.')
     return str(value)
 
 
 def _check_file_system(value: object) -> str:
     if value not in ("local", "any"):
-        raise InvalidConfig(f'file_system must be "local" or "any", not {value!r:.60}')
+        raise InvalidConfig(f'file_system must be "local" or "any", not {value!r:.60}.')
     return str(value)
 
 
@@ -60,7 +60,7 @@ def _check_dedup_window(value: object) -> float:
     if window < limits.DEDUP_WINDOW_MIN_S:
         raise InvalidConfig(
             f"dedup_window must be at least {limits.DEDUP_WINDOW_MIN_S:.0f} s, not {window:g}: a "
-            "command's record must still exist when the command is repeated"
+            "command's record must still exist when the command is repeated."
         )
     return window
 
@@ -93,7 +93,7 @@ def _check_kurrent(value: object) -> str:
     if isinstance(value, bool):  # as people write it in a TOML file
         return "on" if value else "off"
     if value not in ("on", "off"):
-        raise InvalidConfig(f'kurrent must be "on" or "off", not {value!r:.60}')
+        raise InvalidConfig(f'kurrent must be "on" or "off", not {value!r:.60}.')
     return str(value)
 
 
@@ -107,9 +107,9 @@ def _check_allow_redaction(value: object) -> bool:
 
 def _check_backup_to(value: object) -> str:
     if not isinstance(value, str) or not value or "\0" in value:
-        raise InvalidConfig(f"backup_to must be the path of a directory, not {value!r:.60}")
+        raise InvalidConfig(f"backup_to must be the path of a directory, not {value!r:.60}.")
     if looks_like_an_address(value):
-        raise InvalidConfig("backup_to must be the path of a directory, not an address")
+        raise InvalidConfig("backup_to must be the path of a directory, not an address.")
     return value
 
 
@@ -118,20 +118,20 @@ _INT_MAX = 2**53
 
 def _check_paths(value: object) -> list[str]:
     if isinstance(value, (str, bytes)) or not isinstance(value, Iterable):
-        raise InvalidConfig(f"indexed_payload must be a list of paths, not {value!r:.60}")
+        raise InvalidConfig(f"indexed_payload must be a list of paths, not {value!r:.60}.")
     paths: list[Any] = list(value)
     if len(paths) > 32 or not all(isinstance(p, str) and 0 < len(p) <= 255 for p in paths):
-        raise InvalidConfig("indexed_payload takes up to 32 paths of 1-255 characters")
+        raise InvalidConfig("indexed_payload takes up to 32 paths of 1-255 characters.")
     return sorted(set(paths))
 
 
 def _check_description(value: object) -> str:
     if not isinstance(value, str) or len(value) > 4096:
-        raise InvalidConfig("description must be " + A_STR + " of at most 4096 characters")
+        raise InvalidConfig("description must be " + A_STR + " of at most 4096 characters.")
     try:
         value.encode()
     except UnicodeEncodeError:
-        raise InvalidConfig("description must be valid Unicode") from None
+        raise InvalidConfig("description must be valid Unicode.") from None
     return value
 
 
@@ -327,7 +327,7 @@ def explain_unknown(name: object, known: Iterable[str]) -> str:
     known = list(known)
     similar = get_close_matches(str(name), known, 1, 0.5)
     hint = f"did you mean {similar[0]!r}?" if similar else f"the settings are {', '.join(known)}"
-    return f"unknown setting {name!r:.60}: {hint}"
+    return f"Unknown setting {name!r:.60}: {hint}"
 
 
 def check_settings(settings: Mapping[str, Any], *, clearing: bool = False) -> dict[str, Any]:

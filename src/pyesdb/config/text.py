@@ -50,7 +50,7 @@ def duration(text: str, what: str) -> float:
     if not parts or any(unit not in _UNITS for _, unit in parts):
         raise InvalidConfig(
             f'{what} must be a duration like "90" (seconds), "15min", "30d", "1h 30min" or '
-            f'"PT15M", not {text!r:.60}'
+            f'"PT15M", not {text!r:.60}.'
         )
     return sum(float(number) * _UNITS[unit] for number, unit in parts)
 
@@ -72,7 +72,7 @@ def size(text: str, what: str) -> int:
     match = _SIZE.fullmatch(value)
     if match is None or match[2] not in _BYTES:
         raise InvalidConfig(
-            f'{what} must be a number of bytes like "1000000", "10MB" or "10MiB", not {text!r:.60}'
+            f'{what} must be a number of bytes like "1000000", "10MB" or "10MiB", not {text!r:.60}.'
         )
     return int(Decimal(match[1]) * _BYTES[match[2]])
 
@@ -118,7 +118,7 @@ def parse(name: str, text: str) -> Any:
             return size(text, name)
         case "int":
             if not _INT.fullmatch(text.strip()):
-                raise InvalidConfig(f"{name} must be " + AN_INT + f", not {text!r:.60}")
+                raise InvalidConfig(f"{name} must be " + AN_INT + f", not {text!r:.60}.")
             return int(text)
         case "bool":
             return {"true": True, "false": False}.get(text.strip().lower(), text)
@@ -135,6 +135,6 @@ def _parse_list(name: str, text: str) -> Any:
         except (ValueError, RecursionError):
             raise InvalidConfig(
                 f'{name} must be a JSON list like ["a", "b"] or a comma-separated list, not '
-                f"{text!r:.60}"
+                f"{text!r:.60}."
             ) from None
     return [word.strip() for word in text.split(",") if word.strip()]

@@ -48,11 +48,11 @@ class Decider(Generic[S]):
     ) -> None:
         for name, function in (("initial", initial), ("evolve", evolve)):
             if not callable(function):
-                raise RequestError(f"{name} must be a function, not {function!r:.60}")
+                raise RequestError(f"{name} must be a function, not {function!r:.60}.")
             if _is_deferred(function):
                 raise RequestError(
                     f"{name} must be an ordinary function that returns the state, not a coroutine "
-                    "function or a generator: only `decide` of AsyncStore.handle may await"
+                    "function or a generator: only `decide` of AsyncStore.handle may await."
                 )
         self.initial = initial
         self.evolve = evolve

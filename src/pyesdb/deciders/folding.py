@@ -49,7 +49,7 @@ class Fold(Generic[S]):
         try:
             self.state = keeping.state(snapshot)
         except RequestError as error:
-            logger.warning("snapshot of %r is ignored: %s", snapshot.stream, error)
+            logger.warning("Snapshot of %r is ignored: %s", snapshot.stream, error)
             return False
         self.base = snapshot.version
         self.source = snapshot.source
@@ -72,9 +72,9 @@ class Fold(Generic[S]):
         if usable is not None:
             if usable.source in keeping.former:
                 logger.warning(
-                    "the state of %r starts from a snapshot of pyesdb 0.1.0 at version %d, because "
+                    "The state of %r starts from a snapshot of pyesdb 0.1.0 at version %d, because "
                     "the events before version %d are gone: this snapshot does not record its "
-                    "event types and its initial state",
+                    "event types and its initial state.",
                     usable.stream,
                     usable.version,
                     first,
@@ -82,10 +82,10 @@ class Fold(Generic[S]):
             return usable.source
         if outdated := next((s for s in candidates if keeping.is_namesake(s)), None):
             logger.warning(
-                "the state of %r is computed from its events from version %d on: those before are "
+                "The state of %r is computed from its events from version %d on: those before are "
                 "gone, and the snapshot %r at version %d was computed with another evolve, "
                 "initial state or other event types than the current ones (Decider(version=...) "
-                "keeps snapshots in use while code changes)",
+                "keeps snapshots in use while code changes).",
                 outdated.stream,
                 first,
                 outdated.source,

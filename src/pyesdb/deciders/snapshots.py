@@ -114,17 +114,17 @@ class SnapshotCodec(Generic[S]):
         if kind not in self._kinds:
             names = ", ".join(sorted(self._kinds))
             raise RequestError(
-                f"the state is a {name_of(type(state))}, but the type for snapshots is {names}: "
-                "annotate evolve with its return type"
+                f"The state is a {name_of(type(state))}, but the type for snapshots is {names}: "
+                "annotate evolve with its return type."
             )
         data = {"kind": kind, "state": state}
         encoded = encoding.encode(data, "the state")
         copy = self._decode_state(encoded)
         if copy != state and not _encodes_alike(copy, state, encoded):
             raise RequestError(
-                f"a state of {name_of(type(state))} changes when it is read from a snapshot "
+                f"A state of {name_of(type(state))} changes when it is read from a snapshot "
                 f"({copy!r:.200} instead of {state!r:.200}): annotate each field with the type of "
-                "its values (tuple, not Sequence), and evolve with its return type"
+                "its values (tuple, not Sequence), and evolve with its return type."
             )
         return data
 
@@ -140,7 +140,7 @@ class SnapshotCodec(Generic[S]):
             )
         except (msgspec.MsgspecError, KeyError) as error:
             raise RequestError(
-                f"the snapshot does not contain a state of this decider: {error}"
+                f"The snapshot does not contain a state of this decider: {error}"
             ) from error
         except PyesdbError as error:
             raise RequestError(str(error)) from error

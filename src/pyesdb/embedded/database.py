@@ -43,8 +43,8 @@ def node_of(database: "Database") -> Node:
     backend = backend_of(database)
     if not isinstance(backend, EmbeddedDatabase):
         raise RequestError(
-            "this call needs the files of the database: open its directory on the machine that "
-            "has it"
+            "This call needs the files of the database: open its directory on the machine that "
+            "has it."
         )
     return backend.node
 
@@ -145,7 +145,7 @@ class EmbeddedDatabase:
         ):
             raise RequestError(
                 "close() was called inside a commit of this thread (in a signal handler?): "
-                "set a flag there, and close afterwards"
+                "set a flag there, and close afterwards."
             )
         node, self._node = self._node, None
         if node is not None:
@@ -155,7 +155,7 @@ class EmbeddedDatabase:
         """Warn that the database was not closed, and close it. No data is damaged."""
         if self._node is not None and self._node.ended is None:
             warnings.warn(
-                f"unclosed database {self._node.base}: use `with`, or call close()",
+                f"Unclosed database {self._node.base}: use `with`, or call close().",
                 ResourceWarning,
                 stacklevel=3,
             )

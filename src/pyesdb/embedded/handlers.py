@@ -21,7 +21,7 @@ from pyesdb.runtime.telemetry.clock import now_us
 def refuse_without_cluster() -> NoReturn:
     """Refuse a request that only a node of a cluster has a handler for."""
     raise RequestError(
-        "this database does not belong to a cluster: use the address of a node, pyesdb://HOST"
+        "This database does not belong to a cluster: use the address of a node, pyesdb://HOST"
     )
 
 

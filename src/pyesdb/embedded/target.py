@@ -34,14 +34,14 @@ def parse(target: str | PathLike[str] | None) -> str:
         target = os.environ.get("PYESDB_URL") or os.environ.get("PYESDB_DATA_DIR")
         if not target:
             raise NoTarget(
-                "no target was given"
-                + advice(": pass a directory, or set PYESDB_URL or PYESDB_DATA_DIR", "give_target")
+                "No target was given"
+                + advice(": pass a directory, or set PYESDB_URL or PYESDB_DATA_DIR.", "give_target")
             )
     if isinstance(target, PathLike):
         target = os.fspath(target)
     if not isinstance(target, str) or not target or "\0" in target:  # pyright: ignore[reportUnnecessaryIsInstance]
         shown = f"{mask_secrets(repr(target)):.80}"
-        raise InvalidTarget(f'a target is a directory or ":memory:", not {shown}')
+        raise InvalidTarget(f'A target is a directory or ":memory:", not {shown}.')
     check_not_an_address(target)
     return target
 
@@ -78,7 +78,7 @@ def open_target(
     check_bool(read_only, "read_only")
     check_bool(exclusive, "exclusive")
     if read_only and exclusive:
-        raise RequestError("read_only and exclusive cannot be combined")
+        raise RequestError("read_only and exclusive cannot be combined.")
     loaded = load(config, os.environ)
     keys = None if loaded.encryption is None else KeySource.from_config(loaded.encryption)
     server = {**loaded.server(), **_arguments(durability, timeout)}
@@ -98,7 +98,7 @@ def open_target(
             _refuse_variable(location)
         file_systems.check(base, exists=exists, allowed=_any_file_system(loaded))
         if exists and keys is not None and (fault := keys.fault()):
-            warnings.warn(f"{fault}: encrypted stores cannot be opened", UserWarning, stacklevel=4)
+            warnings.warn(f"{fault}: encrypted stores cannot be opened.", UserWarning, stacklevel=4)
         node = open_node(
             base,
             create=create,
@@ -125,7 +125,7 @@ def closed_target(
     """Resolve a directory and its keys without opening it. Raises InvalidTarget."""
     location = parse(target)
     if location == ":memory:":
-        raise InvalidTarget('":memory:" has no files to work on: specify a directory')
+        raise InvalidTarget('":memory:" has no files to work on: specify a directory.')
     loaded = load(config, os.environ)
     keys = None if loaded.encryption is None else KeySource.from_config(loaded.encryption)
     base = directory(location, depth=2)
@@ -149,7 +149,7 @@ def directory(place: str, depth: int = 1) -> Path:
     if is_database(home):
         raise InvalidTarget(
             f"{place} may mean {home} or {literal}, and there is a database in both: specify the "
-            "full path of the intended directory"
+            "full path of the intended directory."
         )
     move = f"mv {shlex.quote(str(literal))} {shlex.quote(str(home))}"
     warnings.warn(
@@ -167,7 +167,7 @@ def _refuse_variable(target: str) -> None:
     if match and match[1] in os.environ:
         raise InvalidTarget(
             f"{target} begins with the variable {match[1]}, which only a shell expands: write the "
-            "expanded path, or ~ for the home directory"
+            "expanded path, or ~ for the home directory."
         )
 
 

@@ -115,7 +115,7 @@ class PyesdbDatastore:
         owners = [tag.removeprefix(_OWNER_PREFIX) for tag in tags if tag.startswith(_OWNER_PREFIX)]
         if owners and application not in owners:
             raise ProgrammingError(
-                f"store {store_id!r} belongs to the application {owners[0]!r}, not to "
+                f"Store {store_id!r} belongs to the application {owners[0]!r}, not to "
                 f"{application!r}: set {application.upper()}_PYESDB_STORE_ID to the id of the "
-                "intended store"
+                "intended store."
             )

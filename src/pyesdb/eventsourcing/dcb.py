@@ -76,7 +76,7 @@ class PyesdbDCBRecorder(PyesdbRecorder, DCBRecorder):
         Raises IntegrityError if an event matches the condition. Nothing is stored then.
         """
         if not events:
-            raise ProgrammingError("no events were given: append at least one event")
+            raise ProgrammingError("No events were given: append at least one event.")
         result = self.store.append(
             None,
             [

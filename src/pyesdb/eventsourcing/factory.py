@@ -86,7 +86,7 @@ class PyesdbFactory(
             )
         except ProgrammingError as error:
             if isinstance(error.__cause__, RequestError):  # a setting, not the database
-                raise OSError(f"{error}: see {self._keys()}") from error
+                raise OSError(f"{str(error).rstrip('.')}. See {self._keys()}.") from error
             raise
 
     # -- recorders
@@ -148,7 +148,7 @@ class PyesdbFactory(
                 if target := self._exact_setting(key):
                     return target
         raise OSError(
-            f"no directory or server for pyesdb in the environment: set one of {self._keys()}"
+            f"No directory or server for pyesdb in the environment: set one of {self._keys()}"
         )
 
     def _keys(self) -> str:
@@ -180,8 +180,8 @@ class PyesdbFactory(
         match, derived = _STORE_OF_ADDRESS.match(target), store_id_of(self.env.name)
         if match and match[1] != derived:
             raise OSError(
-                f"the address ends with a store, but the application {self.env.name!r} would use "
-                f"the store {derived!r}: set {key}, or remove the store from the address"
+                f"The address ends with a store, but the application {self.env.name!r} would use "
+                f"the store {derived!r}: set {key}, or remove the store from the address."
             )
         return None
 
@@ -195,7 +195,7 @@ class PyesdbFactory(
                 options["timeout"] = float(timeout)
             except ValueError:
                 raise OSError(
-                    f"{self.PYESDB_TIMEOUT} must be a number of seconds, not {timeout!r:.60}"
+                    f"{self.PYESDB_TIMEOUT} must be a number of seconds, not {timeout!r:.60}."
                 ) from None
         return options
 
@@ -217,13 +217,13 @@ class PyesdbFactory(
                 raise OSError(
                     f"{key} is not a setting of an application; its settings are "
                     f"{', '.join(sorted(names))}. Configure other settings for the whole process, "
-                    "or change the store with update_store"
+                    "or change the store with update_store."
                 )
 
     def _originator_id_type(self) -> OriginatorIdType:
         value = (self.env.get(self.ORIGINATOR_ID_TYPE) or "uuid").lower()
         if value not in ("uuid", "text"):
-            raise OSError(f"{self.ORIGINATOR_ID_TYPE} must be 'uuid' or 'text', not {value!r:.60}")
+            raise OSError(f"{self.ORIGINATOR_ID_TYPE} must be 'uuid' or 'text', not {value!r:.60}.")
         return value
 
     def _flag(self, key: str, *, default: str) -> bool:
@@ -231,7 +231,7 @@ class PyesdbFactory(
         try:
             return strtobool(value)
         except ValueError:
-            raise OSError(f"{key} must be 'y' or 'n', not {value!r:.60}") from None
+            raise OSError(f"{key} must be 'y' or 'n', not {value!r:.60}.") from None
 
     def _recorder_class(self, key: str, default: type[R]) -> type[R]:
         topic = self.env.get(key)
@@ -240,5 +240,5 @@ class PyesdbFactory(
     @staticmethod
     def _check_subclass(candidate: Any, base: type[R]) -> type[R]:
         if not (isinstance(candidate, type) and issubclass(candidate, base)):
-            raise ProgrammingError(f"{candidate!r} must be a subclass of {base.__name__}")
+            raise ProgrammingError(f"{candidate!r} must be a subclass of {base.__name__}.")
         return candidate

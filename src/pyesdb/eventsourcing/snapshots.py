@@ -45,8 +45,8 @@ class PyesdbSnapshotRecorder(PyesdbRecorder, AggregateRecorder):
         del kwargs  # a snapshot has no tracking record
         if len(stored_events) > 1:
             raise NotSupportedError(
-                "only one snapshot can be recorded per call, because several cannot be stored "
-                "atomically"
+                "Only one snapshot can be recorded per call, because several cannot be stored "
+                "atomically."
             )
         for snapshot in stored_events:
             self._record(snapshot)
@@ -57,14 +57,14 @@ class PyesdbSnapshotRecorder(PyesdbRecorder, AggregateRecorder):
         base = self.streams.base(stream)
         if base is None:
             raise IntegrityError(
-                f"there are no events of {stream!r} in store {self.store.id!r}, so it cannot have "
-                "a snapshot: save the aggregate first"
+                f"There are no events of {stream!r} in store {self.store.id!r}, so it cannot have "
+                "a snapshot: save the aggregate first."
             )
         version = snapshot.originator_version - base
         if version < 0:
             raise IntegrityError(
-                f"version {snapshot.originator_version} of {stream!r} is lower than the "
-                "aggregate's first version"
+                f"Version {snapshot.originator_version} of {stream!r} is lower than the "
+                "aggregate's first version."
             )
         try:
             self.store.read_snapshot(SOURCE, stream, version)
@@ -72,8 +72,8 @@ class PyesdbSnapshotRecorder(PyesdbRecorder, AggregateRecorder):
             pass
         else:
             raise IntegrityError(
-                f"there is already a snapshot of {stream!r} at version "
-                f"{snapshot.originator_version}"
+                f"There is already a snapshot of {stream!r} at version "
+                f"{snapshot.originator_version}."
             )
         self.store.record_snapshot(
             SOURCE,

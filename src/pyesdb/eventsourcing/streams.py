@@ -77,7 +77,7 @@ class Streams:
             return str(originator_id)
         raise DataError(
             f"originator_id must be a UUID, not {originator_id!r:.80}: set ORIGINATOR_ID_TYPE=text "
-            "for an application whose aggregates have other ids"
+            "for an application whose aggregates have other ids."
         )
 
     def originator_id(self, stream: str) -> UUID | str:
@@ -88,8 +88,8 @@ class Streams:
             return UUID(stream)
         except ValueError:
             raise DataError(
-                f"stream {stream!r:.80} of store {self.store.id!r} is not named by a UUID: set "
-                "ORIGINATOR_ID_TYPE=text, or use a separate store for this application"
+                f"Stream {stream!r:.80} of store {self.store.id!r} is not named by a UUID: set "
+                "ORIGINATOR_ID_TYPE=text, or use a separate store for this application."
             ) from None
 
     # -- writing
@@ -130,12 +130,12 @@ class Streams:
         for index, event in enumerate(stored_events):
             stream, version = self.stream(event.originator_id), event.originator_version
             if type(version) is not int:
-                raise DataError(f"originator_version must be an int, not {version!r:.40}")
+                raise DataError(f"originator_version must be an int, not {version!r:.40}.")
             first, indices = parts.setdefault(stream, (version, []))
             if version != first + len(indices):
                 raise IntegrityError(
-                    f"version {version} of {stream!r} does not follow version "
-                    f"{first + len(indices) - 1} in the same call: nothing was stored"
+                    f"Version {version} of {stream!r} does not follow version "
+                    f"{first + len(indices) - 1} in the same call: nothing was stored."
                 )
             indices.append(index)
         return parts
@@ -189,12 +189,12 @@ class Streams:
                 return StreamState.NO_STREAM
             raise IntegrityError(
                 f"{stream!r} has no events in store {self.store.id!r}, so version {first} cannot "
-                f"be appended: an aggregate starts with version {FIRST} or 0"
+                f"be appended: an aggregate starts with version {FIRST} or 0."
             )
         last_version = first - base - 1
         if last_version < -1:
             raise IntegrityError(
-                f"version {first} of {stream!r} is lower than the aggregate's first version"
+                f"Version {first} of {stream!r} is lower than the aggregate's first version."
             )
         return StreamState.NO_STREAM if last_version < 0 else last_version
 
@@ -308,7 +308,7 @@ def new_event(event: StoredEvent) -> NewEvent:
     """Convert an event of the library: its topic becomes the type, its state the data."""
     state = event.state
     if not isinstance(state, bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
-        raise DataError(f"the state of a stored event must be bytes, not {type(state).__name__}")
+        raise DataError(f"The state of a stored event must be bytes, not {type(state).__name__}.")
     return NewEvent(
         event.topic,
         state,

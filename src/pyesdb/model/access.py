@@ -97,11 +97,11 @@ def check_token_name(name: object) -> str:
     """Check the name of a token; raises RequestError."""
     if not isinstance(name, str) or not _NAME.match(name):
         raise RequestError(
-            f"the name of a token must match [a-z][a-z0-9_-]{{0,62}}, not {name!r:.80}"
+            f"The name of a token must match [a-z][a-z0-9_-]{{0,62}}, not {name!r:.80}."
         )
     if name in (LOCAL, PEER, CLUSTER, ANYBODY, UNKNOWN):
         raise RequestError(
-            f"{name!r} is reserved for clients without their own token: choose another name"
+            f"{name!r} is reserved for clients without their own token: choose another name."
         )
     return name
 
@@ -112,25 +112,25 @@ def check_grant(
     """Check and normalize a token's store patterns and rights; raises RequestError."""
     if isinstance(stores, str) or isinstance(may, str):
         raise RequestError(
-            'the arguments stores and may must be lists: stores=["tenant-*"], may=["read"]'
+            'The arguments stores and may must be lists: stores=["tenant-*"], may=["read"]'
         )
     patterns, rights = tuple(dict.fromkeys(stores)), set(may)
     for pattern in patterns:
         if not isinstance(pattern, str) or not _PATTERN.match(pattern):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise RequestError(
                 f"{pattern!r:.80} cannot match any store: use letters, digits, - and _, * for any "
-                "characters, ? for one"
+                "characters, ? for one."
             )
     if unknown := rights.difference(RIGHTS):
-        raise RequestError(f"unknown right {min(map(str, unknown))!r:.80}: use {_format_rights()}")
+        raise RequestError(f"Unknown right {min(map(str, unknown))!r:.80}: use {_format_rights()}")
     if not rights or not patterns or len(patterns) > _PATTERNS_MAX:
-        raise RequestError(f"a token needs 1-{_PATTERNS_MAX} store patterns and at least one right")
+        raise RequestError(f"A token needs 1-{_PATTERNS_MAX} store patterns and a right.")
     if "admin" in rights and "*" not in patterns:
         raise RequestError(
-            '"admin" is a right on the whole database: grant it only with the store pattern "*"'
+            '"admin" is a right on the whole database: grant it only with the store pattern "*".'
         )
     if calls_per_second is not None and not 0 < calls_per_second <= 1_000_000:
-        raise RequestError("calls_per_second must be from 1 to 1,000,000")
+        raise RequestError("calls_per_second must be from 1 to 1,000,000.")
     return patterns, tuple([right for right in RIGHTS if right in rights])
 
 

@@ -51,7 +51,7 @@ def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
         case c.SetStreamMetadata():
             _check_retention_target(command.stream)
             _check_stream_metadata(command.changes)
-            _check_ints((command.before or 0, command.revision or 0), "a version or a revision")
+            _check_ints((command.before or 0, command.revision or 0), "A version or a revision")
         case c.RecordSnapshot():
             _check_snapshot(command)
         case c.DeleteSnapshot():
@@ -62,12 +62,12 @@ def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
         case c.SaveSubscription():
             _check_new_subscription(command)
         case c.UpdateSubscription():
-            check_label(command.name, "the name of a subscription")
+            check_label(command.name, "The name of a subscription")
             _check_rules(command.changes, command.custom or b"")
         case c.RemoveSubscription():
-            check_label(command.name, "the name of a subscription")
+            check_label(command.name, "The name of a subscription")
         case c.ResetSubscription():
-            check_label(command.name, "the name of a subscription")
+            check_label(command.name, "The name of a subscription")
             _check_int(command.after, "after", least=c.AT_END)
         case c.Claim() | c.Settle():
             _check_claim_or_settle(command)
@@ -76,7 +76,7 @@ def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
         case c.Tick():
             _check_int(command.subscription, "subscription")
         case c.Unpark():
-            check_label(command.name, "the name of a subscription")
+            check_label(command.name, "The name of a subscription")
             _check_positions(command.positions or ())
             _check_int(command.after, "after")
             _check_int(command.limit, "limit", least=1)
@@ -84,7 +84,7 @@ def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
             pass
         case _:
             raise AccessDenied(
-                f"{type(command).__name__} is an internal command that only the node may propose"
+                f"{type(command).__name__} is an internal command that only the node may propose."
             )
     _check_common_fields(command)
 
@@ -92,10 +92,10 @@ def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
 def _check_common_fields(command: c.Command) -> None:
     """Check the fields of every command, and compute its digest again."""
     if len(command.id) != 16:
-        raise RequestError("the id of a command must have 16 bytes")
+        raise RequestError("The id of a command must have 16 bytes.")
     _check_int(command.expires, "expires")
     if command.digest != c.recompute_digest(command):
-        raise RequestError("the digest of the command does not match its content")
+        raise RequestError("The digest of the command does not match its content.")
     if isinstance(command, c.AppendEvents):
         return  # its parts were checked before, and computing the digest checked its size
     size = c.encoded_size(command)
@@ -105,7 +105,7 @@ def _check_common_fields(command: c.Command) -> None:
 
 def _check_int(value: int, what: str, *, least: int = 0, most: int = limits.POSITION_MAX) -> None:
     if not least <= value <= most:
-        raise RequestError(f"{what} must be from {least} to {most}, not {value}")
+        raise RequestError(f"{what} must be from {least} to {most}, not {value}.")
 
 
 def _check_retention_target(stream: str) -> None:
@@ -128,7 +128,7 @@ def _check_append(command: c.AppendEvents) -> None:
         event_count += len(part.events)
         size += part.size
     if not command.many and (len(parts) != 1 or command.begins):
-        raise RequestError("an append to one stream must have one part, and no first version")
+        raise RequestError("An append to one stream must have one part, and no first version.")
     if command.begins:
         _check_first_versions(parts, command.begins)
     if command.keys:
@@ -150,10 +150,10 @@ def _check_append(command: c.AppendEvents) -> None:
 
 def _check_keys(command: c.AppendEvents, keys: c.EventKeys, event_count: int) -> None:
     if command.begins or command.condition or command.tracking:
-        raise RequestError("an append with keys takes no first version, condition or tracking")
+        raise RequestError("An append with keys takes no first version, condition or tracking.")
     sizes = {len(digest) for pair in keys.digests for digest in pair}
     if len(keys.digests) != event_count or sizes - {16} or len(keys.request) not in (0, 16):
-        raise RequestError("an append with keys must have two digests of 16 bytes for each event")
+        raise RequestError("An append with keys must have two digests of 16 bytes for each event.")
     c.with_keys(command, keys)  # checks the size
 
 
@@ -162,7 +162,7 @@ def _check_first_versions(parts: tuple[c.StreamAppend, ...], begins: tuple[str, 
     for name in begins:
         part = first_parts.pop(name, None)
         if part is None or not part.events:
-            raise RequestError("a stream that begins at a version must begin with events")
+            raise RequestError("A stream that begins at a version must begin with events.")
         _check_int(part.expected + 1, "first_version", most=limits.FIRST_VERSION_MAX)
 
 
@@ -171,10 +171,10 @@ def _check_part(part: c.StreamAppend) -> None:
     if part.stream != EVENTS:
         check_target(part.stream)
     elif part.expected != ANY:
-        raise RequestError("events without a stream accept only expected=ANY")
+        raise RequestError("Events without a stream accept only expected=ANY.")
     _check_events(part.events)
     if c.stream_append(part.stream, part.expected, part.events) != part:
-        raise RequestError("the size or the digest of an append does not match its events")
+        raise RequestError("The size or the digest of an append does not match its events.")
 
 
 def _check_events(events: list[Record]) -> None:
@@ -184,22 +184,22 @@ def _check_events(events: list[Record]) -> None:
     for event in events:
         _, id_, time, content_type, data, metadata, tags = event
         if len(id_) != 16:
-            raise InvalidEvent(f"the id of an event must have 16 bytes, not {len(id_)}")
+            raise InvalidEvent(f"The id of an event must have 16 bytes, not {len(id_)}.")
         if time is not None and not _TIME_MIN <= time <= _TIME_MAX:
-            raise InvalidEvent("the time of an event must be from the year 1 to 9999")
+            raise InvalidEvent("The time of an event must be from the year 1 to 9999.")
         if content_type is not None:
             check_content_type(content_type)
         if metadata:
             _check_json_object(metadata, "metadata")
         if tags and check_tags(tags) != tags:
-            raise InvalidEvent("each tag of an event must be given once")
+            raise InvalidEvent("Each tag of an event must be given once.")
         if len(data) + len(metadata) > LARGE_BYTES and record_bytes(event) > limits.EVENT_BYTES_MAX:
             raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, record_bytes(event))
 
 
 def _check_json_object(encoded: bytes, what: str) -> None:
     if encoded and not isinstance(decode_json(encoded, what), dict):
-        raise InvalidEvent(f"{what} must be a JSON object, or empty")
+        raise InvalidEvent(f"{what} must be a JSON object, or empty.")
 
 
 def _check_clauses(clauses: tuple[Clause, ...], *, payload: bool) -> None:
@@ -213,12 +213,12 @@ def _check_clauses(clauses: tuple[Clause, ...], *, payload: bool) -> None:
         names += len(clause.streams or ()) + len(clause.types or ()) + len(clause.tags)
         filters = (clause.payload, clause.stream_patterns, clause.type_patterns)
         if any(filters) and not payload:
-            raise RequestError("a condition can select only by types, tags and streams")
+            raise RequestError("A condition can select only by types, tags and streams.")
         patterns = (*clause.stream_patterns, *clause.type_patterns)
         if any(not 0 < len(text) <= limits.STREAM_NAME_BYTES_MAX for text in patterns):
-            raise RequestError(f"a pattern must have 1-{limits.STREAM_NAME_BYTES_MAX} characters")
+            raise RequestError(f"A pattern must have 1-{limits.STREAM_NAME_BYTES_MAX} characters.")
     if len(clauses) > limits.CLAUSES_MAX or names > limits.SELECTOR_NAMES_MAX:
-        raise RequestError("the selector has too many alternatives or names: split it")
+        raise RequestError("The selector has too many alternatives or names: split it.")
     size = c.encoded_size(clauses)
     if size > limits.SELECTOR_BYTES_MAX:
         raise over_limit("selector_bytes", limits.SELECTOR_BYTES_MAX, size)
@@ -239,7 +239,7 @@ def _check_stream_metadata(changes: dict[str, int | bytes | None]) -> None:
             )
         else:
             raise RequestError(
-                f"stream metadata {name!r:.60} is unknown, or its value has the wrong type"
+                f"Stream metadata {name!r:.60} is unknown, or its value has the wrong type."
             )
 
 
@@ -258,7 +258,7 @@ def _check_snapshot(command: c.RecordSnapshot) -> None:
 
 
 def _check_new_subscription(command: c.SaveSubscription) -> None:
-    check_label(command.name, "the name of a subscription")
+    check_label(command.name, "The name of a subscription")
     check_replaces(command.name, command.replaces or None)
     _check_clauses(command.clauses, payload=True)
     _check_int(command.after, "after", least=c.AT_END)
@@ -272,19 +272,19 @@ def _check_rules(settings: dict[str, Any], custom: bytes) -> None:
     try:
         msgspec.convert(settings, Rules)
     except msgspec.ValidationError as error:
-        raise InvalidConfig(f"settings of a subscription: {error}") from None
+        raise InvalidConfig(f"Invalid subscription settings: {error}") from None
 
 
 def _check_consumer(subscription: int, consumer: bytes) -> None:
     _check_int(subscription, "subscription")
     if len(consumer) != 16:
-        raise RequestError("the id of a consumer must have 16 bytes")
+        raise RequestError("The id of a consumer must have 16 bytes.")
 
 
 def _check_positions(positions: tuple[int, ...], limit: int = limits.CLAIM_EVENTS_MAX) -> None:
     if len(positions) > limit:
         raise over_limit("claim_events", limit, len(positions))
-    _check_ints(positions, "a position")
+    _check_ints(positions, "A position")
 
 
 def _check_ints(values: Iterable[int], what: str) -> None:
@@ -302,13 +302,13 @@ def _check_claim_or_settle(command: c.Claim | c.Settle) -> None:
     for nack in command.nacks:
         if nack.action not in c.NACKS or len(nack.reason) > limits.REASON_CHARACTERS_MAX:
             raise RequestError(
-                f"a nack must be one of {', '.join(c.NACKS)}, with a reason of at most "
-                f"{limits.REASON_CHARACTERS_MAX:,} characters"
+                f"A nack must be one of {', '.join(c.NACKS)}, with a reason of at most "
+                f"{limits.REASON_CHARACTERS_MAX:,} characters."
             )
         _check_int(nack.due, "due")
     if isinstance(command, c.Claim):
-        _check_ints((command.cursor, command.scanned_to), "a position")
+        _check_ints((command.cursor, command.scanned_to), "A position")
         _check_int(command.limit, "limit")
         _check_positions(command.positions)
         if list(command.positions) != sorted(set(command.positions)):
-            raise RequestError("the positions of a claim must increase")
+            raise RequestError("The positions of a claim must increase.")

@@ -81,7 +81,7 @@ class Append:
 def _version_before(first_version: object) -> ExpectedVersion:
     first = check_int(first_version, "first_version")
     if first > limits.FIRST_VERSION_MAX:
-        raise RequestError(f"first_version must be at most {limits.FIRST_VERSION_MAX:,}")
+        raise RequestError(f"first_version must be at most {limits.FIRST_VERSION_MAX:,}.")
     return first - 1 if first else StreamState.NO_STREAM
 
 
@@ -92,7 +92,7 @@ def target_of(stream: object, expected: object) -> tuple[str, int]:
         return check_target(stream), code
     if code != ANY:
         rule = named("only_any", "(stream=None) accept only expected=ANY")
-        raise RequestError("events without a stream " + rule)
+        raise RequestError("Events without a stream " + rule)
     return EVENTS, code
 
 
@@ -102,12 +102,12 @@ def part_of(stream: object, events: object, expected: object) -> c.StreamAppend:
     records = new_events(events)
     if len(records) > limits.APPEND_EVENTS_MAX:
         raise limit_error(
-            "events in one append", "max_append_events", limits.APPEND_EVENTS_MAX, len(records)
+            "Events in one append", "max_append_events", limits.APPEND_EVENTS_MAX, len(records)
         )
     part = c.stream_append(name, code, records)
     if part.size > limits.APPEND_BYTES_MAX:
         raise limit_error(
-            "bytes in one append", "max_append_bytes", limits.APPEND_BYTES_MAX, part.size
+            "Bytes in one append", "max_append_bytes", limits.APPEND_BYTES_MAX, part.size
         )
     return part
 
@@ -117,7 +117,7 @@ def limit_error(what: str, setting: str, limit: int, value: int) -> LimitExceede
     return LimitExceeded(
         f"{what}: {value:,} is more than {setting} = {limit:,}; split "
         + THE_CALL
-        + "; nothing was stored",
+        + "; nothing was stored.",
         limit=limit,
         value=value,
         setting=setting,

@@ -16,7 +16,7 @@ def check_int(value: object, what: str, *, least: int = 0, most: int | None = No
     """Check an int from `least` to `most` (a bool is not an int here)."""
     if most is not None and (type(value) is not int or not least <= value <= most):
         raise RequestError(
-            f"{what} must be " + AN_INT + f" from {least} to {most:,}, not {value!r:.60}"
+            f"{what} must be " + AN_INT + f" from {least} to {most:,}, not {value!r:.60}."
         )
     if type(value) is not int or not least <= value < POSITION_MAX:
         is_cursor = what in _PLACES and isinstance(value, Cursor)
@@ -35,14 +35,14 @@ def check_optional_int(value: object, what: str, *, least: int = 0) -> int | Non
 def check_uuid(value: object, what: str) -> UUID:
     """Check that a value is a UUID."""
     if not isinstance(value, UUID):
-        raise RequestError(f"{what} must be a uuid.UUID, not {value!r:.60}")
+        raise RequestError(f"{what} must be a uuid.UUID, not {value!r:.60}.")
     return value
 
 
 def check_bool(value: object, what: str) -> bool:
     """Check that a value is a bool."""
     if not isinstance(value, bool):
-        raise RequestError(f"{what} must be True or False, not {value!r:.60}")
+        raise RequestError(f"{what} must be True or False, not {value!r:.60}.")
     return value
 
 
@@ -50,7 +50,7 @@ def check_one_of(value: object, what: str, allowed: tuple[str, ...]) -> Any:
     """Check that a value is one of the allowed strings."""
     if not isinstance(value, str) or value not in allowed:
         raise RequestError(
-            f"{what} must be one of {', '.join(map(repr, allowed))}, not {value!r:.60}"
+            f"{what} must be one of {', '.join(map(repr, allowed))}, not {value!r:.60}."
         )
     return value
 
@@ -59,5 +59,5 @@ def check_progress(value: object) -> None:
     """Check a function that gets (done, total), or None."""
     if value is not None and not callable(value):
         raise RequestError(
-            f"on_progress must be callable, not {value!r:.60}: it is called with (done, total)"
+            f"on_progress must be callable, not {value!r:.60}: it is called with (done, total)."
         )

@@ -41,19 +41,19 @@ def parse(source: Mapping[str, Any] | bytes) -> dict[str, Any]:
     document: Any = source
     raw_data = b""
     if isinstance(source, bytes):
-        document = encoding.decode_exactly(source, "the CloudEvent")
+        document = encoding.decode_exactly(source, "The CloudEvent")
         if isinstance(document, dict):
-            raw_data = bytes(encoding.decode_as(source, _Exact, "the CloudEvent").data)
+            raw_data = bytes(encoding.decode_as(source, _Exact, "The CloudEvent").data)
     if not isinstance(document, Mapping):
         raise InvalidEvent(
-            "a CloudEvent must be " + named("object", "a mapping, or its JSON as bytes")
+            "A CloudEvent must be " + named("object", "a mapping, or its JSON as bytes") + "."
         )
     event: dict[str, Any] = dict(cast("Mapping[str, Any]", document))
     if event.get("specversion") != "1.0":
         raise InvalidEvent(f"CloudEvents 1.0 expected, found {event.get('specversion')!r:.40}")
     for name in ("id", "source", "type"):
         if not isinstance(event.get(name), str) or not event[name]:
-            raise InvalidEvent(f"the CloudEvent lacks the required attribute {name!r}")
+            raise InvalidEvent(f"The CloudEvent lacks the required attribute {name!r}.")
     data, content_type, form = _extract_data(event, raw_data)
     metadata = _json_extension(event, _METADATA, {})
     own_id = _parse_uuid(event["id"])
@@ -182,11 +182,11 @@ def _extract_data(event: dict[str, Any], raw_data: bytes) -> tuple[bytes, str, F
     """Return the data, its content type and its form. `raw_data` is its JSON text, if known."""
     declared = event.get("datacontenttype")
     if declared is not None and not isinstance(declared, str):
-        raise InvalidEvent("datacontenttype must be a string")
+        raise InvalidEvent("datacontenttype must be a string.")
     content_type = declared or encoding.JSON  # what the specification implies
     if event.get("data_base64") is not None:
         if event.get("data") is not None:
-            raise InvalidEvent("a CloudEvent has data or data_base64, not both")
+            raise InvalidEvent("A CloudEvent has data or data_base64, not both.")
         try:
             data = b64decode(event["data_base64"], validate=True)
         except (TypeError, ValueError) as error:
@@ -206,7 +206,7 @@ def _to_utf8(text: str, name: str) -> bytes:
     try:
         return text.encode()
     except UnicodeEncodeError:
-        raise InvalidEvent(f"{name} contains a lone surrogate, which is not valid text") from None
+        raise InvalidEvent(f"{name} contains a lone surrogate, which is not valid text.") from None
 
 
 def _default_form(data: bytes, content_type: str) -> Form:
@@ -244,10 +244,10 @@ def _json_extension(event: dict[str, Any], name: str, default: Any) -> Any:
     if text is None:
         return default
     if not isinstance(text, str):
-        raise InvalidEvent(f"the extension {name} must be a JSON text")
+        raise InvalidEvent(f"The extension {name} must be a JSON text.")
     value = encoding.decode_exactly(_to_utf8(text, name), name)
     if type(value) is not type(default):
-        raise InvalidEvent(f"the extension {name} must hold a JSON {type(default).__name__}")
+        raise InvalidEvent(f"The extension {name} must hold a JSON {type(default).__name__}.")
     return value
 
 
@@ -269,7 +269,7 @@ def _parse_time(text: object) -> datetime | None:
         moment = datetime.fromisoformat(iso[:16] + ":59" + iso[19:] if is_leap else iso)
         return moment + timedelta(seconds=1) if is_leap else moment
     except (ValueError, OverflowError):
-        raise InvalidEvent(f"time must be an RFC 3339 timestamp, not {text!r:.60}") from None
+        raise InvalidEvent(f"time must be an RFC 3339 timestamp, not {text!r:.60}.") from None
 
 
 def _format_time(moment: datetime | None) -> str:

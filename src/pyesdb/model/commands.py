@@ -426,7 +426,7 @@ def decode_entry(data: bytes) -> Entry:
     try:
         return _entry_decoder.decode(data)
     except msgspec.ValidationError as error:
-        raise NewerFormat(f"this entry was written by a newer release: {error}" + UPGRADE) from None
+        raise NewerFormat(f"This entry was written by a newer release: {error}" + UPGRADE) from None
 
 
 def defers(command: Command) -> bool:

@@ -105,5 +105,5 @@ class StoreConfig(msgspec.Struct, frozen=True):
         from pyesdb.model.errors import InvalidConfig
 
         raise InvalidConfig(
-            f"unknown setting {key!r:.60}: the settings are {', '.join(self.origins)}"
+            f"Unknown setting {key!r:.60}: the settings are {', '.join(self.origins)}"
         )

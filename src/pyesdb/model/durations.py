@@ -23,14 +23,14 @@ def to_us(moment: object, what: str = "time") -> int:
     Also raises it if the year in UTC is outside the range of datetime: it could not be read again.
     """
     if not isinstance(moment, datetime):
-        raise RequestError(f"{what} must be a datetime, not {type(moment).__name__}")
+        raise RequestError(f"{what} must be a datetime, not {type(moment).__name__}.")
     if moment.tzinfo is None or moment.utcoffset() is None:
         example = advice(": datetime.now(UTC), not datetime.now()", "time_zone")
         raise RequestError(f"{what} must have a time zone" + example)
     us = (moment - _EPOCH) // _US
     if not _FIRST <= us <= LAST_US:
         raise RequestError(
-            f"{what} must be in the years 1 to 9999 of UTC, not {moment.isoformat()}"
+            f"{what} must be in the years 1 to 9999 of UTC, not {moment.isoformat()}."
         )
     return us
 
@@ -40,7 +40,7 @@ def time_us(value: object, what: str, now_us: int) -> int:
     if isinstance(value, timedelta):
         return max(0, min(LAST_US, now_us + value // _US))
     if not isinstance(value, datetime):
-        raise RequestError(f"{what} must be a datetime or a timedelta, not {value!r:.60}")
+        raise RequestError(f"{what} must be a datetime or a timedelta, not {value!r:.60}.")
     return max(0, to_us(value, what))
 
 
@@ -54,10 +54,10 @@ def seconds(value: object, what: str) -> float:
     if isinstance(value, timedelta):
         value = value.total_seconds()
     if isinstance(value, bool) or not isinstance(value, (int, float)):
-        raise InvalidConfig(f"{what} must be " + _DURATION + f", not {value!r:.60}")
+        raise InvalidConfig(f"{what} must be " + _DURATION + f", not {value!r:.60}.")
     if not 0 < value < SECONDS_MAX:
         bound = f"less than {SECONDS_MAX:,}" if value > 0 else "more than 0"
-        raise InvalidConfig(f"{what} must be {bound} seconds, not {value!r:.60}")
+        raise InvalidConfig(f"{what} must be {bound} seconds, not {value!r:.60}.")
     return float(value)
 
 
@@ -67,7 +67,7 @@ def timeout_s(value: object) -> float:
     if timeout > limits.TIMEOUT_MAX_S:
         raise InvalidConfig(
             f"timeout must be at most {limits.TIMEOUT_MAX_S:.0f}, not {timeout:g}: "
-            "it is in seconds, not milliseconds"
+            "it is in seconds, not milliseconds."
         )
     return timeout
 
@@ -78,11 +78,11 @@ def delay_us(value: object) -> int:
         return 0
     delay = value.total_seconds() if isinstance(value, timedelta) else value
     if isinstance(delay, bool) or not isinstance(delay, (int, float)):
-        raise RequestError("delay must be " + _DURATION + f", not {value!r:.60}")
+        raise RequestError("delay must be " + _DURATION + f", not {value!r:.60}.")
     if not 0 <= delay <= _YEAR_S:
         raise RequestError(
             f"delay must be from 0 seconds to a year, not {value!r:.60}: it is in seconds, not "
-            "milliseconds"
+            "milliseconds."
         )
     return round(delay * 1_000_000)
 
@@ -94,6 +94,6 @@ def wait_s(value: object) -> float | None:
     timeout = value.total_seconds() if isinstance(value, timedelta) else value
     if isinstance(timeout, bool) or not isinstance(timeout, (int, float)) or not timeout >= 0:
         raise RequestError(
-            f"timeout must be seconds (0: do not wait) or a timedelta, not {value!r:.60}"
+            f"timeout must be seconds (0: do not wait) or a timedelta, not {value!r:.60}."
         )
     return float(min(timeout, _LONGEST_S))

@@ -86,7 +86,7 @@ def encode(value: Any, what: str) -> bytes:
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
         raise InvalidEvent(f"{what} cannot be encoded: {error}") from error
     if (reason := json_problem(encoded)) is not None:  # msgspec copies a Raw without checking it
-        raise InvalidEvent(f"{what} is not JSON ({reason}): check the msgspec.Raw in it")
+        raise InvalidEvent(f"{what} is not JSON ({reason}): check the msgspec.Raw in it.")
     return encoded
 
 
@@ -109,7 +109,7 @@ def encode_data(data: Any, content_type: str | None, what: str = "data") -> tupl
     if _MASK in encoded and _has_masked_secret(data, encoded):
         raise InvalidEvent(
             f"{what} has a secret that pydantic shows as {_MASK.decode()} (SecretStr): its value "
-            "would be lost; use a plain type, or a field_serializer that returns get_secret_value()"
+            "would be lost; use a plain type or a field_serializer that returns get_secret_value()."
         )
     return encoded, content_type or JSON
 
@@ -154,7 +154,7 @@ def check_content_type(content_type: object) -> None:
     size = len(content_type.encode("utf-8", "replace"))
     if not content_type.isprintable() or not 0 < size <= limits.CONTENT_TYPE_BYTES_MAX:
         raise InvalidEvent(
-            f"content_type must be 1-{limits.CONTENT_TYPE_BYTES_MAX} printable characters"
+            f"content_type must be 1-{limits.CONTENT_TYPE_BYTES_MAX} printable characters."
         )
 
 
@@ -170,11 +170,11 @@ def encode_metadata(metadata: object, what: str = "metadata") -> bytes:
             raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, len(metadata))
         return _check_decodable(bytes(metadata), what)
     if not isinstance(metadata, Mapping):
-        raise InvalidEvent(f"{what} must be a mapping, not {type(metadata).__name__}")
+        raise InvalidEvent(f"{what} must be a mapping, not {type(metadata).__name__}.")
     pairs: dict[Any, Any] = dict(metadata)  # pyright: ignore[reportUnknownArgumentType]
     for key in pairs:
         if not isinstance(key, str):
-            raise InvalidEvent(f"{what} keys must be strings, not {key!r:.60}")
+            raise InvalidEvent(f"{what} keys must be strings, not {key!r:.60}.")
     return _check_decodable(encode(pairs, what), what) if pairs else b""
 
 
@@ -186,7 +186,7 @@ def _check_decodable(metadata: bytes, what: str) -> bytes:
         cause = explain_malformed(metadata, error)
         raise InvalidEvent(f"{what} is not JSON that can be read again: {cause}") from error
     if not isinstance(document, dict):
-        raise InvalidEvent(f"{what} must be a JSON object")
+        raise InvalidEvent(f"{what} must be a JSON object.")
     return metadata if document else b""
 
 

@@ -55,7 +55,7 @@ def to_event_list(events: object) -> list[Any]:
         )
     if not isinstance(events, Iterable):
         name = type(events).__name__
-        raise InvalidEvent(f"append takes a NewEvent or an iterable of them, not {name}")
+        raise InvalidEvent(f"append takes a NewEvent or an iterable of them, not {name}.")
     return list(cast("Iterable[Any]", events))
 
 
@@ -70,8 +70,8 @@ def not_an_event(value: object) -> InvalidEvent:
     """The error for an object that is not a NewEvent, without registered types."""
     name = type(value).__name__
     if kind_of(type(value)) is None:
-        return InvalidEvent(f"append takes NewEvent objects, not {name}")
+        return InvalidEvent(f"append takes NewEvent objects, not {name}.")
     return InvalidEvent(
         f"append takes NewEvent objects, not {name}: register it with EventTypes and get the store "
-        f"with store(types=...), or append NewEvent({name!r}, data)"
+        f"with store(types=...), or append NewEvent({name!r}, data)."
     )

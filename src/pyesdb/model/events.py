@@ -39,7 +39,7 @@ def record_bytes(record: Record) -> int:
 
 def _event_id(value: object) -> bytes:
     if not isinstance(value, UUID):
-        raise InvalidEvent(f"id must be a uuid.UUID, not {type(value).__name__}")
+        raise InvalidEvent(f"id must be a uuid.UUID, not {type(value).__name__}.")
     return value.bytes
 
 
@@ -108,9 +108,9 @@ class NewEvent:
         )
         if len(encoded) + len(meta) > LARGE_BYTES and record_bytes(record) > limits.EVENT_BYTES_MAX:
             raise LimitExceeded(
-                f"the event {type!r} has {record_bytes(record):,} bytes, more than "
+                f"The event {type!r} has {record_bytes(record):,} bytes, more than "
                 f"max_event_bytes = {limits.EVENT_BYTES_MAX:,}: store large content elsewhere and "
-                "keep a reference",
+                "keep a reference.",
                 limit=limits.EVENT_BYTES_MAX,
                 value=record_bytes(record),
                 setting="max_event_bytes",
@@ -190,7 +190,7 @@ class NewEvent:
     def caused_by(self, event: "RecordedEvent") -> "NewEvent":
         """This event with `causation_id` and `correlation_id` set from the event that caused it."""
         if not isinstance(event, RecordedEvent):  # pyright: ignore[reportUnnecessaryIsInstance]
-            raise RequestError(f"caused_by takes a RecordedEvent, not {type(event).__name__}")
+            raise RequestError(f"caused_by takes a RecordedEvent, not {type(event).__name__}.")
         correlation = _exact_metadata(event).get("correlation_id") or str(event.id)
         cause = {"causation_id": str(event.id), "correlation_id": correlation}
         metadata = _exact_metadata(self) | cause
@@ -345,18 +345,18 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
         types = self._origin.types
         if types is None:
             raise RequestError(
-                "this event was read without types, so it has no body: get the store with "
-                "store(types=...), or use json() or decode()"
+                "This event was read without types, so it has no body: get the store with "
+                "store(types=...), or use json() or decode()."
             )
         return types.body(self)
 
     def json(self) -> Any:
         """The data as JSON value. Raises InvalidEvent if it is not JSON."""
-        return encoding.decode_json(self.data, "the data", self)
+        return encoding.decode_json(self.data, "The data", self)
 
     def decode(self, type: "_Type[T]") -> T:  # noqa: A002  (binding name)
         """The data as an object of `type` (msgspec or pydantic); raises InvalidEvent."""
-        return encoding.decode_as(self.data, type, "the data", self)
+        return encoding.decode_as(self.data, type, "The data", self)
 
     def effect_id(self, name: str) -> UUID:
         """A command id for the reaction to this event that is called `name`.
@@ -365,7 +365,7 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
         with it within the `dedup_window` stores nothing. Give each command its own name.
         A repeated `append` must also have the same events, so derive each `NewEvent.id` likewise.
         """
-        effect = check_label(name, "the name of an effect")
+        effect = check_label(name, "The name of an effect")
         # event ids are unique only within a stream, and a copy of a store has the same events
         identity = f"{self.store}/{self.version}/{len(effect)}/{effect}{self.stream}"
         return derived_uuid((self._created // 1000).to_bytes(6), self._id, identity, version=8)

@@ -31,7 +31,7 @@ class Key:
         return "<Key ***>"
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("a key cannot be pickled")
+        raise TypeError("A key cannot be pickled.")
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Key) and secrets.compare_digest(self._bytes, other._bytes)

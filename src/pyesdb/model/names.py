@@ -44,7 +44,7 @@ def _problem(name: object, bytes_max: int) -> str | None:
 def valid_stream(name: str) -> str:
     """Like `check_stream`, for a plain str. Valid names are cached."""
     if problem := _problem(name, limits.STREAM_NAME_BYTES_MAX):
-        raise InvalidStreamName(f"stream name {name!r:.80} {problem}")
+        raise InvalidStreamName(f"Stream name {name!r:.80} {problem}")
     return name
 
 
@@ -52,7 +52,7 @@ def check_stream(name: object) -> str:
     """Check a stream name for reading; raises InvalidStreamName."""
     if type(name) is not str:
         if not isinstance(name, str):
-            raise InvalidStreamName("stream name must be " + A_STR + f", not {type(name).__name__}")
+            raise InvalidStreamName("Stream name must be " + A_STR + f", not {type(name).__name__}")
         name = str(name)
     return valid_stream(name)
 
@@ -61,7 +61,7 @@ def check_target(name: object) -> str:
     """Check a stream name for writing: it must not start with `$`. Raises InvalidStreamName."""
     name = check_stream(name)
     if name[0] == "$":
-        text = f"stream names that start with $ are reserved: {name!r}"
+        text = f"Stream names that start with $ are reserved: {name!r}"
         hint = advice(": use stream=None for events without a stream", "without_stream")
         raise InvalidStreamName(text + hint if name == EVENTS else text)
     return name
@@ -70,21 +70,21 @@ def check_target(name: object) -> str:
 @lru_cache(maxsize=8192)
 def _check_type(name: str) -> str:
     if problem := _problem(name, limits.TYPE_BYTES_MAX):
-        raise InvalidEvent(f"event type {name!r:.80} {problem}")
+        raise InvalidEvent(f"Event type {name!r:.80} {problem}")
     return name
 
 
 def check_type(name: object) -> str:
     """Check an event type; raises InvalidEvent."""
     if not isinstance(name, str):
-        raise InvalidEvent("event type must be " + A_STR + f", not {type(name).__name__}")
+        raise InvalidEvent("Event type must be " + A_STR + f", not {type(name).__name__}.")
     return _check_type(name)
 
 
 @lru_cache(maxsize=65536)
 def _check_tag(name: str) -> str:
     if problem := _problem(name, limits.TAG_BYTES_MAX):
-        raise InvalidEvent(f"tag {name!r:.80} {problem}")
+        raise InvalidEvent(f"Tag {name!r:.80} {problem}")
     return name
 
 
@@ -97,12 +97,12 @@ def check_tags(tags: object) -> tuple[str, ...]:
     try:
         unique = tuple(dict.fromkeys(cast("Iterable[Any]", tags)))
     except TypeError:
-        raise InvalidEvent(f"tags must be strings, not {tags!r:.60}") from None
+        raise InvalidEvent(f"tags must be strings, not {tags!r:.60}.") from None
     if len(unique) > limits.TAGS_MAX:
-        raise InvalidEvent(f"an event may have at most {limits.TAGS_MAX} tags, not {len(unique)}")
+        raise InvalidEvent(f"An event may have at most {limits.TAGS_MAX} tags, not {len(unique)}.")
     for tag in unique:
         if not isinstance(tag, str):
-            raise InvalidEvent(f"tags must be strings, not {type(tag).__name__}")
+            raise InvalidEvent(f"tags must be strings, not {type(tag).__name__}.")
         _check_tag(tag)
     return unique
 
@@ -117,14 +117,14 @@ def check_label(name: object, what: str) -> str:
 def check_store_id(store_id: object) -> str:
     """Check a store id. Raises InvalidStoreId with the nearest legal spelling."""
     if not isinstance(store_id, str):
-        raise InvalidStoreId(f"a store id must be a str, not {type(store_id).__name__}")
+        raise InvalidStoreId(f"A store id must be a str, not {type(store_id).__name__}.")
     if store_id.startswith("$"):
-        raise InvalidStoreId(f"store ids that start with $ are reserved: {store_id!r:.80}")
+        raise InvalidStoreId(f"Store ids that start with $ are reserved: {store_id!r:.80}")
     if _STORE_ID.match(store_id) and store_id not in _DEVICES:
         return store_id
     raise InvalidStoreId(
-        f"store id {store_id!r:.80} must match [a-z][a-z0-9_-]{{0,62}} and must not be a device "
-        f"name; the nearest valid id is {nearest_store_id(store_id)!r}"
+        f"Store id {store_id!r:.80} must match [a-z][a-z0-9_-]{{0,62}} and must not be a device "
+        f"name; the nearest valid id is {nearest_store_id(store_id)!r}."
     )
 
 
@@ -133,7 +133,7 @@ def check_template_name(name: object) -> str:
     try:
         return check_store_id(name)
     except RequestError as error:
-        raise InvalidConfig(f"template {name!r:.80}: {error}") from None
+        raise InvalidConfig(f"Template {name!r:.80}: {error}") from None
 
 
 def nearest_store_id(text: str) -> str:

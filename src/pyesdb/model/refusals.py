@@ -16,26 +16,26 @@ Fields = Mapping[str, Any]
 
 _LIMITS = {
     "max_event_bytes": (
-        "an event's bytes",
+        "An event's bytes",
         "keep large content elsewhere and store a reference",
     ),
-    "max_append_events": ("events in one append", "split " + THE_CALL),
-    "max_append_bytes": ("bytes in one append", "split " + THE_CALL),
-    "max_events": ("events of the store", "scavenge, or raise the limit"),
-    "max_bytes": ("bytes of the store", "scavenge, or raise the limit"),
-    "max_streams": ("streams of the store", "raise it"),
+    "max_append_events": ("Events in one append", "split " + THE_CALL),
+    "max_append_bytes": ("Bytes in one append", "split " + THE_CALL),
+    "max_events": ("Events of the store", "scavenge, or raise the limit"),
+    "max_bytes": ("Bytes of the store", "scavenge, or raise the limit"),
+    "max_streams": ("Streams of the store", "raise it"),
     "condition_scan": (
-        "index rows that the condition examines",
+        "Index rows that the condition examines",
         named("after", "pass after=") + ", or select by a rarer tag",
     ),
     "redacted_append_bytes": ("Bytes of an append after its redaction", "use shorter new values"),
-    "claim_events": ("events of one claim", "pass fewer events at a time"),
+    "claim_events": ("Events of one claim", "pass fewer events at a time"),
     "selector_bytes": (
-        "bytes of a condition or a subscription's selector",
+        "Bytes of a condition or a subscription's selector",
         "select by fewer or shorter names",
     ),
-    "subscription_custom": ("bytes of a subscription's custom metadata", "store less in it"),
-    "command_bytes": ("bytes of " + THE_CALL + " with all names", "split " + THE_CALL),
+    "subscription_custom": ("Bytes of a subscription's custom metadata", "store less in it"),
+    "command_bytes": ("Bytes of " + THE_CALL + " with all names", "split " + THE_CALL),
 }
 """For each limit: what is counted, and what to do."""
 
@@ -43,15 +43,15 @@ NAMES = ("stream", "source", "name", "event_id")
 """Fields that quote a name, which may be personal data. A scavenge empties them."""
 
 _ERASED = (
-    "this call was refused before, and the reason was erased since then: read again, then call "
-    "with a new " + named("command_id", "command_id")
+    "This call was refused before, and the reason was erased since then: read again, then call "
+    "with a new " + named("command_id", "command_id") + "."
 )
 
 
 def _limit_text(f: Fields) -> str:
     what, remedy = _LIMITS[f["setting"]]
     excess = f": {f['value']:,} is more than {f['setting']} = {f['limit']:,}; "
-    return what + excess + remedy + "; nothing was stored"
+    return what + excess + remedy + "; nothing was stored."
 
 
 def _mismatch_text(f: Fields) -> str:
@@ -61,8 +61,8 @@ def _mismatch_text(f: Fields) -> str:
             "type, data or stream. Nothing was stored. Use a new id for a new event."
         )
     return (
-        "this command id already succeeded with other content: use a new id (each new NewEvent has "
-        "a new id: repeat the call with the same NewEvents, or set their ids explicitly)"
+        "This command id already succeeded with other content: use a new id (each new NewEvent has "
+        "a new id: repeat the call with the same NewEvents, or set their ids explicitly)."
     )
 
 
@@ -79,15 +79,15 @@ def _snapshot_conflict(f: Fields) -> str:
 
 def _snapshot_missing(f: Fields) -> str:
     at = "" if f["version"] is None else f" at version {f['version']}"
-    return f"there is no snapshot of {f['stream']!r} by {f['source']!r}{at}"
+    return f"There is no snapshot of {f['stream']!r} by {f['source']!r}{at}"
 
 
 def _request_error_text(f: Fields) -> str:
     if "last" not in f:
-        return "the positions of a claim must increase"
+        return "The positions of a claim must increase."
     return (
-        f"stream {f['stream']!r} ends at version {f['last']}: a snapshot at {f['version']} is "
-        "beyond it"
+        f"Stream {f['stream']!r} ends at version {f['last']}: a snapshot at {f['version']} is "
+        "beyond it."
     )
 
 
@@ -108,59 +108,59 @@ def _subscription_exists(f: Fields) -> str:
             "continued. Nothing was changed. Remove one of them."
         )
     if f.get("exclusive"):
-        return f"subscription {f['name']!r} exists already: it was not changed; use another name"
-    return f"subscription {f['name']!r} exists with another selector or other settings" + advice(
-        ": exist_ok=True keeps it unchanged, update_subscription() changes its settings",
+        return f"Subscription {f['name']!r} exists already: it was not changed; use another name."
+    return f"Subscription {f['name']!r} exists with another selector or other settings" + advice(
+        ": exist_ok=True keeps it unchanged, update_subscription() changes its settings.",
         "update_subscription",
     )
 
 
 _TEXTS: dict[str, Callable[[Fields], str]] = {
     "wrong_expected_version": lambda f: (
-        f"stream {f['stream']!r} is at "
+        f"Stream {f['stream']!r} is at "
         + literal(version_of(f["actual"]))
         + ", not at "
         + literal(expected_of(f["expected"]))
-        + ": read it and decide again"
+        + ": read it and decide again."
     ),
     "wrong_expected_revision": lambda f: (
-        f"the metadata of stream {f['stream']!r} is at revision {f['actual_revision']}, not at "
+        f"The metadata of stream {f['stream']!r} is at revision {f['actual_revision']}, not at "
         f"{f['expected_revision']}: nothing was changed"
-        + advice("; read stream_info() and decide again", "read_metadata")
+        + advice("; read stream_info() and decide again.", "read_metadata")
     ),
-    "stream_not_found": lambda f: f"there is no stream {f['stream']!r}",
+    "stream_not_found": lambda f: f"There is no stream {f['stream']!r}.",
     "stream_deleted": lambda f: (
-        f"stream {f['stream']!r} was deleted"
-        + advice("; an append with ANY recreates it", "recreate_stream")
+        f"Stream {f['stream']!r} was deleted"
+        + advice("; an append with ANY recreates it.", "recreate_stream")
     ),
-    "stream_tombstoned": lambda f: f"stream {f['stream']!r} was tombstoned: use another name",
+    "stream_tombstoned": lambda f: f"Stream {f['stream']!r} was tombstoned: use another name.",
     "limit_exceeded": _limit_text,
     "tracking_conflict": lambda f: (
-        f"source {f['source']!r} is recorded up to {f['recorded']}, so {f['position']} is stored "
-        "already: continue after the recorded position"
+        f"Source {f['source']!r} is recorded up to {f['recorded']}, so {f['position']} is stored "
+        "already: continue after the recorded position."
     ),
     "condition_failed": lambda f: (
-        f"an event at position {f['position']} matches the condition: read the events and decide "
-        "again"
+        f"An event at position {f['position']} matches the condition: read the events and decide "
+        "again."
     ),
     "command_mismatch": _mismatch_text,
     "deadline_exceeded": lambda _: (
-        "the command arrived more than 120 s after it was created: nothing was stored; try again"
+        "The command arrived more than 120 s after it was created: nothing was stored; try again."
     ),
-    "store_removed": lambda _: "the store was removed",
+    "store_removed": lambda _: "The store was removed.",
     "store_frozen": lambda _: (
-        "the store is frozen"
-        + advice(": it is read-only until you call thaw_store()", "thaw_store")
+        "The store is frozen"
+        + advice(": it is read-only until you call thaw_store().", "thaw_store")
     ),
     "request_error": _request_error_text,
     "snapshot_conflict": _snapshot_conflict,
     "snapshot_not_found": _snapshot_missing,
-    "subscription_not_found": lambda f: f"there is no subscription {f['name']!r}",
-    "subscription_removed": lambda _: "the subscription was removed",
+    "subscription_not_found": lambda f: f"There is no subscription {f['name']!r}.",
+    "subscription_removed": lambda _: "The subscription was removed.",
     "subscription_already_exists": _subscription_exists,
     "invalid_config": lambda _: (
         'on_poison="park_stream" needs order="stream": without an order, later events cannot wait '
-        "for a parked one"
+        "for a parked one."
     ),
 }
 

@@ -78,11 +78,11 @@ class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True, repr_omit_defaul
 
     def json(self) -> Any:
         """The data as JSON value; raises InvalidEvent."""
-        return encoding.decode_json(self.data, f"the snapshot of {self.stream!r}")
+        return encoding.decode_json(self.data, f"The snapshot of {self.stream!r}")
 
     def decode(self, type: type[T]) -> T:  # noqa: A002  (binding name)
         """The data as an object of `type`; raises InvalidEvent."""
-        return encoding.decode_as(self.data, type, f"the snapshot of {self.stream!r}")
+        return encoding.decode_as(self.data, type, f"The snapshot of {self.stream!r}")
 
 
 def snapshot_of(

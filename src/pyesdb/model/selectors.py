@@ -123,8 +123,8 @@ def _selector(clauses: Iterable[Clause]) -> Selector:
         name_count += len(clause.streams or ()) + len(clause.types or ()) + len(clause.tags)
         if len(unique) > limits.CLAUSES_MAX or name_count > limits.SELECTOR_NAMES_MAX:
             raise InvalidSelector(
-                f"the selector has more than {limits.CLAUSES_MAX:,} alternatives or "
-                f"{limits.SELECTOR_NAMES_MAX:,} names: split it"
+                f"The selector has more than {limits.CLAUSES_MAX:,} alternatives or "
+                f"{limits.SELECTOR_NAMES_MAX:,} names: split it."
             )
     return Selector(tuple(unique))
 
@@ -139,9 +139,9 @@ def _check_names(
     except PyesdbError as error:
         raise InvalidSelector(message_of(error)) from None
     except TypeError:
-        raise InvalidSelector(f"{what} names must be strings") from None
+        raise InvalidSelector(f"{what} names must be strings.") from None
     if not unique:
-        raise InvalidSelector(f"specify at least one {what}, or use select.everything")
+        raise InvalidSelector(f"Specify at least one {what}, or use select.everything.")
     return unique
 
 
@@ -157,8 +157,8 @@ def _check_pattern(pattern: object) -> tuple[str, ...]:
         return ()
     if not isinstance(pattern, str) or not pattern or len(pattern) > limits.STREAM_NAME_BYTES_MAX:
         raise InvalidSelector(
-            "a pattern must be " + A_STR + f" of 1-{limits.STREAM_NAME_BYTES_MAX} characters, "
-            f"not {pattern!r:.60}"
+            "A pattern must be " + A_STR + f" of 1-{limits.STREAM_NAME_BYTES_MAX} characters, "
+            f"not {pattern!r:.60}."
         )
     return (re.sub(r"\*+", "*", pattern),)
 
@@ -178,13 +178,13 @@ class select:  # noqa: N801  (binding name: a namespace)
     @staticmethod
     def event_type(*types: str) -> Selector:
         """Events of any of these types."""
-        return Selector((Clause(types=_check_names(types, check_type, "event type")),))
+        return Selector((Clause(types=_check_names(types, check_type, "Event type")),))
 
     @staticmethod
     def tags(*tags: str) -> Selector:
         """Events that carry all of these tags."""
         if not tags:
-            raise InvalidSelector("specify at least one tag, or use select.everything")
+            raise InvalidSelector("Specify at least one tag, or use select.everything.")
         return Selector((Clause(tags=_tags(tags)),))
 
     @staticmethod
@@ -194,7 +194,7 @@ class select:  # noqa: N801  (binding name: a namespace)
         A pattern with text before its first * uses an index. Any other is a full scan.
         """
         if stream is None and type is None:
-            raise InvalidSelector("specify a pattern for stream or type")
+            raise InvalidSelector("Specify a pattern for stream or type.")
         return Selector(
             (Clause(stream_patterns=_check_pattern(stream), type_patterns=_check_pattern(type)),)
         )
@@ -208,7 +208,7 @@ class select:  # noqa: N801  (binding name: a namespace)
         """
         if not isinstance(fields, Mapping) or not fields:  # pyright: ignore[reportUnnecessaryIsInstance]
             raise InvalidSelector(
-                "payload takes a mapping of paths to values, with at least one entry"
+                "payload takes a mapping of paths to values, with at least one entry."
             )
         pairs: list[tuple[str, str]] = []
         for path, value in fields.items():
@@ -237,7 +237,7 @@ def QueryItem(*, types: Iterable[str] = (), tags: Iterable[str] = ()) -> Selecto
     return Selector(
         (
             Clause(
-                types=_check_names(names, check_type, "event type") if names else None,
+                types=_check_names(names, check_type, "Event type") if names else None,
                 tags=_tags(tags),
             ),
         )
@@ -277,15 +277,15 @@ class AppendCondition:
     fail_if_events_match: Selector
 
     def __init__(self, fail_if_events_match: Selector, *, after: int | None = None) -> None:
-        selector = check_selector(fail_if_events_match, "a condition")
+        selector = check_selector(fail_if_events_match, "A condition")
         for clause in selector.clauses:
             if clause.payload or clause.stream_patterns or clause.type_patterns:
                 raise InvalidSelector(
-                    "a condition can select only by types, tags and streams; patterns and payload "
-                    "fields cannot be checked while an append holds the store's write lock"
+                    "A condition can select only by types, tags and streams; patterns and payload "
+                    "fields cannot be checked while an append holds the store's write lock."
                 )
         if after is not None and (type(after) is not int or not 0 <= after < limits.POSITION_MAX):
-            raise InvalidSelector(f"after must be a position (0, 1, 2, ...), not {after!r:.60}")
+            raise InvalidSelector(f"after must be a position (0, 1, 2, ...), not {after!r:.60}.")
         self.fail_if_events_match = selector
         self.after = after
 

@@ -167,7 +167,7 @@ def int_setting(value: object, name: str, least: int, most: int) -> int:
     """Check a setting that is an int within bounds. Raises InvalidConfig."""
     if type(value) is not int or not least <= value <= most:
         raise InvalidConfig(
-            f"{name} must be " + AN_INT + f" from {least} to {most:,}, not {value!r:.60}"
+            f"{name} must be " + AN_INT + f" from {least} to {most:,}, not {value!r:.60}."
         )
     return value
 
@@ -177,7 +177,7 @@ def _check_ack_timeout(value: object) -> int:
     if not limits.ACK_TIMEOUT_MIN_US <= us <= limits.ACK_TIMEOUT_MAX_US:
         raise InvalidConfig(
             f"ack_timeout must be from 0.1 to 86,400 seconds, not {value!r:.60}: "
-            "it is in seconds, not milliseconds"
+            "it is in seconds, not milliseconds."
         )
     return us
 
@@ -193,7 +193,7 @@ def _check_on_poison(value: object) -> str:
 def _check_choice(value: object, name: str, allowed: tuple[str, ...]) -> str:
     if not isinstance(value, str) or value not in allowed:
         choices = " or ".join(map(repr, allowed))
-        raise InvalidConfig(f"{name} must be {choices}, not {value!r:.60}")
+        raise InvalidConfig(f"{name} must be {choices}, not {value!r:.60}.")
     return value
 
 
@@ -217,7 +217,7 @@ def check_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
                 if similar
                 else f": the settings are {', '.join(_CHECKS)}"
             )
-            raise InvalidConfig(f"a subscription has no setting {name!r}{hint}")
+            raise InvalidConfig(f"A subscription has no setting {name!r}{hint}")
         values[name] = _CHECKS[name](value)
     return values
 

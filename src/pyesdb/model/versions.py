@@ -22,7 +22,7 @@ def expected_code(expected: object) -> int:
     from pyesdb.model.errors import RequestError
 
     raise RequestError(
-        f"expected must be a version (0, 1, 2, ...) or a StreamState, not {expected!r:.100}"
+        f"expected must be a version (0, 1, 2, ...) or a StreamState, not {expected!r:.100}."
     )
 
 
@@ -46,7 +46,7 @@ def _parse(text: object, prefix: str, what: str) -> tuple[int, int]:
         return int(parts[1]), int(parts[2])
     from pyesdb.model.errors import RequestError
 
-    raise RequestError(f"not a {what}: {text!r:.80}; pass the text that str({what}) returned")
+    raise RequestError(f"Not a {what}: {text!r:.80}; pass the text that str({what}) returned.")
 
 
 class _Mark(msgspec.Struct, frozen=True, gc=False):
@@ -54,11 +54,11 @@ class _Mark(msgspec.Struct, frozen=True, gc=False):
 
     def _comparable_value(self, other: object) -> int:
         if not isinstance(other, type(self)):
-            raise TypeError(f"cannot compare {type(self).__name__} with {type(other).__name__}")
+            raise TypeError(f"Cannot compare {type(self).__name__} with {type(other).__name__}.")
         if other.incarnation != self.incarnation:
             from pyesdb.model.errors import HistoryChanged
 
-            raise HistoryChanged(f"{other} and {self} belong to different histories")
+            raise HistoryChanged(f"{other} and {self} belong to different histories.")
         return other._value()
 
     def _value(self) -> int:

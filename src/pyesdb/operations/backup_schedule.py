@@ -79,7 +79,7 @@ class BackupSchedule:
                 self.newest[store_id] = time_of(Path(row.info.path))
                 self._due[info.incarnation] = self.newest[store_id] + self._every_s
         if attempted:
-            logger.info("%d stores were due for a backup", len(attempted))
+            logger.info("%d stores were due for a backup.", len(attempted))
         self._record(always=bool(attempted))
         try:
             rotate_erased(self._directory, self._keep, set(stores), self._every_s)
@@ -145,7 +145,7 @@ class BackupSchedule:
             except (pyesdb.DatabaseClosed, pyesdb.Forked):
                 return
             except Exception:  # noqa: BLE001  (the next check tries again)
-                logger.exception("backups on schedule")
+                logger.exception("The scheduled backups failed.")
             self._stop.wait(min(CHECK_S, self._every_s))
 
     @contextmanager

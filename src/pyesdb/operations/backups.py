@@ -92,9 +92,9 @@ def back_up(
     `stores`).
     """
     if type(keep) is not int or keep < 1:
-        raise pyesdb.InvalidConfig(f"keep must be an int of at least 1, not {keep!r:.60}")
+        raise pyesdb.InvalidConfig(f"keep must be an int of at least 1, not {keep!r:.60}.")
     if isinstance(stores, (str, bytes)):
-        raise pyesdb.RequestError("stores must be a list of ids, not a single str")
+        raise pyesdb.RequestError("stores must be a list of ids, not a single str.")
     if looks_like_an_address(str(fspath(directory))):
         raise pyesdb.RequestError(
             "The directory for backups is an address. Nothing was written. Use a local path."
@@ -266,7 +266,7 @@ def back_up_one(
             deleted.append(str(old))
         stale_backups.delete_unused_marks(folder)
     except OSError as error:
-        error_text = f"an old backup could not be deleted: {error}"
+        error_text = f"An old backup could not be deleted: {error}"
     return BackedUp(store_id, info, tuple(deleted), error_text, linked is not None), False
 
 

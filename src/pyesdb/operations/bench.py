@@ -92,12 +92,12 @@ def measure(
     """
     if not 0 < seconds <= SECONDS_MOST:
         raise pyesdb.RequestError(
-            f"seconds must be more than 0 and at most {SECONDS_MOST}, not {seconds}"
+            f"seconds must be more than 0 and at most {SECONDS_MOST}, not {seconds}."
         )
     base = Path(os.path.realpath(os.fspath(directory)))
     if not base.is_dir():
         raise pyesdb.InvalidTarget(
-            f"{os.fspath(directory)} is not a directory: specify a directory on the disk to measure"
+            f"{os.fspath(directory)} is not a directory: specify one on the disk to measure."
         )
     others = ForeignCpuUsage()
     with scratch(base) as folder, ExitStack() as stack:
@@ -241,7 +241,7 @@ def _check_space(directory: Path, needed: float) -> None:
         raise pyesdb.DiskFull(
             f"{free >> 20:,} MiB are free at {directory}, but the benchmark may need "
             f"{int(SPACE_LEFT + needed) >> 20:,} MiB: no files were left in the directory. Free "
-            "some space, or measure for fewer seconds"
+            "some space, or measure for fewer seconds."
         )
 
 

@@ -36,14 +36,14 @@ class CleanUp:
     def __post_init__(self) -> None:
         if self.action not in ("remove", "freeze"):
             raise pyesdb.InvalidConfig(
-                f'action must be "remove" or "freeze", not {self.action!r:.60}'
+                f'action must be "remove" or "freeze", not {self.action!r:.60}.'
             )
         ages = [age for age in (self.idle_for, self.older_than) if age is not None]
         if not ages:
-            raise pyesdb.InvalidConfig("a policy needs idle_for or older_than to select the stores")
+            raise pyesdb.InvalidConfig("A policy needs idle_for or older_than to select stores.")
         for age in ages:
             if not isinstance(age, timedelta) or age <= timedelta(0):  # pyright: ignore[reportUnnecessaryIsInstance]
-                raise pyesdb.InvalidConfig(f"an age must be a positive timedelta, not {age!r:.60}")
+                raise pyesdb.InvalidConfig(f"An age must be a positive timedelta, not {age!r:.60}.")
 
     def __str__(self) -> str:
         conditions = [

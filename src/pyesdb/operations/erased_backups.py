@@ -74,7 +74,7 @@ def rotate(folder: Path, keep: int, *, in_use: bool, round_s: float = 0.0) -> No
         if _backup_of(path).exists() and _count_round(path, round_s) >= keep:
             _backup_of(path).unlink(missing_ok=True)
             files.sync(folder)  # before the mark is deleted
-            logger.info("the backup %s of an erased store was deleted", _backup_of(path))
+            logger.info("The backup %s of an erased store was deleted.", _backup_of(path))
     delete_unused_marks(folder)
     remaining = backups_in(folder.parent, folder.name)
     for path in marks:

@@ -67,7 +67,7 @@ class Pusher:
             self._endpoint.post(event, str(event.effect_id(self._name)))
         except EndpointBusy as error:
             self._pause_ends.append(time.monotonic() + error.pause_s)
-            logger.warning("pausing for %g s, because %s", error.pause_s, error)
+            logger.warning("Pausing for %g s, because %s", error.pause_s, error)
             raise _Unsettled from None
         except EndpointGone as error:
             if not self._stop_on_gone:
@@ -87,7 +87,7 @@ class Pusher:
             except pyesdb.PyesdbError as error:
                 if not error.retryable:
                     raise
-                logger.warning("subscription %r is waiting: %s", self._name, error)
+                logger.warning("Subscription %r is waiting: %s", self._name, error)
                 self._wait(_RECONNECT_S)
             else:
                 return

@@ -134,8 +134,8 @@ class AsyncProjector:
     def __init__(self, projection: "AsyncProjection", store: pyesdb.AsyncStore, to: Target) -> None:
         if not isinstance(store, pyesdb.AsyncStore):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise pyesdb.RequestError(
-                f"an AsyncProjection follows an AsyncStore, not {type(store).__name__}: for a "
-                "Store, use Projection"
+                f"An AsyncProjection follows an AsyncStore, not {type(store).__name__}: for a "
+                "Store, use Projection."
             )
         self._projection = projection
         self._store = store

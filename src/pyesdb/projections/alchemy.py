@@ -46,7 +46,7 @@ class AlchemyModel:
         name = target.dialect.name
         if name not in {"sqlite", "postgresql"}:
             raise pyesdb.RequestError(
-                f"a read model with SQLAlchemy must be SQLite or PostgreSQL, not {name}"
+                f"A read model with SQLAlchemy must be SQLite or PostgreSQL, not {name}."
             )
         self.dialect: Dialect = SQLITE if name == "sqlite" else POSTGRES
 
@@ -150,8 +150,8 @@ class AlchemyModel:
         if await self.fetch(_TRANSACTION_ID) != await self.fetch(_TRANSACTION_ID):
             await resolve(self._connection.rollback())
             raise pyesdb.RequestError(
-                "with isolation_level='AUTOCOMMIT' every statement is a transaction of its own: "
-                "pass an engine without this setting"
+                "With isolation_level='AUTOCOMMIT' every statement is a transaction of its own: "
+                "pass an engine without this setting."
             )
         schema = await self.fetch(postgres.SCHEMA)
         key = postgres.lock_key(schema[0], name, store)

@@ -202,8 +202,8 @@ class Checkpoint:
         """Build the error that reports another running projector."""
         by = f" (last started by {owner})" if owner else ""
         return pyesdb.ProjectionBusy(
-            f"projection {self._key['name']!r} of store {self._key['store']!r}: {why}{by}; let the "
-            "other projector run, or stop it first",
+            f"Projection {self._key['name']!r} of store {self._key['store']!r}: {why}{by}; let the "
+            "other projector run, or stop it first.",
             projection=self._key["name"],
             store=self._key["store"],
         )

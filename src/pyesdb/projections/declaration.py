@@ -47,11 +47,11 @@ class BaseProjection:
     ) -> None:
         if not isinstance(name, str) or not name.isprintable() or not 0 < len(name) <= NAME_MAX:  # pyright: ignore[reportUnnecessaryIsInstance]
             raise pyesdb.RequestError(
-                f"a projection's name must have 1-{NAME_MAX} printable characters, not {name!r:.60}"
+                f"A projection's name needs 1-{NAME_MAX} printable characters, not {name!r:.60}."
             )
         if select is not None and not isinstance(select, pyesdb.Selector):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise pyesdb.InvalidSelector(
-                f"select must be a selector, not {type(select).__name__}: see pyesdb.select"
+                f"select must be a selector, not {type(select).__name__}: see pyesdb.select."
             )
         if type(batch) is not int or not 0 < batch <= BATCH_MAX:
             raise pyesdb.RequestError(f"batch must be 1 to {BATCH_MAX:,} events, not {batch!r:.60}")
@@ -80,16 +80,16 @@ class BaseProjection:
         must not end it. A type has one handler.
         """
         if any(callable(name) for name in types):
-            raise pyesdb.RequestError("name the event types, or write `on()` with parentheses")
+            raise pyesdb.RequestError("Name the event types, or write `on()` with parentheses.")
         for name in types:
             pyesdb.select.event_type(name)  # raises InvalidSelector for an invalid type
             if name in self._handlers:
                 raise pyesdb.RequestError(
-                    f"projection {self.name!r} already has a handler for {name!r}"
+                    f"Projection {self.name!r} already has a handler for {name!r}."
                 )
         if not types and self._default_handler is not None:
             raise pyesdb.RequestError(
-                f"projection {self.name!r} already has a handler for other events"
+                f"Projection {self.name!r} already has a handler for other events."
             )
 
         def register(handler: H) -> H:
@@ -118,12 +118,12 @@ class BaseProjection:
 
     def _check(self, function: object, what: str) -> None:
         if not callable(function):
-            raise pyesdb.RequestError(f"a {what} must be callable, not {function!r:.60}")
+            raise pyesdb.RequestError(f"A {what} must be callable, not {function!r:.60}.")
         if _is_any(function, inspect.isgeneratorfunction, inspect.isasyncgenfunction):
-            raise pyesdb.RequestError(f"a {what} {GENERATOR}")
+            raise pyesdb.RequestError(f"A {what} {GENERATOR}")
         if _is_any(function, inspect.iscoroutinefunction) and not self.is_async:
             raise pyesdb.RequestError(
-                f"an asynchronous {what} needs AsyncProjection, which has the same methods"
+                f"An asynchronous {what} needs AsyncProjection, which has the same methods."
             )
 
     def stop(self) -> None:
@@ -158,7 +158,7 @@ class BaseProjection:
         """The given selector, else one for all types with a handler. Raises RequestError."""
         if not self._handlers and self._default_handler is None:
             raise pyesdb.RequestError(
-                f"projection {self.name!r} has no handler: register one with `on`"
+                f"Projection {self.name!r} has no handler: register one with `on`."
             )
         if self._select is not None:
             return self._select
@@ -184,8 +184,8 @@ class BaseProjection:
         """Return the `reset` hook, and whether it takes the store's id. Raises RequestError."""
         if self._reset is None:
             raise pyesdb.RequestError(
-                f"projection {self.name!r} has no hook that empties its tables: register a hook "
-                "with `reset`. Without it, a rebuild would apply every event twice"
+                f"Projection {self.name!r} has no hook that empties its tables: register a hook "
+                "with `reset`. Without it, a rebuild would apply every event twice."
             )
         return self._reset, _takes_store(self._reset)
 

@@ -40,8 +40,8 @@ def connect(path: str, **named: Any) -> OwnConnection:
     detect_fork()
     if _file_id(path) in _parent_files:
         raise pyesdb.Forked(
-            f"the read model {path!r} was open in the parent when this process was forked: fork "
-            "before you project into it, or use multiprocessing with 'spawn'"
+            f"The read model {path!r} was open in the parent when this process was forked: fork "
+            "before you project into it, or use multiprocessing with 'spawn'."
         )
     connection = sqlite3.connect(path, factory=OwnConnection, **named)
     connection.file = _file_id(path)

@@ -35,7 +35,7 @@ def driver() -> ModuleType:
         import psycopg
     except ImportError as error:
         raise pyesdb.RequestError(
-            "read models in PostgreSQL need psycopg 3: pip install 'pyesdb[postgres]'"
+            "Read models in PostgreSQL need psycopg 3: pip install 'pyesdb[postgres]'"
         ) from error
     return psycopg
 
@@ -131,7 +131,7 @@ class PostgresModel:
         if not connection.closed and not await self._clean_up():
             if not ours:
                 log.warning(
-                    "a connection was closed, because a projection was interrupted while using it"
+                    "A connection was closed, because a projection was interrupted while using it."
                 )
             await resolve(connection.close())
         if self._is_pool:

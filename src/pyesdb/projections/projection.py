@@ -69,8 +69,8 @@ class Projector:
     def __init__(self, projection: "Projection", store: pyesdb.Store, to: Target) -> None:
         if not isinstance(store, pyesdb.Store):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise pyesdb.RequestError(
-                f"a Projection follows a Store, not {type(store).__name__}: for an AsyncStore, "
-                "use AsyncProjection"
+                f"A Projection follows a Store, not {type(store).__name__}: for an AsyncStore, "
+                "use AsyncProjection."
             )
         self._projection = projection
         self._store = store

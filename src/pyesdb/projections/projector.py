@@ -142,7 +142,7 @@ class Work(ModelAccess):
         async with self._open_feed(self._position) as feed:
             # logged here only, because catch_up may be called every second
             log.info(
-                "projection %r of %r continues at %d", self._name, self._origin.id, self._position
+                "Projection %r of %r continues at %d.", self._name, self._origin.id, self._position
             )
             while not self.stopped:
                 if self._model.dialect is POSTGRES and feed.caught_up:
@@ -183,7 +183,7 @@ class Work(ModelAccess):
             if not committed:
                 raise self._rebuild_stopped()
             self._position = head
-            log.info("projection %r of %r rebuilt to %d", self._name, self._origin.id, head)
+            log.info("Projection %r of %r was rebuilt to %d.", self._name, self._origin.id, head)
             try:
                 return await self._catch_up(None)
             except pyesdb.ProjectionBusy:  # the projector that was running catches up
@@ -229,7 +229,7 @@ class Work(ModelAccess):
             remaining_s = end - time.monotonic()
             if remaining_s <= 0:
                 raise pyesdb.DeadlineExceeded(
-                    f"projection {self._name!r} of store {self._origin.id!r} "
+                    f"Projection {self._name!r} of store {self._origin.id!r} "
                     f"{'has not started' if mark is None else f'is at {mark.position}'}, and did "
                     f"not reach position {position} within {limit:g} s. Check that it runs, or "
                     "wait again."
@@ -343,13 +343,13 @@ class Work(ModelAccess):
 
     @property
     def _label(self) -> str:
-        return f"the checkpoint of projection {self._name!r} of store {self._origin.id!r}"
+        return f"The checkpoint of projection {self._name!r} of store {self._origin.id!r}"
 
     def _check_history(self, mark: CheckpointRow, history: History) -> None:
         if mark.history != history:
             raise pyesdb.HistoryChanged(
                 f"{self._label} belongs to another history of the store (it was restored, copied "
-                "or created again): rebuild() the projection"
+                "or created again): rebuild() the projection."
             )
 
     async def _checked_head(self, history: History, position: int) -> int:
@@ -364,7 +364,7 @@ class Work(ModelAccess):
         except pyesdb.HistoryChanged:
             raise pyesdb.HistoryChanged(
                 f"{self._label} is at {position}, but the store ends at {head}: the store has lost "
-                "events that were projected, so rebuild() the projection"
+                "events that were projected, so rebuild() the projection."
             ) from None
 
     # -- other releases of the projection
@@ -490,7 +490,7 @@ class Work(ModelAccess):
 
     def _rebuild_stopped(self) -> pyesdb.Ended:
         return pyesdb.Ended(
-            f"the rebuild of projection {self._name!r} was stopped: the read model is unchanged"
+            f"The rebuild of projection {self._name!r} was stopped: the read model is unchanged."
         )
 
     # -- steps in the read model
@@ -507,7 +507,7 @@ class Work(ModelAccess):
             except Exception as error:
                 if not retries_left or self.stopped or not is_retryable_conflict(error):
                     raise
-                log.info("projection %r of %r tries again: %s", self._name, self._origin.id, error)
+                log.info("Projection %r of %r is retrying: %s", self._name, self._origin.id, error)
             else:
                 return
 
@@ -577,8 +577,8 @@ class Work(ModelAccess):
     def _check_process(self) -> None:
         if os.getpid() != self._process:
             raise pyesdb.Forked(
-                f"this process was forked in a handler of projection {self._name!r}, which "
-                "continues in its parent: end the child, or use multiprocessing with 'spawn'"
+                f"This process was forked in a handler of projection {self._name!r}, which "
+                "continues in its parent: end the child, or use multiprocessing with 'spawn'."
             )
 
 
@@ -586,11 +586,11 @@ def _wait_limit(position: object, timeout: object) -> float:
     """Check the arguments of `wait_for`, and return the timeout in seconds."""
     if position is not None and (type(position) is not int or position < 0):
         raise pyesdb.RequestError(
-            f"position must be the position of an event or of an append, not {position!r:.60}"
+            f"position must be the position of an event or of an append, not {position!r:.60}."
         )
     limit = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
     if isinstance(limit, bool) or not isinstance(limit, (int, float)) or not limit >= 0:
-        raise pyesdb.RequestError(f"timeout must be seconds or a timedelta, not {timeout!r:.60}")
+        raise pyesdb.RequestError(f"timeout must be seconds or a timedelta, not {timeout!r:.60}.")
     return min(limit, 1e9)
 
 

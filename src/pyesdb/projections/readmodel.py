@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-IN_USE = "the connection has an open transaction: commit or roll it back"
+IN_USE = "The connection has an open transaction: commit or roll it back."
 
 
 @dataclass(frozen=True)

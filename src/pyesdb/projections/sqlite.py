@@ -68,8 +68,8 @@ class ReaderWarning:
         if not self._warned:
             self._warned = True
             log.warning(
-                "a projection is waiting for a reader of its SQLite read model, which is not in "
-                "WAL mode: run PRAGMA journal_mode = WAL once, or end the reads"
+                "A projection is waiting for a reader of its SQLite read model, which is not in "
+                "WAL mode: run PRAGMA journal_mode = WAL once, or end the reads."
             )
 
 
@@ -92,9 +92,9 @@ class FileIdentity:
             self._inode = inode
         if inode != self._inode:
             raise pyesdb.Ended(
-                f"the file of the read model, {self._file!r}, was replaced or removed while a "
+                f"The file of the read model, {self._file!r}, was replaced or removed while a "
                 "projection ran: the committed changes are in the old file. Run the projection "
-                "again to continue from the new file's checkpoint"
+                "again to continue from the new file's checkpoint."
             )
 
 
@@ -131,7 +131,7 @@ class SqliteModel:
     def tx(self) -> sqlite3.Connection:
         """The connection."""
         if self._connection is None:
-            raise RuntimeError("the read model is not open")
+            raise RuntimeError("The read model is not open.")
         return self._connection
 
     async def open(self, *, reading: bool) -> None:
@@ -297,8 +297,8 @@ class SqliteModel:
 def _check_usable(connection: sqlite3.Connection) -> sqlite3.Connection:
     if getattr(connection, "autocommit", None) is False:  # Python 3.12: always in a transaction
         raise pyesdb.RequestError(
-            "a connection with autocommit=False is always in a transaction: open it with "
-            "autocommit=True, or pass the path"
+            "A connection with autocommit=False is always in a transaction: open it with "
+            "autocommit=True, or pass the path."
         )
     if connection.in_transaction:
         raise pyesdb.RequestError(IN_USE)
@@ -313,7 +313,7 @@ def _connect(path: str, *, reading: bool) -> sqlite3.Connection:
             path, timeout=BUSY_S, isolation_level=None, check_same_thread=False
         )
     except sqlite3.Error as error:
-        raise pyesdb.RequestError(f"the read model {path!r} cannot be opened: {error}") from error
+        raise pyesdb.RequestError(f"The read model {path!r} cannot be opened: {error}") from error
     try:
         connection.execute("SELECT count(*) FROM sqlite_master").fetchall()  # is it a database?
     except BaseException as error:

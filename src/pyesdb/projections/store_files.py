@@ -25,7 +25,7 @@ def refuse_store_file(path: str) -> None:
     if _in_a_database(Path(real)) or _has_tables_of_a_store(real):
         raise pyesdb.RequestError(
             f"{path!r} is the file of an event store, or a backup of one, and a projection would "
-            "damage it. Nothing was written. Use another file for the read model"
+            "damage it. Nothing was written. Use another file for the read model."
         )
 
 

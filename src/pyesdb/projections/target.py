@@ -43,8 +43,8 @@ def _path(target: "str | os.PathLike[Any]") -> str:
     path: object = os.fspath(target)
     if not isinstance(path, str) or not path or path == ":memory:" or "\0" in path:
         raise pyesdb.RequestError(
-            f"the read model must be a file, not {path!r}: for an in-memory database, pass a "
-            "connection"
+            f"The read model must be a file, not {path!r}: for an in-memory database, pass a "
+            "connection."
         )
     return path
 
@@ -54,7 +54,7 @@ def _from_address(target: str, *, is_async: bool) -> ReadModel:
     if scheme not in {"postgresql", "postgres"}:
         raise pyesdb.RequestError(
             f"{scheme}:// is not a read model: pass a path, a postgresql:// address, or "
-            "sqlalchemy.create_engine(...)"
+            "sqlalchemy.create_engine(...)."
         )
     from pyesdb.projections.postgres import PostgresModel, driver
 
@@ -83,7 +83,7 @@ def _from_driver_object(target: Target, *, is_async: bool) -> ReadModel:
             )
     raise pyesdb.RequestError(
         f"{type(target).__name__} is not a read model: pass a path, a sqlite3 or psycopg "
-        "connection, a psycopg pool, or a SQLAlchemy engine"
+        "connection, a psycopg pool, or a SQLAlchemy engine."
     )
 
 

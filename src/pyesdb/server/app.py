@@ -108,7 +108,7 @@ class App:
         try:
             identity = await self.service.identify(scope)
         except PyesdbError as error:
-            advice = ": this needs the header Authorization: Bearer TOKEN"
+            advice = " This needs the header Authorization: Bearer TOKEN"
             message = f"{error}{advice if isinstance(error, AccessDenied) else ''}\n"
             await _reply(send, status_of(error), message.encode())
             return

@@ -60,7 +60,7 @@ class Health:
                     loop.call_soon_threadsafe(self._notify, listener)
         if record.problem != previous.problem:
             log = logger.warning if record.outage else logger.info
-            log("the node is %s", f"not ready: {record.problem}" if record.problem else "ready")
+            log("The node is %s", f"Not ready: {record.problem}" if record.problem else "ready")
 
     def _notify(self, listener: Callable[[], None]) -> None:
         if listener in self._listeners:
@@ -122,7 +122,7 @@ class Health:
         problem = done.pop().result() if done else f"no query was answered for {PATIENCE_S:.0f} s"
         if problem != self._logged_problem:
             logger.warning(
-                "the server is %s", f"not ready: {problem}" if problem else "ready again"
+                "The server is %s", f"not ready: {problem}" if problem else "Ready again."
             )
             self._logged_problem = problem
         return problem
@@ -150,6 +150,6 @@ class Health:
                 return "the directory of the database is missing"
             node.system.peek(answers.head)
         except (PyesdbError, OSError) as error:
-            logger.error("the catalog cannot be read: %s", error)
+            logger.error("The catalog cannot be read: %s", error)
             return "the catalog cannot be read; the log says why"
         return "" if node.follows_catalog else "the catalog is out of date; the log says why"

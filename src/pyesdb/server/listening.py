@@ -74,9 +74,9 @@ def listen(host: str, port: int) -> Listener:
     except (OSError, OverflowError) as error:
         listener.close()
         raise RequestError(
-            f"the server cannot listen on {host}, port {port}: "
+            f"The server cannot listen on {host}, port {port}: "
             f"{getattr(error, 'strerror', None) or error}. Specify another --host or --port, or "
-            "stop the process that uses this port"
+            "stop the process that uses this port."
         ) from None
     return listener
 

@@ -54,11 +54,11 @@ class Certificate:
             self._checked = self._load()
         except RequestError as error:
             self._reload_error = str(error)
-            logger.error("the former certificate stays in use: %s", error)
+            logger.error("The previous certificate stays in use: %s", error)
             return
         self._reload_error = ""
         self.context.current = self._checked.context
-        logger.info("the certificate was read again")
+        logger.info("The certificate was read again.")
         self.warn()
 
     def warn(self) -> None:
@@ -66,4 +66,4 @@ class Certificate:
         for warning in self._checked.warnings:
             logger.warning("%s", warning)
         if warning := expiry_warning(self._checked.expires):
-            logger.warning("this server: %s", warning)
+            logger.warning("This server: %s", warning)

@@ -89,7 +89,7 @@ class When:
             return
         lines = ndiff(_to_lines(events), _to_lines(self.decided))
         raise AssertionError(
-            "other events were decided (- expected, + decided):\n"
+            "Other events were decided (- expected, + decided):\n"
             + "\n".join(line.rstrip() for line in lines)
         )
 
@@ -114,7 +114,7 @@ class When:
             )
             raise AssertionError(text) from raised
         if match is not None and not re.search(match, str(raised)):
-            text = f"the text of {error.__name__} does not match {match!r}: {raised}"
+            text = f"The text of {error.__name__} does not match {match!r}: {raised}"
             raise AssertionError(text) from raised
         return raised
 

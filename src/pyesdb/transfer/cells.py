@@ -79,7 +79,7 @@ class Cells:
         value = self.value(*names)
         if value is None or isinstance(value, str):
             return value
-        raise pyesdb.InvalidEvent(f"{names[0]} must be text, not {value!r:.60}")
+        raise pyesdb.InvalidEvent(f"{names[0]} must be text, not {value!r:.60}.")
 
     def required_text(self, *names: str) -> str:
         """Return a required, non-empty text field. An integer is converted to text."""
@@ -87,7 +87,7 @@ class Cells:
         if type(value) is int:
             return str(value)
         if not isinstance(value, str) or not value:
-            raise pyesdb.InvalidEvent(f"{names[0]} must be text, not {value!r:.60}")
+            raise pyesdb.InvalidEvent(f"{names[0]} must be text, not {value!r:.60}.")
         return value
 
     def number(self, *names: str) -> int | None:
@@ -99,7 +99,7 @@ class Cells:
         text = value if isinstance(value, str) else raw.decode()
         if match := _INTEGER.fullmatch(text.strip()):
             return int(match[1])
-        raise pyesdb.InvalidEvent(f"{names[0]} must be an integer, not {value!r:.60}")
+        raise pyesdb.InvalidEvent(f"{names[0]} must be an integer, not {value!r:.60}.")
 
     def uuid(self, *names: str) -> UUID | None:
         """A field that is a UUID."""
@@ -107,7 +107,7 @@ class Cells:
         try:
             return None if value is None else UUID(value)
         except ValueError:
-            raise pyesdb.InvalidEvent(f"{names[0]} must be a UUID, not {value!r:.60}") from None
+            raise pyesdb.InvalidEvent(f"{names[0]} must be a UUID, not {value!r:.60}.") from None
 
     def moment(self, *names: str, utc: bool = False) -> datetime | None:
         """A field that is a time. Without a zone it is an error unless `utc` is set."""
@@ -131,7 +131,7 @@ class Cells:
         raw = self.json(*names) or b"{}"
         if not raw.startswith(b"{"):
             raise pyesdb.InvalidEvent(
-                f"{names[0]} must be a JSON object, not {_decode_value(raw)!r:.60}"
+                f"{names[0]} must be a JSON object, not {_decode_value(raw)!r:.60}."
             )
         return decode_metadata(raw)
 
@@ -196,4 +196,4 @@ def tags(value: object) -> list[str]:
         items = cast("list[Any]", value)
         if all(isinstance(tag, str) for tag in items):
             return items
-    raise pyesdb.InvalidEvent(f'tags must be a JSON array, as ["order:17"], not {value!r:.60}')
+    raise pyesdb.InvalidEvent(f'tags must be a JSON array, as ["order:17"], not {value!r:.60}.')

@@ -33,10 +33,10 @@ def copy_events(
     of read_all and append_many.
     """
     if type(batch) is not int or batch < 1:
-        raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}")
+        raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}.")
     source_info, target_info = source.info(), target.info()
     if _identity(source_info) == _identity(target_info):
-        raise pyesdb.RequestError(f"store {source_info.store_id!r} cannot be copied into itself")
+        raise pyesdb.RequestError(f"Store {source_info.store_id!r} cannot be copied into itself.")
     supply = StoreEvents(source, select, after, before)
     return engine.run(target, supply, source_id, batch, on_progress, keep_versions=keep_versions)
 

@@ -244,12 +244,12 @@ def read_native_csv(raw: bytes, new: NewId) -> Row:
     cells = Cells(raw, new)
     if unknown := cells.names - _FIELDS:
         raise pyesdb.InvalidEvent(
-            f"the column {min(unknown)!r} is not a field of an event: put its value into data, as "
-            "JSON"
+            f"The column {min(unknown)!r} is not a field of an event: put its value into data, as "
+            "JSON."
         )
     if (cells.text("data") or "").startswith(("b'", 'b"')):
         raise pyesdb.InvalidEvent(
-            "data is a Python bytes literal (b'...'): decode the column first"
+            "data is a Python bytes literal (b'...'): decode the column first."
         )
     cells.required_text("stream")
     return _own_row(_from_database(cells, "text"), new)

@@ -120,8 +120,8 @@ class Writer:
         recorded = self._store.tracked(self.source) or 0
         if recorded > self.recorded:
             raise pyesdb.TrackingConflict(
-                f"another import of {self.source!r} is running and has stored up to {recorded}: "
-                "repeat this import when the other one has ended; no event is stored twice",
+                f"Another import of {self.source!r} is running and has stored up to {recorded}: "
+                "repeat this import when the other one has ended; no event is stored twice.",
                 source=self.source,
                 position=self.recorded,
                 recorded=recorded,
@@ -193,9 +193,9 @@ def _check_last_skipped(store: pyesdb.Store, source: str, skipped: SkippedEvent)
             if event.id == skipped.id:
                 return
     raise SourceConflict(
-        f"source {source!r} is recorded up to a position past {skipped.position}, but the event "
+        f"Source {source!r} is recorded up to a position past {skipped.position}, but the event "
         f"at that position now ({skipped.id} of {skipped.stream!r}) was never stored: other events "
-        "were imported under this name; give this import its own source name",
+        "were imported under this name; give this import its own source name.",
         source=source,
         position=skipped.position,
     )

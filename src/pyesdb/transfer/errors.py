@@ -16,8 +16,8 @@ class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
         self.stored, self.source = stored, source
         before = "1 event before it was" if stored == 1 else f"{stored:,} events before it were"
         text = (
-            f"{self}; {before} stored now: import the corrected file, and the import continues "
-            f"after them (source {source!r})"
+            f"{str(self).rstrip('.')}; {before} stored now: import the corrected file, and the "
+            f"import continues after them (source {source!r})."
         )
         self.args = (text,)
 

@@ -157,7 +157,7 @@ def event_of(line: Line, id_: UUID, *, recorded: bool = False) -> pyesdb.NewEven
         if data.startswith(b'"') and not is_json(content_type):  # text/xml: it is the text
             data = _decode_json(data).encode()
     elif data:
-        raise pyesdb.InvalidEvent("an event has data or data_base64, not both")
+        raise pyesdb.InvalidEvent("An event has data or data_base64, not both.")
     else:
         data = line.data_base64
     create_event = pyesdb.NewEvent._as_stored if recorded else pyesdb.NewEvent  # pyright: ignore[reportPrivateUsage]

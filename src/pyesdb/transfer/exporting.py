@@ -41,7 +41,7 @@ def export_events(
     Raises RequestError if the file exists and `overwrite` is not given, DiskFull, OSError.
     """
     if format not in FORMATS:
-        raise pyesdb.RequestError(f"format must be one of {FORMATS}, not {format!r:.40}")
+        raise pyesdb.RequestError(f"format must be one of {FORMATS}, not {format!r:.40}.")
     header, source = export_format.source_of(store, select)
     all_events = store.read_all(after=after, before=before, select=select)
     head = max(all_events.head, after)

@@ -42,7 +42,7 @@ def open_for_writing(target: PathOrFile, *, overwrite: bool) -> Generator[Binary
             yield file
         return
     if not overwrite and os.path.lexists(path):
-        raise pyesdb.RequestError(f"{path} exists: choose another name, or pass overwrite=True")
+        raise pyesdb.RequestError(f"{path} exists: choose another name, or pass overwrite=True.")
     path = os.path.realpath(path)
     refuse_database_file(path)
     folder, name = os.path.split(path)
@@ -59,7 +59,7 @@ def open_for_writing(target: PathOrFile, *, overwrite: bool) -> Generator[Binary
     except OSError as error:
         _unlink(temporary_path, writer_pid)
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            raise pyesdb.DiskFull(f"no room for {path}: it was not written") from error
+            raise pyesdb.DiskFull(f"There is no space for {path}: it was not written.") from error
         raise
     except BaseException:
         _unlink(temporary_path, writer_pid)
@@ -104,7 +104,7 @@ def refuse_database_file(path: str) -> None:
             and (base / "pyesdb.json").is_file()
         ):
             raise pyesdb.RequestError(
-                f"{path} is one of a database's own files: choose another name"
+                f"{path} is one of a database's own files: choose another name."
             )
 
 

@@ -43,7 +43,7 @@ def import_events(
     errors of append_many.
     """
     if type(batch) is not int or batch < 1:
-        raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}")
+        raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}.")
     if isinstance(source, (str, PathLike)) and os.path.isfile(source):
         _check_file(source, encoding, store if source_id is None else None)
     rewind = _rewind_function(source)
@@ -64,7 +64,7 @@ def import_events(
                     name = source_id or supply.names[0]
                     raise conflict(name, store.tracked(name) or 0, _CHANGED) from None
         rewind()
-    raise AssertionError("unreachable: an import with thorough=True cannot raise SealMismatch")
+    raise AssertionError("Unreachable: an import with thorough=True cannot raise SealMismatch.")
 
 
 _CHANGED = "its first events are different now, or there are fewer"

@@ -85,7 +85,7 @@ def _axon(cells: Cells) -> Row:
     if isinstance(payload, int) or (isinstance(payload, str) and payload.isdecimal()):
         raise pyesdb.InvalidEvent(
             f"payload is the number of a large object of PostgreSQL ({payload}): select "
-            "convert_from(lo_get(payload), 'UTF8') AS payload, and meta_data likewise"
+            "convert_from(lo_get(payload), 'UTF8') AS payload, and meta_data likewise."
         )
     data, content_type = cells.content("meta_data")
     metadata: dict[str, Any]
@@ -117,7 +117,7 @@ def _eventsourcing(cells: Cells) -> Row:
         pass
     version = cells.number("originator_version")
     if version is None:
-        raise pyesdb.InvalidEvent("originator_version is missing")
+        raise pyesdb.InvalidEvent("originator_version is missing.")
     return _row(
         cells,
         stream,
@@ -134,11 +134,11 @@ def _kurrent(cells: Cells) -> Row:
     if stream.startswith("$") or type_.startswith("$"):
         raise pyesdb.InvalidEvent(
             f"{type_!r} of {stream!r} is a system event of KurrentDB: omit the events whose stream "
-            "or type begins with $"
+            "or type begins with $."
         )
     metadata, content_type = cells.content("metadata", "meta_data", "custom_metadata")
     if content_type != "application/json":
-        raise pyesdb.InvalidEvent("metadata must be a JSON object")
+        raise pyesdb.InvalidEvent("metadata must be a JSON object.")
     data, data_type = cells.content("data")
     is_binary = (
         cells.value("is_json") in (False, "false", "f")
@@ -147,7 +147,7 @@ def _kurrent(cells: Cells) -> Row:
     if is_binary and cells.value("data") == "":
         data, data_type = b"", None
     if data_type is None and not is_binary:
-        raise pyesdb.InvalidEvent("data is not JSON, and no field marks it as binary (isJson)")
+        raise pyesdb.InvalidEvent("data is not JSON, and no field marks it as binary (isJson).")
     commit = cells.value("commit_position")
     place: Any = ("commit_position", cells.number("commit_position"), None)
     if commit is None:

@@ -199,7 +199,7 @@ class Lines(Iterator[bytes]):
             "".encode(encoding)
         except LookupError:
             raise pyesdb.RequestError(
-                f"there is no encoding {encoding!r}: use utf-8 or cp1252"
+                f"There is no encoding {encoding!r}: use utf-8 or cp1252."
             ) from None
         if codecs.lookup(encoding).name == "utf-8":
             return self._file

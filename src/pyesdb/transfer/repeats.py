@@ -160,10 +160,10 @@ def refuse_changed_start(store: pyesdb.Store, records: Records) -> None:
             name = digest.add(item.raw)
             if name is not None and store.tracked(name):
                 raise SourceConflict(
-                    f"events up to {item.position} of the file were imported before, from a file "
+                    f"Events up to {item.position} of the file were imported before, from a file "
                     "with another beginning: either the first event was changed, or this is "
                     "another file with the same events. Nothing from this file was stored. To "
-                    "store all of its events, give this import its own source name",
+                    "store all of its events, give this import its own source name.",
                     source=records.names[0],
                     position=item.position,
                 )
@@ -400,9 +400,9 @@ def _comparable(metadata: Mapping[str, Any]) -> Mapping[str, Any]:
 def conflict(source: str, position: int, why: str) -> SourceConflict:
     """The error for a source name that was used for other events."""
     return SourceConflict(
-        f"source {source!r} was imported before, up to {position} or further, but {why}: this is "
+        f"Source {source!r} was imported before, up to {position} or further, but {why}: this is "
         "another file, or events in it were changed. Nothing from this file was stored. To store "
-        "all of its events, give this import its own source name",
+        "all of its events, give this import its own source name.",
         source=source,
         position=position,
     )

@@ -46,9 +46,9 @@ def parse_time(value: object, name: str, *, utc: bool = False) -> datetime:
         for per_second in (1, 1_000, 1_000_000, 1_000_000_000):
             if _YEAR_1973 * per_second <= value < _YEAR_2100 * per_second:
                 return _from_unix_time(value, per_second)
-        raise pyesdb.InvalidEvent(f"{name} is a number of unknown unit: {value}; use ISO 8601")
+        raise pyesdb.InvalidEvent(f"{name} is a number of unknown unit: {value}; use ISO 8601.")
     if not isinstance(value, str):
-        raise pyesdb.InvalidEvent(f"{name} must be a time, not {value!r:.60}")
+        raise pyesdb.InvalidEvent(f"{name} must be a time, not {value!r:.60}.")
     text = value.strip()
     try:
         time = _parse(re.sub(r" ?(UTC|GMT)$", "+00:00", text))
@@ -61,7 +61,7 @@ def parse_time(value: object, name: str, *, utc: bool = False) -> datetime:
     if time.tzinfo is not None:
         return time
     if not utc:
-        raise pyesdb.InvalidEvent(f"{name} has no zone: {text!r:.60}; append Z if it is UTC")
+        raise pyesdb.InvalidEvent(f"{name} has no zone: {text!r:.60}; append Z if it is UTC.")
     return time.replace(tzinfo=UTC)
 
 

@@ -46,7 +46,7 @@ def version_in(metadata: bytes) -> int | None:
     if isinstance(version, msgspec.UnsetType):  # the name occurs, but not as a top-level key
         return None
     if version < 1:
-        raise InvalidEvent(f"schema_version in the metadata must be at least 1, not {version}")
+        raise InvalidEvent(f"schema_version in the metadata must be at least 1, not {version}.")
     return version
 
 
@@ -118,7 +118,7 @@ class Codec:
 
     def _append_error(self, event: NewEvent, reason: str, advice: str) -> InvalidEvent:
         return InvalidEvent(
-            f"the event {event.type!r} would not be read back as the same {name_of(self.cls)} of "
+            f"The event {event.type!r} would not be read back as the same {name_of(self.cls)} of "
             f"version {self.version} ({reason}); nothing was stored: {advice}",
             type=event.type,
             schema_version=self.version,
@@ -163,14 +163,14 @@ class Codec:
             event,
             stored_version,
             f"{_describe(event)}{version} cannot be decoded as a {name_of(self.cls)} of version "
-            f"{self.version}: {reason}. Correct the class or its upcasters; the stored data is in "
-            "event.data, and event.json() decodes it without the class",
+            f"{self.version}: {reason.rstrip('.')}. Correct the class or its upcasters; the stored "
+            "data is in event.data, and event.json() decodes it without the class",
         )
 
 
 def _describe(event: RecordedEvent) -> str:
     return (
-        f"event {event.type!r} at position {event.position} of store {event.store!r} (stream "
+        f"Event {event.type!r} at position {event.position} of store {event.store!r} (stream "
         f"{event.stream!r}, version {event.version})"
     )
 

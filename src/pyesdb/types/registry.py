@@ -45,7 +45,7 @@ class EventTypes:
         RequestError if it is not an event class.
         """
         if kind_of(type) is None:
-            raise RequestError(f"add takes the class of an event ({KINDS}), not {type!r:.60}")
+            raise RequestError(f"add takes the class of an event ({KINDS}), not {type!r:.60}.")
         check_int(version, "version", least=1)
         key = (check_type(type.__name__ if name is None else name), type, version)
         with self._lock:
@@ -64,7 +64,7 @@ class EventTypes:
 
         def register(function: F) -> F:
             if not callable(function):
-                raise RequestError(f"an upcaster must be a function, not {function!r:.60}")
+                raise RequestError(f"An upcaster must be a function, not {function!r:.60}.")
             with self._lock:
                 if (name, from_version, function) not in self._upcasters:
                     self._upcasters.append((name, from_version, function))
@@ -95,7 +95,7 @@ def restored(
 def resolve(types: object) -> Resolved:
     """Check what was registered so far. Raises RequestError with all problems."""
     if not isinstance(types, EventTypes):
-        raise RequestError(f"types must be an EventTypes, not {type(types).__name__}")
+        raise RequestError(f"types must be an EventTypes, not {type(types).__name__}.")
     with types._lock:  # pyright: ignore[reportPrivateUsage]
         resolved = types._resolved  # pyright: ignore[reportPrivateUsage]
         if resolved is None:
@@ -119,9 +119,9 @@ class Carried:
     def _types(self) -> Any:
         if self._problem:
             raise RequestError(
-                "this event was pickled without its types, because they cannot be pickled: define "
+                "This event was pickled without its types, because they cannot be pickled: define "
                 "classes and upcasters at the top of a module, or use json() or decode() "
-                f"({self._problem})"
+                f"({self._problem})."
             )
         try:
             return _unpickle_types(self._pickled)
@@ -129,8 +129,8 @@ class Carried:
             raise
         except Exception as error:  # importing the classes may raise anything
             raise RequestError(
-                f"the types of this pickled event cannot be loaded here: {error}; use json() or "
-                "decode()"
+                f"The types of this pickled event cannot be loaded here: {error}; use json() or "
+                "decode()."
             ) from error
 
     def body(self, event: RecordedEvent) -> Any:
@@ -192,7 +192,7 @@ class _Resolver:
         if self._problems:
             count = len(self._problems)
             summary = "a problem" if count == 1 else f"{count} problems"
-            raise RequestError(f"these EventTypes have {summary}: {'; '.join(self._problems)}")
+            raise RequestError(f"These EventTypes have {summary}: {'; '.join(self._problems)}")
         return Resolved(codecs, partial(_pickle_types, self._types.__reduce__()[1]))
 
     def _problem(self, text: str) -> None:

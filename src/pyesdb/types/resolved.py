@@ -89,25 +89,25 @@ class Resolved:
             if stated == codec.version:
                 return event
             raise InvalidEvent(
-                f"the event {event.type!r} was created from a {name_of(codec.cls)}, registered at "
+                f"The event {event.type!r} was created from a {name_of(codec.cls)}, registered at "
                 f"version {codec.version}, but its metadata has schema_version {stated}: remove "
-                "schema_version from the metadata"
+                "schema_version from the metadata."
             )
         if cls is not None and cls in self._by_class:
             raise InvalidEvent(
-                f"the event {event.type!r} was created from a {name_of(cls)}, but {event.type!r} "
+                f"The event {event.type!r} was created from a {name_of(cls)}, but {event.type!r} "
                 f"is registered for {name_of(codec.cls)}: append the object itself, or use the "
-                "event type that is registered for its class"
+                "event type that is registered for its class."
             )
         if cls is not None and (base := self._base_of(cls)):
             raise _subclass_error(cls, base)
         if (stated or 1) > codec.version or (stated is None and codec.version > 1):
             raise InvalidEvent(
-                f"event type {event.type!r} is registered at version {codec.version}, but this "
+                f"Event type {event.type!r} is registered at version {codec.version}, but this "
                 "event "
                 f"{'has no schema_version' if stated is None else f'has schema_version {stated}'}: "
                 f"append a {name_of(codec.cls)}, or set schema_version in the metadata to the "
-                f"event's version (1 to {codec.version})"
+                f"event's version (1 to {codec.version})."
             )
         return event
 
@@ -119,7 +119,7 @@ class Resolved:
             return _subclass_error(cls, base)
         return InvalidEvent(
             f"{name_of(cls)} is not registered: add it to the EventTypes before you open the store "
-            f"with them, or append NewEvent({cls.__name__!r}, data)"
+            f"with them, or append NewEvent({cls.__name__!r}, data)."
         )
 
     def _base_of(self, cls: type) -> type | None:
@@ -144,7 +144,7 @@ class Resolved:
 def _subclass_error(cls: type, base: type) -> InvalidEvent:
     return InvalidEvent(
         f"{name_of(cls)} is not registered, only its base {name_of(base)} is: the fields of the "
-        "subclass would be lost when the event is read. Register the subclass too"
+        "subclass would be lost when the event is read. Register the subclass too."
     )
 
 

@@ -51,17 +51,17 @@ def check_for_clients(cert: Path, key: Path) -> ValidCertificate:
         # for other errors in the chain a client may know a better chain
         if getattr(error, "verify_code", _INVALID_PURPOSE) == _INVALID_PURPOSE:
             raise RequestError(
-                f"clients would refuse the certificate {cert}: {_reason(error)}. It must be "
+                f"Clients would refuse the certificate {cert}: {_reason(error)}. It must be "
                 f"allowed for servers, and have one of these keys: {', '.join(x509.COMMON_KEYS)}"
             )
-        warnings.append(f"some clients will refuse the certificate {cert}: {_reason(error)}")
+        warnings.append(f"Some clients will refuse the certificate {cert}: {_reason(error)}")
     elif reason := _reason(_handshake(server, strict)) or _missing_key_id(chain[0]):
         warnings.append(
-            f"clients on Python 3.13 or later will refuse the certificate {cert}: {reason}"
+            f"Clients on Python 3.13 or later will refuse the certificate {cert}: {reason}"
         )
     if not chain[0].has_alt_names:
         warnings.append(
-            f"browsers and Go programs such as Prometheus will refuse the certificate {cert}: it "
+            f"Browsers and Go programs such as Prometheus will refuse the certificate {cert}: it "
             "has no subjectAltName"
         )
     messages = tuple([f"{warning}. Replace it, then send SIGHUP" for warning in warnings])
@@ -93,13 +93,13 @@ def check_for_nodes(
     if reason := reason or (strict_reason if IS_STRICT and not is_alone else ""):
         authority = "the authorities of this system" if ca is None else ca
         raise RequestError(
-            f"the other nodes would refuse the certificate {cert}: {reason}. It must be signed by "
+            f"The other nodes would refuse the certificate {cert}: {reason}. It must be signed by "
             f"{authority} (--tls-ca names another), name {host} in its subjectAltName, and be "
             "allowed for servers and clients. Its authority needs keyUsage=keyCertSign. See "
-            '"Three machines" in the manual for commands that make such certificates'
+            '"Three machines" in the manual for commands that make such certificates.'
         )
     warning = (
-        f"clients and nodes on Python 3.13 or later will refuse the certificate {cert}: "
+        f"Clients and nodes on Python 3.13 or later will refuse the certificate {cert}: "
         f'{strict_reason}. See "Renew certificates" in the manual'
     )
     expires = min(member.not_after for member in chain)
@@ -131,7 +131,7 @@ def _report_read_errors(*files: Path | None) -> Generator[None]:
         names = ", ".join([str(file) for file in dict.fromkeys(files) if file is not None])
         raise RequestError(
             f"{names}: {error}. Provide the certificates and the key as PEM files, without a "
-            "password"
+            "password."
         ) from None
 
 
@@ -163,13 +163,13 @@ def _read_chain(cert: Path, ca: Path | None = None) -> list[x509.X509]:
 def _check_dates(cert: Path, leaf: x509.X509) -> None:
     if has_expired(leaf.not_after):
         raise RequestError(
-            f"the certificate {cert} expired on {_utc(leaf.not_after)}, so clients would refuse "
-            "it. Renew it"
+            f"The certificate {cert} expired on {_utc(leaf.not_after)}, so clients would refuse "
+            "it. Renew it."
         )
     if to_datetime(now_us()) < leaf.not_before:
         raise RequestError(
-            f"the certificate {cert} is not valid before {_utc(leaf.not_before)}, so clients "
-            "would refuse it. Check the clock of this machine, or use the certificate later"
+            f"The certificate {cert} is not valid before {_utc(leaf.not_before)}, so clients "
+            "would refuse it. Check the clock of this machine, or use the certificate later."
         )
 
 

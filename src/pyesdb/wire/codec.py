@@ -164,7 +164,7 @@ def encode_request(request: Request) -> bytes:
     try:
         return _encoder.encode(valid_request)
     except (TypeError, ValueError) as error:
-        raise RequestError(f"an argument cannot be sent to the server: {error}") from None
+        raise RequestError(f"An argument cannot be sent to the server: {error}") from None
 
 
 def decode_request(data: bytes) -> Request:

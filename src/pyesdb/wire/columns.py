@@ -22,9 +22,9 @@ def events_of(columns: Columns, origin: Origin) -> list[RecordedEvent]:
     try:
         return _events(columns, origin)
     except KeyError as error:
-        raise RequestError(f"malformed page: no stream or type has the number {error}") from None
+        raise RequestError(f"Malformed page: no stream or type has the number {error}") from None
     except (msgspec.MsgspecError, StructError, ValueError) as error:
-        raise RequestError(f"malformed page: {error}") from None
+        raise RequestError(f"Malformed page: {error}") from None
 
 
 def _events(columns: Columns, origin: Origin) -> list[RecordedEvent]:

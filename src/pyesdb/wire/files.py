@@ -32,7 +32,7 @@ def part(offset: int, data: bytes) -> Part:
 def check_part(part: Part) -> bytes:
     """The bytes of a part; raises Corrupt if they were damaged in transit."""
     if sha256(part.data).digest() != part.sha256:
-        raise Corrupt(f"the file was damaged in transit, at byte {part.offset:,}. Try again")
+        raise Corrupt(f"The file was damaged in transit, at byte {part.offset:,}. Try again.")
     return part.data
 
 

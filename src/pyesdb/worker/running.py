@@ -132,7 +132,7 @@ class Run:
                 try:
                     cursor = await self._report(cursor)
                 except _OUTAGES as error:
-                    logger.debug("the worker is waiting for the database: %s", error)
+                    logger.debug("The worker is waiting for the database: %s", error)
                     await resolve(self._report_waiter.wait(OUTAGE_PAUSE_S))
                 else:
                     await resolve(self._stop_waiter.wait(REPORT_S))

@@ -183,7 +183,7 @@ class Turns:
                 consumer.defer(event, until=result.until)
         except Exception as error:
             if self._strict:
-                error.add_note(f"in consumer {job.plan.name!r} of store {event.store!r}: {event!r}")
+                error.add_note(f"In consumer {job.plan.name!r} of store {event.store!r}: {event!r}")
                 raise
             record_failure(job, error)
             self._handlers_failed.add(job)

@@ -223,7 +223,7 @@ def test_targets_have_an_order(
     [
         (("--url", "pyesdb://h", "--data", "d"), "not both"),
         (("--url", "http://127.0.0.1"), "pyesdb://HOST:PORT"),
-        (("--url", ""), "the value is empty"),
+        (("--url", ""), "The value is empty"),
         (("--url", "pyesdb://h", "--config", "c.toml"), "--config is for directories"),
     ],
 )

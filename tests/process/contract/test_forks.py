@@ -213,7 +213,7 @@ def test_a_child_is_refused_whose_parent_was_inside_sqlite_for_too_long(data_dir
     *refused, first, second = output_of(TOOLS + STUCK, str(data_dir)).splitlines()
     assert len(refused) == 3
     for line in refused:
-        assert "this process cannot open a database" in line
+        assert "This process cannot open a database" in line
         assert "'spawn'" in line
     assert (first, second) == ("[0]", "[0] 1")
 

@@ -37,7 +37,7 @@ def test_json_and_parameters(shell: Shell) -> None:
 def test_a_truncated_result_has_a_warning(shell: Shell) -> None:
     numbers = "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r) SELECT n FROM r"
     answer = shell("sql", numbers, "--csv")
-    assert (len(answer.lines), "only the first 1,000 rows" in answer.err) == (1001, True)
+    assert (len(answer.lines), "Only the first 1,000 rows" in answer.err) == (1001, True)
 
 
 def test_bad_input_is_a_usage_error(shell: Shell) -> None:

@@ -141,9 +141,9 @@ def test_limits_and_invalid_names(client: Any, method: str) -> None:
         with pytest.raises(errors.KurrentDBClientError, match=r"Max.*[Ss]ize"):
             append(client, "a", event(data=bytes(size)), ANY, method)
     for name in ("", "a\n", "x" * 513, "x" * 5000):
-        with pytest.raises(errors.KurrentDBClientError, match="stream name"):
+        with pytest.raises(errors.KurrentDBClientError, match="Stream name"):
             append(client, name, event(), ANY, method)
-    with pytest.raises(errors.KurrentDBClientError, match="event type"):
+    with pytest.raises(errors.KurrentDBClientError, match="Event type"):
         append(client, "a", event(""), ANY, method)
     for name in ("$ce-a", "$events", "$$$events"):
         with pytest.raises(errors.AccessDeniedError):

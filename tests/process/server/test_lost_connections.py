@@ -245,11 +245,11 @@ def test_a_lost_connection_is_logged_although_nobody_calls(
         proxy.cut()
         until(lambda: said("was lost"))
         proxy.target = target
-        until(lambda: said(f"connected to {proxy.url} again"))
+        until(lambda: said(f"Connected to {proxy.url} again"))
         database.store().append("s", NewEvent("E"))
         for thread in threads:
             thread.join(SOON_S)
-    assert len(said("was lost")) == len(said("connected to")) == 1
+    assert len(said("was lost")) == len(said("Connected to")) == 1
     assert not said("is waiting for the server")
 
 

@@ -220,7 +220,7 @@ def test_connections_that_say_nothing(crowd: Crowd) -> None:
 
 def test_connections_without_a_token(crowd: Crowd) -> None:
     grown = crowd.run(lambda: crowd.ask(""), kept=0)
-    assert crowd.outcomes == {"401 a token is needed": CONNECTIONS}
+    assert crowd.outcomes == {"401 A token is needed.": CONNECTIONS}
     assert grown < SPARE_KB + UNAUTHENTICATED_MAX * STRANGER_KB
 
 

@@ -89,7 +89,7 @@ def test_the_command_rebuilds_a_projection(start: Start, tmp_path: Path, data_di
     [
         ("booking", "is not MODULE:NAME"),
         ("../a:b", "is not MODULE:NAME"),
-        ("no_such.module:worker", "there is no module"),
+        ("no_such.module:worker", "There is no module"),
         ("json:loads", "has no Worker"),
     ],
 )

@@ -383,7 +383,7 @@ def test_a_failed_rebuild_names_its_store(local: Harness) -> None:
     counts.on("Bad")(lambda *_: 1 / 0)
     worker.projection(counts, into=local.into)
     local.db.create_store("t-1").append("s", NewEvent("Bad"))
-    with pytest.raises(HandlerFailed, match="in store 't-1'"):
+    with pytest.raises(HandlerFailed, match="In store 't-1'"):
         worker.rebuild("counts")
 
 

@@ -1,4 +1,4 @@
-"""Any error of the package can be reworded, because no code depends on its text."""
+"""Messages are capitalized sentences, and can be reworded because no code depends on their text."""
 
 import ast
 import re
@@ -25,6 +25,14 @@ READ_OTHER_LIBRARIES = {
     "projections/sqlite.py": "sqlite3",
     "transfer/kurrent/source.py": "KurrentDB's client",
 }
+REPORTERS = re.compile(
+    r"logger\.(debug|info|warning|error|exception)|warnings\.warn|click\.(UsageError|BadParameter)"
+)
+LOWERCASE_WORD = re.compile(r"[a-z]+[ ,:']")
+KEEPS_ITS_CASE = re.compile(
+    r"\w+ (must|takes) |(pyesdb|systemd|data|decide|exclusive|payload)\b"  # arguments and programs
+    r"|malformed $"  # released clients parse this error of wire/codec.py
+)
 
 
 @pytest.fixture(scope="module")
@@ -55,3 +63,39 @@ def test_each_term_of_an_interface_is_in_use(sources: dict[str, str]) -> None:
         "cli.mcp_server",
     ):
         assert set(import_module(f"pyesdb.{module}").TERMS) <= names
+
+
+def beginnings(message: ast.expr) -> list[str]:
+    """Return the literal texts with which a message may begin."""
+    match message:
+        case ast.Constant(str(text)):
+            return [text]
+        case ast.JoinedStr([first, *_]) | ast.BinOp(first):
+            return beginnings(first)
+        case ast.IfExp(_, first, second):
+            return beginnings(first) + beginnings(second)
+        case _:
+            return []
+
+
+def test_messages_begin_with_a_capital_letter(sources: dict[str, str]) -> None:
+    errors = {
+        name
+        for module in ("model.errors", "projections.errors", "transfer.errors")
+        for name, value in vars(import_module(f"pyesdb.{module}")).items()
+        if isinstance(value, type) and issubclass(value, pyesdb.PyesdbError)
+    }
+    messages = [
+        (f"{name}:{node.lineno}", text)
+        for name, source in sources.items()
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.Call) and node.args
+        for text in beginnings(node.args[0])
+        if REPORTERS.fullmatch(callee := ast.unparse(node.func)) or callee.split(".")[-1] in errors
+    ]
+    assert len(messages) > 500
+    assert [
+        f"{place}: {text}"
+        for place, text in messages
+        if LOWERCASE_WORD.match(text) and not KEEPS_ITS_CASE.match(text)
+    ] == []

@@ -95,7 +95,7 @@ def test_a_forgotten_database_warns_though_it_has_duties(data_dir: Path) -> None
     assert "idle" in node_of(db).periodic_tasks._tasks
     holder = [db]
     del db
-    with pytest.warns(ResourceWarning, match="unclosed database"):
+    with pytest.warns(ResourceWarning, match="Unclosed database"):
         holder.clear()
     for thread in running():
         thread.join(30)

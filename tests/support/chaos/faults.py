@@ -167,7 +167,7 @@ def damage_store(nodes: Nodes, random: Random) -> str:
         if time.monotonic() > end:
             raise Broken(f"{done}, and it is still flipped")
         time.sleep(0.5)
-    report = "is being rebuilt" if store == "$system" else f"store {store} is being copied from"
+    report = "is being rebuilt" if store == "$system" else f"Store {store} is being copied from"
     # in the same file, the bit was in an unused page that has been written since
     if file.stat().st_ino != inode and report not in nodes.said(name)[said:]:
         raise Broken(f"{done}, and the node has replaced the file without a report")

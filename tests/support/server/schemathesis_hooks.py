@@ -91,7 +91,7 @@ RULES = (
     # A portable pattern cannot describe these formats and exceptions.
     "is not a backup of|printable characters|are reserved|must not be a device",
     # These depend on the state of the server.
-    "there is no template|is beyond it|applies only to clusters|Idempotency-Key was refused",
+    "There is no template|is beyond it|applies only to clusters|Idempotency-Key was refused",
     # JSON Schema counts characters, and takes 1.0 for an integer. The document says so in words.
     "bytes of UTF-8|Expected `integer[^`]*`, got `number`",
     # These relate two parameters or fields. In a schema, they would spoil generated clients.
@@ -103,7 +103,7 @@ RULES = (
     # The phase "coverage" ignores the documented pattern of these headers.
     "^The header '(Last-Event-ID|If-Match)' is invalid: .* does not match",
     # A CloudEvent may have any subject, unless that becomes its stream.
-    "^stream name .* must not (be empty|contain control)",
+    "^Stream name .* must not (be empty|contain control)",
 )
 """The `detail` of each refusal that a request may get although it matches the document."""
 

@@ -43,7 +43,7 @@ def test_lines_of_stdin_are_the_data_of_one_type_all_or_nothing(shell: Shell) ->
     assert shell("append", "meter", "Read", "-", stdin=lines).out.startswith("3 in meter")
     assert [event["data"] for event in read(shell, "meter")] == [{"kwh": 1}, {"kwh": 2}, [3]]
     failed = shell("append", "meter", "Read", "-", stdin='{"kwh": 4}\n{"kwh": \n', code=2)
-    assert "line 2 of stdin" in failed.err
+    assert "Line 2 of stdin" in failed.err
     assert len(read(shell, "meter")) == 3
 
 
@@ -119,16 +119,16 @@ def test_no_lines_append_nothing(shell: Shell) -> None:
         (("s", "T", "{}", "--expected", "-1"), "", "any, none, exists or a version"),
         (("s", "T", "{}", "--expected", "true"), "", "any, none, exists or a version"),
         (("s", "T", "-", "--id", str(uuid4())), "{}", "--id applies to one event"),
-        (("s", "-", "{}"), "{}", "lines of stdin"),
+        (("s", "-", "{}"), "{}", "each line of stdin"),
         (("s", "-"), "{}", "has no type"),
         (("s", "-"), "[]", "must be a JSON object"),
         (("s", "-"), '{"type": "T", "colour": 1}', "unknown field 'colour'"),
-        (("s", "-"), '{"type": "T", "id": "x"}', "line 1 of stdin"),
-        (("s", "-"), '{"type": "T", "time": "noon"}', "line 1 of stdin"),
-        (("s", "-"), '{"type": "T", "tags": 5}', "line 1 of stdin"),
+        (("s", "-"), '{"type": "T", "id": "x"}', "Line 1 of stdin"),
+        (("s", "-"), '{"type": "T", "time": "noon"}', "Line 1 of stdin"),
+        (("s", "-"), '{"type": "T", "tags": 5}', "Line 1 of stdin"),
         (("s", "-"), '{"type": "T", "tags": "abc"}', "tags"),
-        (("s", "-"), '{"type": "T", "metadata": 5}', "line 1 of stdin"),
-        (("s", "-"), '{"type": "T", "data_base64": "?"}', "line 1 of stdin"),
+        (("s", "-"), '{"type": "T", "metadata": 5}', "Line 1 of stdin"),
+        (("s", "-"), '{"type": "T", "data_base64": "?"}', "Line 1 of stdin"),
         (("s", "-"), '{"type": 5}', "type"),
         (("$events", "T"), "", "$events"),
         (("s\n", "T"), "", "control"),

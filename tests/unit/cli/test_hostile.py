@@ -46,7 +46,7 @@ def test_an_unset_variable_is_not_the_default(shell: Shell, option: str) -> None
     shell("append", "s", "T", "1")
     answer = run_here("--data", str(shell.data), "append", "s", "T", "2", option, "")
     assert answer.code == 2
-    assert "the value is empty" in answer.err
+    assert "The value is empty" in answer.err
     assert len(shell("read", "s").lines) == 1
 
 

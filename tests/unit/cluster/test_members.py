@@ -48,10 +48,10 @@ def test_three_nodes_have_a_copy_of_a_store() -> None:
 @pytest.mark.parametrize(
     ("nodes", "replicas", "said"),
     [
-        (5, 2, "a store has 1, 3 or 5 copies, not 2"),
-        (5, 0, "a store has 1, 3 or 5 copies, not 0"),
-        (9, 7, "a store has 1, 3 or 5 copies, not 7"),
-        (3, 5, "a cluster of 3 nodes cannot have 5 copies"),
+        (5, 2, "A store has 1, 3 or 5 copies, not 2"),
+        (5, 0, "A store has 1, 3 or 5 copies, not 0"),
+        (9, 7, "A store has 1, 3 or 5 copies, not 7"),
+        (3, 5, "A cluster of 3 nodes cannot have 5 copies"),
     ],
 )
 def test_copies_that_a_cluster_cannot_have_are_refused(
@@ -68,8 +68,8 @@ def test_copies_that_a_cluster_cannot_have_are_refused(
         ("a=10.0.0.1,", "is not a valid node"),
         ("10.0.0.1,10.0.0.2,10.0.0.3", "is not a valid node: write a=10.0.0.1"),
         ("a=10.0.0.1:1:2:3", "is not a valid node"),
-        ("A=10.0.0.1", "the name of a node must match"),
-        ("=10.0.0.1", "the name of a node must match"),
+        ("A=10.0.0.1", "The name of a node must match"),
+        ("=10.0.0.1", "The name of a node must match"),
         ("a=", "is not a host"),
         ("a=a b", "is not a host"),
         ("a=http://b", "is not a valid node|is not a port"),
@@ -82,9 +82,9 @@ def test_copies_that_a_cluster_cannot_have_are_refused(
         ("a=h:1:x", "is not a port"),
         ("a=h:\N{SUPERSCRIPT TWO}", "is not a port"),
         ("a=h:7:7", "h:7 is given twice, for a and a"),
-        ("a=h,b=i,a=j", "two nodes have the name 'a'"),
+        ("a=h,b=i,a=j", "Two nodes have the name 'a'"),
         ("a=h,b=i,c=H:2116:2117", "H:2116 is given twice, for a and c"),
-        ("a=h,b=i", "a cluster of 2 nodes stops as soon as one of them fails.*use 1 or 3 nodes"),
+        ("a=h,b=i", "A cluster of 2 nodes stops as soon as one of them fails.*use 1 or 3 nodes"),
         ("a=h,b=i,c=j,d=k", "of 4 nodes survives no more failures than a cluster of 3.*use 3 or 5"),
     ],
 )
@@ -96,7 +96,7 @@ def test_nodes_that_cannot_form_a_cluster_are_refused(text: str, said: str) -> N
 @pytest.mark.parametrize(
     ("name", "node", "secret", "said"),
     [
-        ("my shop", "a", SECRET, "the name of a cluster must match"),
+        ("my shop", "a", SECRET, "The name of a cluster must match"),
         ("shop", "d", SECRET, "'d' is not one of the nodes of this cluster: a, b, c"),
         ("shop", "a", SECRET[1:], "has 15 characters, and needs at least 16"),
         ("shop", "a", f"{SECRET}\nanother line", "must be one line"),

@@ -112,7 +112,7 @@ def test_a_failure_stops_no_other_job(relay: Relay, caplog: pytest.LogCaptureFix
     relay.shutdown()
     assert isinstance(failed.exception(0), ValueError)
     assert last.result(0) == 1
-    assert caplog.messages == ["a job of the thread relay failed"]
+    assert caplog.messages == ["A job of the thread relay failed."]
     caplog.clear()
     with pytest.raises(RuntimeError):
         relay.submit(int)

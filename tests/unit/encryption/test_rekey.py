@@ -71,7 +71,7 @@ def test_a_plain_store_gets_its_first_key(
         fill(store)
         assert found_in(data_dir, SECRETS)
         assert not encryption.is_encrypted(db, "plain")
-        with pytest.raises(pyesdb.InvalidConfig, match="no key is configured"):
+        with pytest.raises(pyesdb.InvalidConfig, match="No key is configured"):
             encryption.rekey_store(db, "plain")
         keys["plain"] = B
         assert encryption.rekey_store(db, "plain")

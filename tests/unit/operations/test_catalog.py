@@ -420,7 +420,7 @@ def test_the_marker_of_another_database_costs_no_catalog(data: Path) -> None:
 def test_stores_of_which_none_can_be_read_are_not_forgotten(data: Path) -> None:
     for file in data.glob("*/*/store.db"):
         file.write_bytes(b"damage" * 1000)
-    with pytest.raises(pyesdb.RequestError, match=r"no store in .* can be read"):
+    with pytest.raises(pyesdb.RequestError, match=r"No store in .* can be read"):
         rebuild_catalog(data)
 
 

@@ -348,6 +348,6 @@ def test_several_stores_may_feed_one_read_model(kit: Kit) -> None:
     assert kit.totals() == {"a": (3, 2), "b": (-1, 1)}
     blunt = kit.projection()
     blunt.reset(kit.hook("DELETE FROM totals"))
-    with pytest.raises(pyesdb.RequestError, match="several stores"):
+    with pytest.raises(pyesdb.RequestError, match="Several stores"):
         kit.rebuild(blunt)
     assert kit.totals() == {"a": (3, 2), "b": (-1, 1)}

@@ -298,7 +298,7 @@ def test_at_the_deadline_a_queued_call_is_not_stored_and_one_in_flight_is_in_dou
 ) -> None:
     member = cluster.members[0]
     without_leader(cluster)
-    with pytest.raises(OutcomeUnknown, match="it is unknown"):
+    with pytest.raises(OutcomeUnknown, match="It is unknown"):
         submit(member, 1, 0.01, on_loop=on_loop)
     with pytest.raises(DeadlineExceeded, match="nothing was stored"):
         submit(member, 2, 0.01, on_loop=on_loop)

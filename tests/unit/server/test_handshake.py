@@ -157,7 +157,7 @@ def test_the_password_of_a_malformed_proxy_is_not_shown(
     proxy: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("https_proxy", proxy)
-    assert "no connection" in str(failure(f"pyesdb://{FAR}"))
+    assert "No connection" in str(failure(f"pyesdb://{FAR}"))
 
 
 # -- refusals

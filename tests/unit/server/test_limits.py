@@ -178,7 +178,7 @@ def test_a_client_that_says_nothing_is_ended(
 ) -> None:
     monkeypatch.setattr(limits, "CLIENT_HELLO_MAX_S", 0.0)
     with raw(server, token) as client:
-        assert "said nothing" in last_words(client)
+        assert "sent nothing" in last_words(client)
 
 
 def test_connections_are_limited_and_one_token_gets_half(
@@ -297,7 +297,7 @@ def test_large_calls_are_not_decoded_on_the_event_loop(
         while len(failed) < len(calls):
             found = m.from_server(client.recv(decode=False))
             failed |= {each.n: each.message for each in found if isinstance(each, m.Failed)}
-    assert "unknown setting" in failed[1]
+    assert "Unknown setting" in failed[1]
     assert "at most" in failed[2]
     assert "at most" in failed[3]
     assert threads

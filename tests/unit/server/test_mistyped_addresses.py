@@ -60,7 +60,7 @@ def refusal(target: Any) -> str:
         ("events.example.com:443", "Write it as"),
         ("db:2115", "Write it as"),
         ("db?tls=off", "Write it as"),
-        (ADDRESS.encode(), "a target is a directory"),
+        (ADDRESS.encode(), "A target is a directory"),
     ],
 )
 def test_a_mistyped_address_is_no_directory(target: Any, advice: str) -> None:

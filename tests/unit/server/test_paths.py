@@ -204,7 +204,7 @@ def test_strangers_learn_no_path(
     for _ in range(2):
         told = message(lambda: pyesdb.open(server.url("x")))
         assert "a file of the server cannot be opened" in told
-    logged = [text for text in caplog.messages if "a call of a client failed" in text]
+    logged = [text for text in caplog.messages if "A call of a client failed" in text]
     assert len(logged) == 1
     assert str(base) in logged[0]
     for door in ("metrics", "health/ready", "health/live", "other"):

@@ -165,7 +165,7 @@ def test_a_token_that_a_killed_server_has_left_counts_as_none(
 
     with serving(database) as strict:
         leave(strict.port)
-        with pytest.raises(pyesdb.Unauthenticated, match="a token is needed"):
+        with pytest.raises(pyesdb.Unauthenticated, match="A token is needed"):
             pyesdb.open(strict.url())
     with serving(database, open_to_all=True) as server:
         leave(server.port)

@@ -213,7 +213,7 @@ def test_csv_with_another_delimiter(store: pyesdb.Store, delimiter: str) -> None
 
 
 BAD_CSV = {
-    "a column too many": ("stream,type,kwh\ns,T,7\n", "line 2: the column 'kwh'"),
+    "a column too many": ("stream,type,kwh\ns,T,7\n", "line 2: The column 'kwh'"),
     "a field too many": ("stream,type\ns,T,7\n", "line 2: the row has 3 fields"),
     "a name twice": ("stream,type,data,data\ns,T,1,2\n", "line 1: two columns are called 'data'"),
     "no stream": ("stream,type\n,T\n", "line 2: stream"),

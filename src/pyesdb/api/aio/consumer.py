@@ -77,7 +77,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
 
     def _require_steps(self) -> ConsumerSteps:
         if self._steps is None:
-            raise RequestError("the consumer has not started, so it has delivered no events yet")
+            raise RequestError("The consumer has not started, so it has delivered no events yet.")
         return self._steps
 
     async def _start(self) -> ConsumerSteps:

@@ -35,7 +35,7 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
     def _require_read(self) -> "AsyncRead":
         if self._read is None:
             raise RuntimeError(
-                "the read has not started: enter it with `async with`, or iterate over it"
+                "The read has not started: enter it with `async with`, or iterate over it."
             )
         return self._read
 

@@ -45,7 +45,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
     def _follow(self) -> Following:
         if self._started is None:
             raise RuntimeError(
-                "the follower has not started: enter it with `async with`, or iterate over it"
+                "The follower has not started: enter it with `async with`, or iterate over it."
             )
         return self._started[1]
 

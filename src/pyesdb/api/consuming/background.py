@@ -226,11 +226,11 @@ class BackgroundSender:
                 self.leave_attempted.set()
             if type(error) is not self._error:
                 self._error = type(error)
-                logger.warning("acknowledgements are not stored yet: %s", error)
+                logger.warning("Acknowledgements are not stored yet: %s", error)
         if self._left_at is not None and self._not_before > self._left_at + self._in_flight.lease_s:
             logger.warning(
-                "the last acknowledgements of a consumer could not be stored: the events that it "
-                "held are delivered again"
+                "The last acknowledgements of a consumer could not be stored: the events that it "
+                "held are delivered again."
             )
             self.stop()
         self._on_answer(error if isinstance(error, PyesdbError) else None)

@@ -124,7 +124,7 @@ class ConsumerSteps(Claims):
         """The last examined position, and when it last changed (monotonic)."""
         self._eager = False
         self._pause_s = _PAUSE_S
-        self._outage = Outage(store, f"a consumer of subscription {name!r}")
+        self._outage = Outage(store, f"A consumer of subscription {name!r}")
         self._hold_until = 0.0
         self._hold_streams: set[str] = set()
         """Streams whose events were blocked. They trigger no new claim until `_hold_until`."""
@@ -215,9 +215,9 @@ class ConsumerSteps(Claims):
         full = self._capacity() <= 0 and not in_flight.ready and not in_flight.unsent
         if full and in_flight.held and in_flight.all_held_by(self._waiting_owners):
             raise WindowFull(
-                f"all {len(in_flight.held)} events of this consumer's window are unsettled, and "
+                f"All {len(in_flight.held)} events of this consumer's window are unsettled, and "
                 "the code that holds them asks for more: ack or nack some events first, or consume "
-                "with a larger window"
+                "with a larger window."
             )
 
     def set_window(self, share: int | None) -> None:
@@ -252,7 +252,7 @@ class ConsumerSteps(Claims):
             return inf
         except StoreFrozen as error:
             if self._pause_s == _PAUSE_S:
-                logger.warning("subscription %r is waiting: %s", self.name, error)
+                logger.warning("Subscription %r is waiting: %s", self.name, error)
             return self._next_pause_s()
         except Ended as error:
             self._end(error)
@@ -403,9 +403,9 @@ class ConsumerSteps(Claims):
         self._check_not_closed()
         check_one_of(action, "action", ("retry", "park", "skip"))
         if not isinstance(reason, str):
-            raise RequestError(f"reason must be a str, not {type(reason).__name__}")
+            raise RequestError(f"reason must be a str, not {type(reason).__name__}.")
         if delay is not None and action != "retry":
-            raise RequestError(f"only a retry can have a delay, not {action!r}")
+            raise RequestError(f"Only a retry can have a delay, not {action!r}.")
         self.in_flight.nack(event, str(action), reason, delay_us(delay))
         self._on_settled()
 
@@ -428,8 +428,8 @@ class ConsumerSteps(Claims):
     def _check_not_closed(self) -> None:
         if self.closed:
             raise RequestError(
-                "the consumer is closed: its events were released and will be delivered again, so "
-                "it is too late to ack or nack them"
+                "The consumer is closed: its events were released and will be delivered again, so "
+                "it is too late to ack or nack them."
             )
         if self.in_flight.closed:  # the database closed: nothing can be stored any more
             self._check_open()
@@ -451,9 +451,9 @@ class ConsumerSteps(Claims):
             return
         self._warn_at = now + WARN_EVERY_S
         logger.warning(
-            "an event of subscription %r was handled in %.3g s, longer than ack_timeout=%.3g: it "
+            "An event of subscription %r was handled in %.3g s, longer than ack_timeout=%.3g: it "
             "is acknowledged, but other consumers may have handled it as well; raise ack_timeout "
-            "with update_subscription()",
+            "with update_subscription().",
             self.name,
             duration_s,
             self.in_flight.lease_s,
@@ -491,9 +491,9 @@ class ConsumerSteps(Claims):
         if time.monotonic() >= end:
             why = self.store.blocked_by()
             raise DeadlineExceeded(
-                f"the deadline passed before all acks and nacks were stored{why and f' ({why})'}; "
+                f"The deadline passed before all acks and nacks were stored{why and f' ({why})'}; "
                 "none is lost, and they will be sent as soon as possible: flush again to wait for "
-                "them"
+                "them."
             )
         return Wait(_remaining_s(end))
 
@@ -526,7 +526,7 @@ class ConsumerSteps(Claims):
 
     def _end(self, error: Ended) -> None:
         if isinstance(error, SubscriptionRemoved):
-            self._error = SubscriptionRemoved(f"subscription {self.name!r} was removed")
+            self._error = SubscriptionRemoved(f"Subscription {self.name!r} was removed.")
 
     @property
     def abandoned(self) -> bool:
@@ -559,7 +559,7 @@ class ConsumerSteps(Claims):
             self.background.stop()
         except PyesdbError as error:
             logger.warning(
-                "a consumer of %r closed before its last acks and nacks were stored; they are sent "
+                "A consumer of %r closed before its last acks and nacks were stored; they are sent "
                 "in the background: %s",
                 self.name,
                 error,
@@ -620,8 +620,8 @@ class ConsumerSteps(Claims):
         self.background.wait_until_left(end)
         if not self.background.stopped:
             logger.warning(
-                "the database is closing before a consumer of %r has returned its events: they "
-                "are delivered again when their leases end",
+                "The database is closing before a consumer of %r has returned its events: they "
+                "are delivered again when their leases end.",
                 self.name,
             )
 

@@ -319,12 +319,12 @@ class InFlight:
         """Check that this consumer delivered the event; raises RequestError."""
         if not isinstance(event, DeliveredEvent):
             raise RequestError(
-                "a consumer can ack or nack only the events that it delivered, not "
-                f"{type(event).__name__}"
+                "A consumer can ack or nack only the events that it delivered, not "
+                f"{type(event).__name__}."
             )
         if event._lease.consumer != self.lease.consumer:  # pyright: ignore[reportPrivateUsage]
             raise RequestError(
-                f"{event!r} was delivered by another consumer: ack or nack it on that consumer"
+                f"{event!r} was delivered by another consumer: ack or nack it on that consumer."
             )
         return event
 

@@ -34,11 +34,11 @@ WORKERS_MAX = 1_000
 def check_run(handler: object, workers: object) -> int:
     """Validate the arguments of `run` and return the number of workers. Raises RequestError."""
     if not callable(handler):
-        raise RequestError(f"handler must be callable, not {handler!r:.60}")
+        raise RequestError(f"handler must be callable, not {handler!r:.60}.")
     if is_any(handler, inspect.isgeneratorfunction, inspect.isasyncgenfunction):
         raise RequestError(
             f"{handler!r:.60} is a generator function: calling it would not handle the event; use "
-            "a function without `yield`"
+            "a function without `yield`."
         )
     if type(workers) is not int or not 1 <= workers <= WORKERS_MAX:
         raise RequestError(f"workers must be an int from 1 to {WORKERS_MAX:,}, not {workers!r:.60}")
@@ -73,7 +73,7 @@ def _awaitable_error(handler: Handler) -> RequestError:
     return RequestError(
         f"{handler!r:.60} returns an awaitable, which a synchronous consumer cannot await, so no "
         "event would be handled: open the database with open_async(), or make the handler a plain "
-        "function"
+        "function."
     )
 
 
@@ -191,7 +191,7 @@ def settle_after_handler(
     is_known = isinstance(error, KnownOutage)
     attempt = max(event.attempt, error.failures) if is_known else event.attempt
     logger.warning(
-        "handling %r of subscription %r failed in attempt %d",
+        "Handling %r of subscription %r failed in attempt %d.",
         event,
         steps.name,
         attempt,
@@ -374,7 +374,7 @@ def warn_if_unclosed(consumer: object, steps: ConsumerSteps | None, warn: Any) -
         warn(
             f"{consumer!r} was not closed: the events that it holds are delivered again after "
             "ack_timeout; "
-            "use it in a `with` or `async with` block",
+            "use it in a `with` or `async with` block.",
             ResourceWarning,
             source=consumer,
             stacklevel=3,

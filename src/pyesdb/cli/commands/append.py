@@ -51,7 +51,7 @@ class Expected(ParamType):
         if str(value).isascii() and str(value).isdigit():
             return int(value)
         return self.fail(
-            f"{value!r} is not any, none, exists or a version (0, 1, 2...)", param, ctx
+            f"{value!r} is not any, none, exists or a version (0, 1, 2...).", param, ctx
         )
 
 
@@ -64,7 +64,7 @@ def _stdin_events(event_of: Callable[[bytes, str], pyesdb.NewEvent]) -> list[pye
         for line in lines:
             if line.isspace():
                 continue
-            what = f"line {lines.number} of stdin"
+            what = f"Line {lines.number} of stdin"
             try:
                 events.append(event_of(line, what))
             except pyesdb.RequestError as error:
@@ -82,7 +82,7 @@ def _event_of_json(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.New
 
     fields = json_object(line, what)
     if unknown := fields.keys() - EVENT_FIELDS - STORED_FIELDS:
-        raise click.UsageError(f"{what} has the unknown field {min(unknown)!r}")
+        raise click.UsageError(f"{what} has the unknown field {min(unknown)!r}.")
     if "type" not in fields:
         raise click.UsageError(f'{what} has no type: {{"type": ..., "data": ...}}')
     for name, kind, word in (("tags", list, "array"), ("metadata", dict, "object")):
@@ -122,12 +122,12 @@ def _events(
     """Return the events of one call, all decoded before the database is opened."""
     if event_type == STDIN:
         if data is not None or event_id is not None:
-            raise click.UsageError("with TYPE -, type, data and id come from the lines of stdin")
+            raise click.UsageError("With TYPE -, each line of stdin has the type, data and id.")
         return _stdin_events(lambda line, what: _event_of_json(line, what, shared))
     if data == STDIN:
         if event_id is not None:
             raise click.UsageError(
-                "--id applies to one event, but stdin has several. Put an id in each line"
+                "--id applies to one event, but stdin has several. Put an id in each line."
             )
         return _stdin_events(
             lambda line, what: pyesdb.NewEvent(event_type, json_text(line, what), **shared)

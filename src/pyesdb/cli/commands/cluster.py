@@ -59,7 +59,7 @@ def dev(nodes: int | None) -> int:
     folder = current().data
     if folder is None:
         raise click.UsageError(
-            "--data is missing: specify the directory for the files of the nodes"
+            "--data is missing: specify the directory for the files of the nodes."
         )
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     signal.signal(signal.SIGHUP, signal.default_int_handler)

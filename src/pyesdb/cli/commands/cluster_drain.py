@@ -39,7 +39,7 @@ def drain(nodes: tuple[str, ...], undo: bool) -> None:
                 for node in nodes:
                     count = counts.get(node)
                     if count is None:
-                        raise RequestError(f"another command has undone the drain of node {node}")
+                        raise RequestError(f"Another command has undone the drain of node {node}.")
                     remaining[node] = count
                 total = sum(remaining.values())
                 peak = max(peak, total)

@@ -31,7 +31,7 @@ STORES_SHOWN_MAX = 20
 
 def _pattern(value: str | None) -> str:
     if value == "":
-        raise click.UsageError("--store is empty: specify a pattern, or omit the option")
+        raise click.UsageError("--store is empty: specify a pattern, or omit the option.")
     return value or "*"
 
 

@@ -26,6 +26,6 @@ def completion(shell: str | None) -> None:
     name = shell or os.path.basename(os.environ.get("SHELL", ""))
     completion_class = get_completion_class(name) if name in SHELLS else None
     if completion_class is None:
-        raise click.UsageError(f"specify the shell: {', '.join(SHELLS)}")
+        raise click.UsageError(f"Specify the shell: {', '.join(SHELLS)}")
     root = click.get_current_context().find_root().command
     click.echo(completion_class(root, {}, "pyesdb", "_PYESDB_COMPLETE").source())

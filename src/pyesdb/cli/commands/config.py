@@ -37,8 +37,8 @@ def show() -> None:
         head = {"store": settings.store, "data_dir": store_config.data_dir}
     elif settings.url is not None:
         raise click.UsageError(
-            "the server defines the settings of new stores. Run this command on the server's "
-            "machine, or use --store"
+            "The server defines the settings of new stores. Run this command on the server's "
+            "machine, or use --store."
         )
     else:
         loaded = load(settings.config, os.environ)

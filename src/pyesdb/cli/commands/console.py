@@ -41,7 +41,7 @@ def console(directory: str | None, port: int, *, write: bool) -> int:
     if not all(map(find_spec, ("uvicorn", "starlette", "jinja2"))):
         raise click.UsageError('pyesdb console needs more packages: pip install "pyesdb[server]"')
     if directory is not None and current().data is not None:
-        raise click.UsageError("use DIR or --data, not both")
+        raise click.UsageError("Use DIR or --data, not both.")
     target = local_directory(directory)
     with pyesdb.open(target, create=False, read_only=not write, config=current().config) as db:
 

@@ -34,7 +34,7 @@ def doctor(directory: str | None, *, rebuild: bool) -> int:
     from pyesdb.operations import doctor as examine
 
     if directory is not None and current().data is not None:
-        raise click.UsageError("use DIR or --data, not both")
+        raise click.UsageError("Use DIR or --data, not both.")
     if rebuild:
         return _show(_rebuild(local_directory(directory)))
     with progress("checking") as bar:

@@ -18,7 +18,7 @@ def mcp() -> None:
     every store that the token may read. It needs the extra `mcp`.
     """
     if not (importlib.util.find_spec("mcp") and importlib.util.find_spec("mcp.server.mcpserver")):
-        raise click.UsageError("this command needs the MCP SDK 2: pip install 'pyesdb[mcp]'")
+        raise click.UsageError("This command needs the MCP SDK 2: pip install 'pyesdb[mcp]'")
     from pyesdb.cli.mcp_server import mcp_server
 
     with database(read_only=True) as db:

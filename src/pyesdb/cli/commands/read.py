@@ -24,10 +24,10 @@ def _check(
 ) -> None:
     """Refuse options that do not apply to this kind of read, before the database is opened."""
     if everything == (stream is not None):
-        raise click.UsageError("specify a STREAM, or --all for the whole store")
+        raise click.UsageError("Specify a STREAM, or --all for the whole store.")
     inapplicable = stream_options if everything else all_options
     if used := [name for name, value in inapplicable.items() if value not in (None, ())]:
-        raise click.UsageError(f"{used[0]} is for {'one stream' if everything else '--all'} only")
+        raise click.UsageError(f"{used[0]} is for {'one stream' if everything else '--all'} only.")
 
 
 @click.command(cls=show.JsonCommand, prints=Event)

@@ -182,7 +182,7 @@ def _announce(
         hint = " with TLS (add ?tls=on to the address)" if tls else ""
         show.print_result(f"serving {db}{hint} at {url}", Serving(url=url))
     if kurrent_url is not None:
-        logger.info("clients of KurrentDB connect to %s", kurrent_url.format(host_port))
+        logger.info("Clients of KurrentDB connect to %s", kurrent_url.format(host_port))
     if link is not None:
         page = f"{'https' if tls else 'http'}://{host_port}/"
         click.echo(f"console (one login, within 5 minutes): {link.issue(page)}")
@@ -235,7 +235,7 @@ def _local_token(stack: ExitStack, address: str, port: int) -> str:
     try:
         return stack.enter_context(local_token(address, port))
     except (OSError, RuntimeError) as error:
-        logger.warning("every client needs an access token: %s", error)
+        logger.warning("Every client needs an access token: %s", error)
         return ""
 
 
@@ -248,7 +248,7 @@ def _certificate(
     from pyesdb.wire.certificates import check_for_clients
 
     if tls_key and not tls_cert:
-        raise click.UsageError("--tls-key needs a certificate: add --tls-cert")
+        raise click.UsageError("--tls-key needs a certificate: add --tls-cert.")
     if cluster is not None and cluster.tls is not None:
         is_alone = not cluster.others
         return Certificate(partial(check_tls, cluster.tls, cluster.own.host, is_alone=is_alone))
@@ -261,7 +261,7 @@ def _certificate(
             f"{public_hosts[0]} can be reached from other machines, and without TLS tokens and "
             "events could be read in transit. Specify --tls-cert and --tls-key. Use --insecure "
             "instead if a proxy in front of this port terminates TLS, or if all machines are in a "
-            "private network"
+            "private network."
         )
     return None
 
@@ -314,8 +314,8 @@ def _join_cluster(cluster: "Cluster") -> Generator["Joined"]:
     """Join the cluster for the duration of a block."""
     if len(cluster.members) == 1:
         logger.warning(
-            "the cluster %s has one node: its events are lost with the disk of that node, and "
-            "nothing answers while it is down. Use three nodes for anything but a first try",
+            "The cluster %s has one node: its events are lost with the disk of that node, and "
+            "nothing answers while it is down. Use three nodes for anything but a first try.",
             cluster.name,
         )
     from pyesdb.cluster.join import join
@@ -323,7 +323,7 @@ def _join_cluster(cluster: "Cluster") -> Generator["Joined"]:
     directory = target_of(local_directory())
     if directory is None:
         raise click.UsageError(
-            "--data is missing: specify the directory for this node's copies of the stores"
+            "--data is missing: specify the directory for this node's copies of the stores."
         )
     # joining blocks until other nodes answer; SIGTERM must interrupt it and stop the log server
     previous_handler = signal.signal(signal.SIGTERM, signal.default_int_handler)

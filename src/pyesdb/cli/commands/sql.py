@@ -36,7 +36,7 @@ def sql(statement: str, pairs: tuple[str, ...], as_csv: bool) -> None:
     """
     settings = current()
     if as_csv and settings.json:
-        raise click.UsageError("use --csv or --json, not both")
+        raise click.UsageError("Use --csv or --json, not both.")
     parameters = dict(map(_parameter, pairs))
     if statement == "-":
         raw = sys.stdin.buffer.read(SQL_TEXT_BYTES_MAX + 1)
@@ -53,9 +53,9 @@ def sql(statement: str, pairs: tuple[str, ...], as_csv: bool) -> None:
         show.table(headers, ([_cell(value) for value in row] for row in result.rows))
     if result.truncated:
         warnings.warn(
-            f"only the first {text.plural(len(result.rows), 'row')} fit in a result: aggregate, "
+            f"Only the first {text.plural(len(result.rows), 'row')} fit in a result: aggregate, "
             "or run it again with `ORDER BY position`, and then continue after the last position "
-            "with `WHERE position > N`",
+            "with `WHERE position > N`.",
             stacklevel=1,
         )
 

@@ -109,6 +109,6 @@ def metadata(
     if custom is not None:
         changes["custom"] = None if custom == "none" else json_fields(custom, "--custom")
     if not changes:
-        raise click.UsageError("specify --max-age, --max-count or --custom")
+        raise click.UsageError("Specify --max-age, --max-count or --custom.")
     with database() as db:
         _print(db.store(current().store).set_stream_metadata(name, **changes, **guards))

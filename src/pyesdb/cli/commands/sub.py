@@ -144,7 +144,7 @@ def update(name: str, **settings: Any) -> None:
     """Change settings of a subscription, effective immediately."""
     changes = _specified_settings(settings)
     if not changes:
-        raise click.UsageError("specify at least one setting, like --window 100")
+        raise click.UsageError("Specify at least one setting, like --window 100")
     with database() as db:
         _print_summary(db.store(current().store).update_subscription(name, **changes))
 
@@ -329,7 +329,7 @@ def discard(name: str, positions: Sequence[int], everything: bool, yes: bool) ->
 
 def _selected_positions(positions: Sequence[int], everything: bool) -> list[int] | None:
     if everything == bool(positions):
-        raise click.UsageError("specify each POSITION, or --all")
+        raise click.UsageError("Specify each POSITION, or --all.")
     return None if everything else list(positions)
 
 

@@ -82,7 +82,7 @@ def _secret(path: str | None) -> tuple[str, str]:
     """Return the secret's text, and where it comes from."""
     if path is None:
         if SECRET not in os.environ:
-            raise click.UsageError(f"set {SECRET}, or name a file with --secret-file")
+            raise click.UsageError(f"Set {SECRET}, or name a file with --secret-file.")
         return os.environ[SECRET], SECRET
     try:
         with click.open_file(path, "rb") as file:

@@ -37,7 +37,7 @@ def tail(name: str | None, lines: int | None, after: int | None, limit: int | No
     them.
     """
     if lines is not None and after is not None:
-        raise click.UsageError("use --lines or --after, not both")
+        raise click.UsageError("Use --lines or --after, not both.")
     selector = selection()
     if name is not None:
         selector = select.stream(name) if selector is None else select.stream(name) & selector

@@ -77,7 +77,7 @@ def export(
     if (other_format := OTHER_FORMATS.get(form_name.suffix)) is not None:
         raise click.UsageError(
             f"{file}: an export is JSON Lines, not {other_format}: use a name that ends in .jsonl, "
-            ".jsonl.gz or .jsonl.zst, or pipe it (-) into a program that converts it"
+            ".jsonl.gz or .jsonl.zst, or pipe it (-) into a program that converts it."
         )
     selector = selection()
     target: Any = sys.stdout.buffer if file == STD else file

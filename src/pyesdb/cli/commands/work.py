@@ -68,10 +68,10 @@ def _import_worker(name: str) -> "Worker | AsyncWorker":
         if not f"{module}.".startswith(f"{error.name}."):
             raise  # the application's own import failed, and the traceback shows where
         raise click.UsageError(
-            f"there is no module {module!r}: run the command in your application's directory"
+            f"There is no module {module!r}: run the command in your application's directory."
         ) from None
     if not isinstance(worker, (Worker, AsyncWorker)):
         raise click.UsageError(
-            f"module {module!r} has no Worker or AsyncWorker named {attribute!r}"
+            f"Module {module!r} has no Worker or AsyncWorker named {attribute!r}."
         )
     return worker

@@ -41,11 +41,11 @@ def demo(
     --live needs the extra "server". It prints a login link, and runs until Ctrl-C.
     """
     if live and cluster:
-        raise click.UsageError("use --live or --cluster, not both")
+        raise click.UsageError("Use --live or --cluster, not both.")
     if live and not all(map(find_spec, ("uvicorn", "starlette", "jinja2"))):
         raise click.UsageError('--live needs more packages: pip install "pyesdb[server]"')
     if port is not None and not live:
-        raise click.UsageError("--port needs --live")
+        raise click.UsageError("--port needs --live.")
     if cluster and (find_spec("uvicorn") is None or find_spec("nats") is None):
         raise click.UsageError('--cluster needs more packages: pip install "pyesdb[cluster]"')
     from pyesdb.cli.demo.story import run_demo

@@ -85,10 +85,10 @@ def read(path: Path) -> dict[str, list[Flight]]:
                 flights.setdefault(row["carrier"], []).append(_flight(row, hours))
         except (KeyError, ValueError, TypeError) as error:
             raise click.UsageError(
-                f"{path}, line {rows.line_num}: not a row of flights.csv ({error!r})"
+                f"{path}, line {rows.line_num}: not a row of flights.csv ({error!r})."
             ) from None
     if not flights:
-        raise click.UsageError(f"{path} has no flights")
+        raise click.UsageError(f"{path} has no flights.")
     return flights
 
 

@@ -39,7 +39,7 @@ def until_killed(data: Path, source: Path, half: int, report: Callable[[int], No
                 break
         codes = [process.wait() for process in processes]
     if max(codes) > 0 or min(codes) == 0:
-        raise LoaderFailed(f"the loaders exited before they were killed (exit codes {codes})")
+        raise LoaderFailed(f"The loaders exited before they were killed (exit codes {codes}).")
     return sum(code < 0 for code in codes)
 
 
@@ -54,7 +54,7 @@ def to_the_end(data: Path | str, source: Path, report: Callable[[int], None], *f
             report(stored)
         codes = [process.wait() for process in processes]
     if any(codes):
-        raise LoaderFailed(f"the loaders failed (exit codes {codes})")
+        raise LoaderFailed(f"The loaders failed (exit codes {codes}).")
     return stored
 
 

@@ -109,7 +109,7 @@ def claim(db: pyesdb.Database, source: Source, *, live: bool = False) -> bool:
             return _check_same_demo(first, source, live=live)
     if set(stores) - {OPERATIONS, "default"} or not _is_empty(db, stores):
         raise click.UsageError(
-            "this directory is a database, but not the demo's. Use a new directory for --data"
+            "This directory is a database, but not the demo's. Use a new directory for --data."
         )
     operations = db.create_store(OPERATIONS, exist_ok=True)
     operations.append(
@@ -125,14 +125,14 @@ def claim(db: pyesdb.Database, source: Source, *, live: bool = False) -> bool:
 def _check_same_demo(first: pyesdb.RecordedEvent, source: Source, *, live: bool) -> bool:
     if first.json().get("live", False) != live:
         raise click.UsageError(
-            f"this directory contains a demo that ran {'without' if live else 'with'} --live. Use "
-            "another directory for --data"
+            f"This directory contains a demo that ran {'without' if live else 'with'} --live. Use "
+            "another directory for --data."
         )
     if first.json()["source"] == source.name:
         return True
     raise click.UsageError(
-        f"this directory contains a demo that was loaded with different {first.json()['title']}. "
-        "Use another directory for --data"
+        f"This directory contains a demo that was loaded with different {first.json()['title']}. "
+        "Use another directory for --data."
     )
 
 
@@ -149,7 +149,7 @@ def count_source(path: Path) -> independent_count.Expected:
     except zipfile.BadZipFile as error:
         raise click.UsageError(f"{path} is not a zip file: {error}") from None
     if not expected.flights:
-        raise click.UsageError(f"{path} has no flights")
+        raise click.UsageError(f"{path} has no flights.")
     return expected
 
 
@@ -158,7 +158,7 @@ def directory(path: str | None, *, keep: bool) -> Generator[Path]:
     """The directory that the user names, else a temporary one. Raises UsageError for a server."""
     if path == ":memory:" or "://" in (path or ""):
         raise click.UsageError(
-            "the demo needs a directory: its loaders are processes that share it"
+            "The demo needs a directory: its loaders are processes that share it."
         )
     if path is not None:
         yield Path(path)

@@ -21,7 +21,7 @@ def _store_option(
 ) -> None:
     if value == "":  # an unset variable in a script
         raise click.BadParameter(
-            "the value is empty. Specify a value, or omit the option", context, parameter
+            "The value is empty. Specify a value, or omit the option.", context, parameter
         )
     if value:
         context.meta.setdefault(_META_KEY, {})[parameter.name] = value
@@ -101,7 +101,7 @@ def cluster_from_options(tls_cert: str | None, tls_key: str | None) -> "Cluster 
     if not options.keys() - {"cluster_secret_file"}:  # the environment may name it for all commands
         return None
     if missing := [usage for name, usage in required.items() if name not in options]:
-        raise click.UsageError(f"a node of a cluster needs {' and '.join(missing)}, too")
+        raise click.UsageError(f"A node of a cluster needs {' and '.join(missing)}, too.")
     if find_spec("nats") is None:
         raise click.UsageError(
             'pyesdb serve --cluster needs more packages: pip install "pyesdb[cluster]"'
@@ -116,7 +116,7 @@ def cluster_from_options(tls_cert: str | None, tls_key: str | None) -> "Cluster 
         raise click.UsageError(f"--cluster-secret-file {file} cannot be read: {error}") from None
     replicas = options.get("replicas")
     if replicas is not None and not (replicas.isascii() and replicas.isdigit()):
-        raise click.UsageError(f"--replicas must be a number, not {replicas!r:.20}")
+        raise click.UsageError(f"--replicas must be a number, not {replicas!r:.20}.")
     cluster = cluster_of(
         options["cluster"],
         options["node"],
@@ -130,7 +130,7 @@ def cluster_from_options(tls_cert: str | None, tls_key: str | None) -> "Cluster 
     if tls_cert is None:
         if "tls_ca" in options:
             raise click.UsageError(
-                "--tls-ca applies only to nodes with a certificate: add --tls-cert"
+                "--tls-ca applies only to nodes with a certificate: add --tls-cert."
             )
         return cluster
     authority = Path(options["tls_ca"]) if "tls_ca" in options else None

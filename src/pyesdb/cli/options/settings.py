@@ -43,7 +43,7 @@ def current() -> Settings:
 def _keep(context: click.Context, parameter: click.Parameter, value: Any) -> None:
     if value == "":  # an unset variable in a script: never use the default instead
         raise click.BadParameter(
-            "the value is empty. Specify a value, or omit the option", context, parameter
+            "The value is empty. Specify a value, or omit the option.", context, parameter
         )
     if value and parameter.name:
         setattr(context.ensure_object(Settings), parameter.name, value)
@@ -56,7 +56,7 @@ def _keep_directory(context: click.Context, parameter: click.Parameter, value: A
     word = value.strip() if value else ""
     if word and (word[0] in '{["' or word in _JSON_WORDS) and not os.path.exists(value):
         raise click.BadParameter(
-            "this looks like JSON, but --data names the directory of the database: an event's data "
+            "This looks like JSON, but --data names the directory of the database: an event's data "
             "is an argument, as in: pyesdb append STREAM TYPE '{...}'",
             context,
             parameter,
@@ -76,7 +76,7 @@ def _keep_folder(context: click.Context, parameter: click.Parameter, value: Any)
 def _keep_url(context: click.Context, parameter: click.Parameter, value: Any) -> None:
     """Keep the address of the server."""
     if value and not is_address(value):
-        raise click.BadParameter("an address has the form pyesdb://HOST:PORT", context, parameter)
+        raise click.BadParameter("An address has the form pyesdb://HOST:PORT", context, parameter)
     _keep(context, parameter, value)
     _check_one_target(context)
 
@@ -84,7 +84,7 @@ def _keep_url(context: click.Context, parameter: click.Parameter, value: Any) ->
 def _check_one_target(context: click.Context) -> None:
     settings = context.ensure_object(Settings)
     if settings.data and settings.url:
-        raise click.UsageError("use --data (a directory) or --url (a server), not both", context)
+        raise click.UsageError("Use --data (a directory) or --url (a server), not both.", context)
 
 
 def _option(*names: str, **attributes: Any) -> Callable[[F], F]:
@@ -180,7 +180,7 @@ def local_directory(path: str | None = None) -> str | None:
     directory = path or current().data
     target = target_of(directory)
     if directory is None and is_address(target):
-        raise click.UsageError(f"PYESDB_URL names a server, but {ON_ITS_MACHINE} DIRECTORY")
+        raise click.UsageError(f"PYESDB_URL names a server, but {ON_ITS_MACHINE} DIRECTORY.")
     if target is not None:
         check_not_an_address(target)
     return directory
@@ -198,7 +198,7 @@ def database(
     if local:
         local_directory()
     if settings.config is not None and is_remote():
-        raise click.UsageError("--config is for directories: a server has its own settings")
+        raise click.UsageError("--config is for directories: a server has its own settings.")
     with pyesdb.open(
         settings.url or settings.data, create=create, read_only=read_only, config=settings.config
     ) as db:
@@ -279,14 +279,14 @@ def _keep_pairs(context: click.Context, parameter: click.Parameter, pairs: tuple
     for pair in pairs:
         key, equals, value = pair.partition("=")
         if not equals or not key:
-            raise click.BadParameter(f"{pair!r} is not KEY=VALUE", context, parameter)
+            raise click.BadParameter(f"{pair!r} is not KEY=VALUE.", context, parameter)
         _set_once(context, key, _parse_setting(key, value))
 
 
 def _set_once(context: click.Context, name: str, value: Any) -> None:
     settings: dict[str, Any] = context.meta.setdefault(_META_KEY, {})
     if name in settings:
-        raise click.UsageError(f"{name} is given twice. Specify it once", context)
+        raise click.UsageError(f"{name} is given twice. Specify it once.", context)
     settings[name] = value
 
 

@@ -31,7 +31,7 @@ class AsOf(ParamType):
         try:
             moment = datetime.fromisoformat(str(value))
         except ValueError:
-            self.fail(f"{value!r} is not a position or a time like 2013-01-31T12:00Z", param, ctx)
+            self.fail(f"{value!r} is not a position or a time like 2013-01-31T12:00Z.", param, ctx)
         return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
 
 
@@ -46,7 +46,7 @@ class Start(ParamType):
             return "end"
         if str(value).isascii() and str(value).isdigit():
             return int(value)
-        return self.fail(f"{value!r} is neither a position nor the word end", param, ctx)
+        return self.fail(f"{value!r} is neither a position nor the word end.", param, ctx)
 
 
 _DURATION_MAX_S = 9_000_000_000
@@ -65,7 +65,7 @@ class _Duration(ParamType):
         except pyesdb.InvalidConfig as error:
             self.fail(str(error), param, ctx)
         if not 0 < seconds < _DURATION_MAX_S:
-            self.fail(f"it must be more than 0 and less than {_DURATION_MAX_S:,} s", param, ctx)
+            self.fail(f"it must be more than 0 and less than {_DURATION_MAX_S:,} s.", param, ctx)
         return seconds
 
 
@@ -77,7 +77,7 @@ class _DurationWithUnit(_Duration):
         seconds = super().convert(value, param, ctx)
         if str(value).strip().replace(".", "", 1).isdigit():
             self.fail(
-                f"{value} has no unit: use {value}d for days, {value}h, {value}min", param, ctx
+                f"{value} has no unit: use {value}d for days, {value}h, {value}min.", param, ctx
             )
         return seconds
 
@@ -92,7 +92,7 @@ class _Time(ParamType):
         try:
             moment = datetime.fromisoformat(str(value))
         except ValueError:
-            self.fail(f"{value!r} is not a time like 2013-01-31 or 2013-01-31T12:00Z", param, ctx)
+            self.fail(f"{value!r} is not a time like 2013-01-31 or 2013-01-31T12:00Z.", param, ctx)
         return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
 
 

@@ -21,14 +21,14 @@ def drain(node: Node, cluster: Cluster, placement: Placement, name: str, *, drai
     replicas = max(cluster.replicas, placement.log_replicas_min)
     if drained and len(remaining) < replicas:
         raise RequestError(
-            f"some stores or their logs have {replicas} copies, and without node {name} only "
-            f"{len(remaining)} nodes are left: add nodes first"
+            f"Some stores or their logs have {replicas} copies, and without node {name} only "
+            f"{len(remaining)} nodes are left: add nodes first."
         )
     for record in node.catalog.records().values() if drained else ():
         if record.exists and (count := node.config_of(record).replicas) > len(remaining):
             raise RequestError(
-                f"store {record.store_id!r} has {count} copies, and without node {name} only "
-                f"{len(remaining)} nodes are left: add nodes first, or lower its setting replicas"
+                f"Store {record.store_id!r} has {count} copies, and without node {name} only "
+                f"{len(remaining)} nodes are left: add nodes first, or lower its setting replicas."
             )
     set_drained(node, name, drained=drained)
 

@@ -108,7 +108,7 @@ class Erasure:
             purged = self._delete_purged(store_id)
             self._drain_streams(set[str]().union(*map(self._periods.records.traced, purged)))
             if any(purged.values()):
-                _wait(self._catalog.drop_erased_texts, "the catalog's log has its description")
+                _wait(self._catalog.drop_erased_texts, "The catalog's log has its description")
             self._erase_everywhere(EraseTraces(store_id))
 
         return self._try_finish(store_id, finish)
@@ -116,12 +116,12 @@ class Erasure:
     def _try_finish(self, store_id: str, finish: Callable[[], None]) -> bool:
         try:
             if not self._periods.is_on:
-                raise Unavailable("the logs keep it until you run `pyesdb cluster upgrade`")
+                raise Unavailable("The logs keep it until you run `pyesdb cluster upgrade`.")
             finish()
         except DatabaseClosed:
             raise
         except PyesdbError as error:
-            logger.warning("the cluster still has erased data of store %s: %s", store_id, error)
+            logger.warning("The cluster still has erased data of store %s: %s", store_id, error)
             return False
         return True
 
@@ -130,7 +130,7 @@ class Erasure:
         self._peers.stop_skipping()
         answers = answers_of(self._peers, others, DescribeServer(), _ANSWER_S)
         if away := [member.name for member in others if member.name not in answers]:
-            raise Unavailable(f"no answer from node {' and '.join(away)}")
+            raise Unavailable(f"No answer from node {' and '.join(away)}.")
 
     def _drain_streams(self, streams: set[str]) -> None:
         """Retire shared streams, and wait while their stores leave.
@@ -151,7 +151,7 @@ class Erasure:
             except Unavailable:
                 stores = set[int]().union(*map(records.stores_in, streams))
                 ids = ", ".join(sorted(map(self._node.catalog.id_of, stores))[:_NAMED_MAX])
-                raise Unavailable(f"a shared stream still waits for stores such as {ids}") from None
+                raise Unavailable(f"A shared stream still waits for stores such as {ids}") from None
 
     def _erase_everywhere(self, request: EraseTraces) -> None:
         cluster = self._server.cluster
@@ -163,7 +163,7 @@ class Erasure:
 
         for name, obstacle in ask_each(cluster.members, ask, 2 * WAIT_S).items():
             if obstacle:
-                raise Unavailable(f"node {name}: {obstacle}")
+                raise Unavailable(f"Node {name}: {obstacle}")
 
     # -- on each node
 
@@ -180,12 +180,12 @@ class Erasure:
             self._wait_for_logs(last or {request.incarnation: request.last})
             self._wait_for_drafts()
             if request.incarnation:
-                _wait(partial(self._clean_copy, request), "its copy is not rewritten yet")
+                _wait(partial(self._clean_copy, request), "Its copy is not rewritten yet")
             else:
-                _wait(partial(self._is_gone, request.store_id, purged), "it has a copy")
+                _wait(partial(self._is_gone, request.store_id, purged), "It has a copy")
             names = dict.fromkeys(filter(None, [request.incarnation, *purged]), request.store_id)
             if any(purged.values()):
-                _wait(partial(clean_catalog_copy, node), "its catalog is not rewritten yet")
+                _wait(partial(clean_catalog_copy, node), "Its catalog is not rewritten yet")
                 names[0] = SYSTEM
             self._check_trash(names)
         except Unavailable as error:
@@ -220,7 +220,7 @@ class Erasure:
         _wait(delete_unrecorded, "")
         _wait(
             lambda: old_streams.isdisjoint(replication.streams.stream_names()),
-            "a stream is not deleted yet",
+            "A stream is not deleted yet",
         )
         left: dict[int, Path] | None = None  # the leftovers that every search has found
 
@@ -235,7 +235,7 @@ class Erasure:
             return left == {}
 
         try:
-            _wait(are_gone, "its log server has files of a deleted stream")
+            _wait(are_gone, "Its log server has files of a deleted stream")
         except Unavailable as error:
             if left:
                 raise Unavailable(f"{error}, such as {min(left.values())}") from None
@@ -246,13 +246,13 @@ class Erasure:
         drafts.sweep(self._node)
         with typed_errors(self._node.layout.drafts):
             folders = [path for path in self._node.layout.drafts.iterdir() if path.is_dir()]
-        _wait(lambda: not any(map(os.path.exists, folders)), "a backup or a copy is in progress")
+        _wait(lambda: not any(map(os.path.exists, folders)), "A backup or a copy is in progress")
 
     def _clean_copy(self, request: EraseTraces) -> bool:
         node = self._node
         record = node.catalog.get(request.store_id)
         if record is None or not record.ready or record.incarnation != request.incarnation:
-            raise Unavailable("the store was removed meanwhile")
+            raise Unavailable("The store was removed meanwhile.")
         if not replica_files.is_here(node, record):
             return True
         runtime = node.runtime(record.store_id, WAIT_S)
@@ -277,7 +277,7 @@ class Erasure:
             is_removed = number.isdecimal()
             owner = int(number) if is_removed else commit.incarnation_of(folder / "store.db", None)
             if owner in names or (owner is None and folder.name.startswith(prefixes)):
-                raise Unavailable(f"it has a copy in {folder}, which you must delete")
+                raise Unavailable(f"It has a copy in {folder}, which you must delete.")
 
 
 def _wait(is_done: Callable[[], bool], default_reason: str) -> None:

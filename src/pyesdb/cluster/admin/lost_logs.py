@@ -120,8 +120,8 @@ class Recovery:
         lost = not self._server.group.missing() and not self._server.group.has_majority()
         if lost and self._was_lost:  # wait for a second check, in case of an election
             logger.error(
-                "the log servers have no majority, though all nodes run, so nothing can be stored: "
-                "their logs are lost. `pyesdb cluster recover` makes new ones"
+                "The log servers have no majority, though all nodes run, so nothing can be stored: "
+                "their logs are lost. `pyesdb cluster recover` makes new ones."
             )
         self._was_lost = lost
 
@@ -152,9 +152,9 @@ class Recovery:
         if missing := self._server.group.missing():
             names = " and ".join([member.name for member in missing])
             raise Unavailable(
-                f"no connection to {names}, and the logs may be stored there: start all nodes "
+                f"No connection to {names}, and the logs may be stored there: start all nodes "
                 "first. If a machine is lost, start a new node with the same name and an empty "
-                "directory"
+                "directory."
             )
         records = self._records()
         existing = self._existing_logs()
@@ -174,7 +174,7 @@ class Recovery:
                 records, existing = self._records(), self._existing_logs()
                 if existing is None:
                     raise Unavailable(
-                        "the new log servers have no majority at the moment: try again"
+                        "The new log servers have no majority at the moment: try again."
                     )
                 # entries may have arrived since
                 plan, lost = self._build_plan(records, existing, all_anew=True)
@@ -267,7 +267,7 @@ class Recovery:
         for name in log.differing:
             self._ask(name, SetCopyAside(log.store_id, log.incarnation))
             logger.warning(
-                "node %s has another history of store %s, and moves it to its trash",
+                "Node %s has another history of store %s, and moves it to its trash.",
                 name,
                 log.store_id,
             )
@@ -277,7 +277,7 @@ class Recovery:
         facts = {DATABASE: node_of(self._database).database} if log.store_id == SYSTEM else {}
         period = self._replication.streams.record_of(log.incarnation).current or FIRST
         self._replication.create(log.store_id, log.incarnation, log.entry, facts, period)
-        logger.warning("store %s has a new log, after entry %d", log.store_id, log.entry)
+        logger.warning("Store %s has a new log, after entry %d.", log.store_id, log.entry)
 
     def _ask(self, name: str, request: SetCopyAside) -> None:
         if name == self._cluster.node:
@@ -377,7 +377,7 @@ class Recovery:
         by_node = {self._cluster.node: list_copies(node_of(self._database), request)}
         for name, answer in answers.items():
             if isinstance(answer, PyesdbError):
-                raise Unavailable(f"the copies of node {name} are not known: {answer}")
+                raise Unavailable(f"The copies of node {name} are not known: {answer}")
             by_node[name] = answer
         return by_node
 
@@ -399,9 +399,9 @@ def _record_asleep(records: LogRecords, logs: list[NewLog], lost: Mapping[int, _
         before, current = lost[log.incarnation][0], records.of(log.incarnation)
         # `vanished_streams` may have been first
         if log.incarnation in recorded or is_replaced(before, current, log.entry):
-            logger.warning("store %s has a new log, after entry %d", log.store_id, log.entry)
+            logger.warning("Store %s has a new log, after entry %d.", log.store_id, log.entry)
             if log.lost:
-                logger.error("store %s has lost at least %d entries", log.store_id, log.lost)
+                logger.error("Store %s has lost at least %d entries.", log.store_id, log.lost)
         else:
             failed.append(log.store_id)
     if failed:

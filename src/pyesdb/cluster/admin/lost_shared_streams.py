@@ -97,8 +97,8 @@ class LostSharedStreams:
         self._losses = {key: before.get(key) or _Loss() for key in lost}
         for key in filter(is_unusable, self._losses.keys() - before.keys()):
             logger.error(
-                "the shared stream %s has lost entries, which this node may have applied. Keep "
-                "this node's directory, and check the disks of all nodes",
+                "The shared stream %s has lost entries, which this node may have applied. Keep "
+                "this node's directory, and check the disks of all nodes.",
                 key,
             )
         due = sorted(before.keys() & lost)
@@ -145,13 +145,13 @@ class LostSharedStreams:
     def _report(self, key: str, obstacle: PyesdbError) -> None:
         if self._losses[key].obstacle != str(obstacle):
             self._losses[key].obstacle = str(obstacle)
-            logger.error("the shared stream %s is lost, and stores wait for it: %s", key, obstacle)
+            logger.error("The shared stream %s is lost, and stores wait for it: %s", key, obstacle)
 
     def _ask_others(self, request: Request[T]) -> dict[str, T]:
         """Return the answers of all other nodes. Raises Unavailable."""
         answers = answers_of(self._peers, self._others, request, _ASK_S)
         if silent := [member.name for member in self._others if member.name not in answers]:
-            raise Unavailable(f"they resume when {' and '.join(silent)} can report on its copies")
+            raise Unavailable(f"They resume when {' and '.join(silent)} can report on its copies.")
         return answers
 
     def _groups(self, key: str) -> list[list[int]]:
@@ -181,8 +181,8 @@ class LostSharedStreams:
                 last = self._last_readable(store, key, loss.parts)
                 if not is_stuck and all(copy.entry < last for copy in copies):
                     raise Unavailable(
-                        f"it has entries that no copy of store {copies[0].store_id} has. If that "
-                        "lasts, `pyesdb cluster recover` accepts their loss"
+                        f"It has entries that no copy of store {copies[0].store_id} has. If that "
+                        "lasts, `pyesdb cluster recover` accepts their loss."
                     )
         self._replication.streams.delete_stream(key)
         self._records.abandoned.add(key)
@@ -202,11 +202,11 @@ class LostSharedStreams:
         """Take a vanished stream out of its stores' records. Raises Unavailable if none left it."""
         groups = self._groups(key)
         if count := sum(self._end_group(key, stores) for stores in groups):
-            logger.warning("the shared stream %s is lost, so %d of its stores left it", key, count)
+            logger.warning("The shared stream %s is lost, so %d of its stores left it.", key, count)
         elif groups and groups == self._groups(key):
             raise Unavailable(
-                f"the copies of store {self._node.catalog.id_of(groups[0][0])} differ, or cannot "
-                "be read. If that lasts, run `pyesdb cluster status`"
+                f"The copies of store {self._node.catalog.id_of(groups[0][0])} differ, or cannot "
+                "be read. If that lasts, run `pyesdb cluster status`."
             )
 
     def _end_group(self, key: str, stores: list[int]) -> int:

@@ -35,12 +35,12 @@ _CATALOG_S = 5.0
 def newest_node(nodes: Collection[str], replicas: Mapping[str, Progress]) -> str:
     """Return the node that replaces a short stream. Raises Unavailable if no node may do that."""
     if silent := [node for node in nodes if replicas.get(node, UNKNOWN) == UNKNOWN]:
-        raise Unavailable(f"it waits for node {min(silent)}, which must run this release")
+        raise Unavailable(f"It waits for node {min(silent)}, which must run this release.")
     node = max(sorted(nodes), key=lambda node: replicas[node].entry)
     newest = replicas[node]
     for other in replicas.values():
         if other.clock > newest.clock or (other.entry == newest.entry and other != newest):
-            raise Unavailable("its copies differ. If that lasts, run `pyesdb cluster status`")
+            raise Unavailable("Its copies differ. If that lasts, run `pyesdb cluster status`.")
     return node
 
 
@@ -81,7 +81,7 @@ class ShortLogs:
         if self._reported.get(check) != str(obstacle):
             self._reported[check] = str(obstacle)
             logger.error(
-                "the log of store %s has lost its newest entries, which this node has applied. "
+                "The log of store %s has lost its newest entries, which this node has applied. "
                 "Keep this node's directory. The store takes no writes: %s",
                 check.question.store_id,
                 obstacle,
@@ -103,7 +103,7 @@ class ShortLogs:
         if check not in self._deleted:
             replica = self._node.running(store.store_id) if store.incarnation else self._node.system
             if replica is None or replica.applier.newest != last:
-                raise Unavailable("this node cannot write its copy")
+                raise Unavailable("This node cannot write its copy.")
             replica.sync()
             facts = logs.streams.metadata(store.incarnation, period)
             is_replaced = logs.streams.begins_after(store.incarnation, period) >= last
@@ -114,8 +114,8 @@ class ShortLogs:
         logs.create(store.store_id, store.incarnation, last, self._deleted[check], period)
         del self._deleted[check]
         logger.warning(
-            "the log of store %s had lost its newest entries, so it begins again after entry %d "
-            "of this node's copy. Check the disks of the nodes that were restarted",
+            "The log of store %s had lost its newest entries, so it begins again after entry %d "
+            "of this node's copy. Check the disks of the nodes that were restarted.",
             store.store_id,
             last,
         )

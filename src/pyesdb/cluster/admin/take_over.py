@@ -103,7 +103,7 @@ class TakeOver:
             raise DatabaseLocked(
                 f"{base} is in use by process {error.pid} on {error.host} ({error.command}): stop "
                 "all programs that use it, then start this node again. After that, the programs "
-                "must connect to the cluster",
+                "must connect to the cluster.",
                 pid=error.pid,
                 host=error.host,
                 command=error.command,
@@ -153,13 +153,13 @@ class TakeOver:
                 f"{self._base} has encrypted stores, and a cluster does not support them yet: "
                 f"{_names(encrypted)}. Move them to a directory of their own with `pyesdb store "
                 "backup` and `pyesdb store restore`, then remove them from this directory with "
-                "--purge"
+                "--purge."
             )
         if broken:
             raise InvalidTarget(
                 f"{self._base} has stores that are damaged or missing: {_names(broken)}. Restore "
                 "them from a backup, or remove them (with --purge if they are in the trash), then "
-                "start this node again"
+                "start this node again."
             )
         return stores
 
@@ -207,7 +207,7 @@ def make_logs(base: Path, replication: Replication) -> None:
     assert marker is not None
     database = marker.database
     stores = _read_plan(base)
-    logger.info("making the logs of %d stores", len(stores) + 1)
+    logger.info("Creating the logs of %d stores.", len(stores) + 1)
     if find_catalog(replication) is None:
         try:
             if not _record_as_asleep(base, stores):
@@ -216,8 +216,8 @@ def make_logs(base: Path, replication: Replication) -> None:
                     replication.create(store.store_id, store.incarnation, after)
         except PyesdbError:
             logger.error(
-                "not all logs could be made: the next start resumes. Or start this node without "
-                "--take-over, and programs can open %s as before",
+                "Not all logs could be made: the next start resumes. Or start this node without "
+                "--take-over, and programs can open %s as before.",
                 base,
             )
             raise
@@ -229,7 +229,7 @@ def make_logs(base: Path, replication: Replication) -> None:
         raise _has_stores_error(base)
     plan.unlink()
     files.sync(base)
-    logger.info("the stores of %s belong to the cluster now", base)
+    logger.info("The stores of %s belong to the cluster now.", base)
 
 
 def _record_as_asleep(base: Path, stores: list[PlannedLog]) -> bool:
@@ -265,8 +265,8 @@ def undo_take_over(base: Path) -> None:
         return
     _give_back(base, marker.database)
     raise InvalidTarget(
-        f"the cluster could not take over the stores of {base}, so programs can open it again as "
-        "before: start this node with an empty directory, or add --take-over to try again"
+        f"The cluster could not take over the stores of {base}, so programs can open it again as "
+        "before: start this node with an empty directory, or add --take-over to try again."
     )
 
 
@@ -290,8 +290,8 @@ def check_new(
         raise _has_stores_error(base)
     if others := others_with_stores(connection, cluster, _ANSWER_S):
         raise InvalidConfig(
-            f"there are stores on {' and '.join(others)}, too, and a cluster can take over the "
-            "stores of only one directory: start the other nodes with empty directories"
+            f"There are stores on {' and '.join(others)}, too, and a cluster can take over the "
+            "stores of only one directory: start the other nodes with empty directories."
         )
     delete_logs(replication, leftover_logs(replication))
 
@@ -299,9 +299,9 @@ def check_new(
 def _has_stores_error(base: Path) -> InvalidConfig:
     """Return the error for a cluster that already has stores."""
     return InvalidConfig(
-        f"the cluster has stores already, so it cannot take over the stores of {base}. Start all "
+        f"The cluster has stores already, so it cannot take over the stores of {base}. Start all "
         "other nodes with empty directories. Alternatively, import the stores with `pyesdb store "
-        "backup` and `pyesdb store restore`, and start this node with an empty directory"
+        "backup` and `pyesdb store restore`, and start this node with an empty directory."
     )
 
 

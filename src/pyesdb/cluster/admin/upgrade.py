@@ -45,9 +45,9 @@ def upgrade(cluster: Cluster, peers: Peers, database: Database) -> ClusterUpgrad
     if old := [name for name, state in states.items() if state.machine < newest]:
         lags = [f"node {name} supports only {states[name].machine}" for name in old]
         raise ConflictError(
-            f"other nodes support machine version {newest}, but {' and '.join(lags)}. Nothing was "
+            f"Other nodes support machine version {newest}, but {' and '.join(lags)}. Nothing was "
             "changed. Install the new release on the older nodes, and try again when all nodes run "
-            "it"
+            "it."
         )
     if newest > before:
         _raise_version(node, newest)
@@ -62,7 +62,7 @@ def begin_at_first_version(node: Node, replication: Replication) -> None:
             _raise_version(node, version)
     except PyesdbError as error:
         logger.warning(
-            "the machine version was not raised; run `pyesdb cluster upgrade`: %s", error
+            "The machine version was not raised; run `pyesdb cluster upgrade`: %s", error
         )
 
 
@@ -70,7 +70,7 @@ def _raise_version(node: Node, version: int) -> None:
     node.system.submit(
         catalog_command(RaiseMachine, (node.database, 0), version, version), _TIMEOUT_S
     )
-    logger.info("the cluster follows machine version %d now", version)
+    logger.info("The cluster now uses machine version %d.", version)
 
 
 def _ask_all(cluster: Cluster, peers: Peers, database: Database) -> dict[str, ServerState]:
@@ -81,9 +81,9 @@ def _ask_all(cluster: Cluster, peers: Peers, database: Database) -> dict[str, Se
     answers = answers_of(peers, cluster.others, DescribeServer(), _ASK_S)
     if silent := [member.name for member in cluster.others if member.name not in answers]:
         raise Unavailable(
-            f"there is no answer from {' and '.join(f'node {name}' for name in silent)}, so it "
+            f"There is no answer from {' and '.join(f'node {name}' for name in silent)}, so it "
             "is unknown which machine version all nodes support. Nothing was changed. Try again "
-            "when `pyesdb cluster status` shows that all nodes are running"
+            "when `pyesdb cluster status` shows that all nodes are running."
         )
     own = backend_of(database).administer(DescribeServer())
     return {cluster.node: own, **answers}

@@ -112,7 +112,7 @@ class VanishedStreams:
             if period not in self._reported:
                 self._reported.add(period)
                 logger.error(
-                    "store %s has lost its stream, and takes no writes: %s", store_id, error
+                    "Store %s has lost its stream, and takes no writes: %s", store_id, error
                 )
 
     def _end(self, store_id: str, incarnation: int, record: LogRecord) -> None:
@@ -122,16 +122,16 @@ class VanishedStreams:
         answers = answers_of(self._peers, self._others, request, _ASK_S)
         answers[self._replication.placement.own] = abandon_stream(self._node, request)
         if silent := [peer.name for peer in self._others if peer.name not in answers]:
-            raise Unavailable(f"it resumes when {' and '.join(silent)} can report on its copy")
+            raise Unavailable(f"It resumes when {' and '.join(silent)} can report on its copy.")
         ended = ended_record(record, {name: copy for name, copy in answers.items() if copy})
         if ended is None:
-            raise Unavailable("its copies differ. If that lasts, run `pyesdb cluster status`")
+            raise Unavailable("Its copies differ. If that lasts, run `pyesdb cluster status`.")
 
         def on_written(result: bool | PyesdbError) -> None:  # noqa: FBT001
             if result is True:
                 logger.warning(
-                    "the log servers have deleted the stream of store %s, so it gets a new one, "
-                    "after entry %d",
+                    "The log servers have deleted the stream of store %s, so it gets a new one, "
+                    "after entry %d.",
                     store_id,
                     ended.last,
                 )

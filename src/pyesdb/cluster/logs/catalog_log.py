@@ -76,7 +76,7 @@ def delete_logs(replication: Replication, logs: Iterable[LogSize]) -> None:
     Otherwise a new store would reuse a log's name, and find that the log begins at the wrong entry.
     """
     for log in logs:
-        logger.warning("deleting the log of %s: an abandoned take-over left it", log.store_id)
+        logger.warning("Deleting the log of %s: an abandoned take-over left it.", log.store_id)
         replication.delete(log.incarnation)
 
 
@@ -86,8 +86,8 @@ def _make_catalog(replication: Replication, cluster: Cluster, others: list[Prese
         first = cluster.members[0].name
         if cluster.node != first:  # with two nodes, one could delete the other's new logs
             raise Unavailable(
-                f"node {first} has to delete the logs of an earlier cluster: see the log messages "
-                "of that node"
+                f"Node {first} has to delete the logs of an earlier cluster: see the log messages "
+                "of that node."
             )
         delete_logs(replication, leftovers)
     machine = min([MACHINE_VERSION, *[other.machine for other in others]])
@@ -115,18 +115,18 @@ def find_or_make_catalog(
                 return _make_catalog(replication, cluster, others)
             if owners != reported_nodes and time.monotonic() >= report_at:
                 logger.info(
-                    "waiting for the logs of the stores on %s. If they are lost, `pyesdb cluster "
-                    "recover` makes new ones",
+                    "Waiting for the logs of the stores on %s. If they are lost, `pyesdb cluster "
+                    "recover` makes new ones.",
                     " and ".join(owners),
                 )
                 reported_nodes = owners
         except Unavailable as error:
             if time.monotonic() >= deadline:
                 raise
-            logger.debug("the log of the catalog: %s", error)
+            logger.debug("The catalog's log is not ready: %s", error)
         if time.monotonic() >= deadline:
             raise Unavailable(
-                f"there are stores on {' and '.join(owners)}, but their logs are missing: `pyesdb "
-                "cluster recover` makes new ones"
+                f"There are stores on {' and '.join(owners)}, but their logs are missing: `pyesdb "
+                "cluster recover` makes new ones."
             )
         time.sleep(_RETRY_S)

@@ -145,7 +145,7 @@ class NewStreams:
             except Unavailable as error:  # the leader changed, or another node created the log
                 if asyncio.get_running_loop().time() > deadline:
                     raise
-                logger.debug("creating the log %s: %s", name, error)
+                logger.debug("Cannot create the log %s yet: %s", name, error)
                 await asyncio.sleep(0.05)
 
     async def _find_or_create(self, name: str, config: dict[str, Any]) -> dict[str, Any]:
@@ -180,7 +180,7 @@ class NewStreams:
                 if info := await self._request({**config, "num_replicas": fewer}):
                     logger.log(
                         logging.WARNING if "metadata" in config else logging.DEBUG,
-                        "%s has %d of its %d replicas until the missing nodes are back",
+                        "%s has %d of its %d replicas until the missing nodes are back.",
                         config["description"],
                         fewer,
                         count,
@@ -198,5 +198,5 @@ class NewStreams:
         except StreamError as error:
             if error.number != NO_SERVERS:
                 raise
-            logger.debug("creating the log %s: %s", config["name"], error)
+            logger.debug("Cannot create the log %s yet: %s", config["name"], error)
             return None

@@ -71,8 +71,8 @@ def other_nodes(connection: NatsConnection, cluster: Cluster, timeout_s: float) 
             return [by_node[member.name] for member in cluster.others]
         if time.monotonic() >= deadline:
             raise Unavailable(
-                f"no answer from {' and '.join(sorted(silent))}: see the log of each node that "
-                "does not answer"
+                f"No answer from {' and '.join(sorted(silent))}: see the log of each node that "
+                "does not answer."
             )
 
 

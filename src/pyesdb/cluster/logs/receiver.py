@@ -134,7 +134,7 @@ class Receiver:
             if not is_shared(key):
                 self._report_message(name, entry.number)
         except Exception:  # noqa: BLE001
-            logger.exception("taking an entry of %s", message.subject)
+            logger.exception("Receiving an entry of %s failed.", message.subject)
 
     async def _on_elected(self, message: Msg) -> None:
         """Handle a leader election.
@@ -159,9 +159,9 @@ class Receiver:
                 if time.monotonic() >= self._check_at:
                     await self._check()
             except Unavailable as error:
-                logger.debug("the logs cannot be listed: %s", error)
+                logger.debug("The logs cannot be listed: %s", error)
             except Exception:  # noqa: BLE001  (a lost entry would never be noticed)
-                logger.exception("comparing the logs")
+                logger.exception("Comparing the logs failed.")
 
     async def _check(self) -> None:
         """Pass each stream's state to its log, so that the log reads any entries that it missed."""

@@ -253,7 +253,7 @@ class Replication:
             except PyesdbError as error:
                 answer = error
             except Exception as error:  # noqa: BLE001  (the store must get an answer)
-                answer = Unavailable(f"a stream cannot be created: {error!r}")
+                answer = Unavailable(f"A stream cannot be created: {error!r}")
             on_created(answer)
 
         with suppress(RuntimeError):  # the connection is closed
@@ -304,4 +304,4 @@ class Replication:
             with suppress(RuntimeError):  # the pool is shut down
                 future = self._pool.call(read, question.store_id, question.incarnation)
                 return await asyncio.wrap_future(future)
-        raise Unavailable("this node is starting or stopping")
+        raise Unavailable("This node is starting or stopping.")

@@ -114,7 +114,7 @@ class RollCall:
                 question = msgspec.json.decode(message.data, type=kind)
                 body = msgspec.json.encode(await describe(question))
             except (PyesdbError, msgspec.DecodeError) as error:
-                logger.debug("the progress of a replica is not known: %s", error)
+                logger.debug("The progress of a replica is not known: %s", error)
                 body = b""
             with suppress(Unavailable):
                 await self._connection.publish(message.reply, body, _ANSWER_S)

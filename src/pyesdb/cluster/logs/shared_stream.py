@@ -161,7 +161,7 @@ class SharedStream(StreamLink[Flight]):
             try:
                 periods += self._add(message)
             except msgspec.DecodeError as error:  # later parts cannot be counted
-                logger.error("message %d of the log %s: %s", message.number, self.stream, error)
+                logger.error("Invalid message %d in log %s: %s", message.number, self.stream, error)
                 self._is_malformed = True
                 break
         self._has_grown.set()
@@ -182,7 +182,7 @@ class SharedStream(StreamLink[Flight]):
 
     def _on_gap(self) -> None:
         if self._gap != self._next:
-            logger.error("the log %s has lost message %d", self.stream, self._next)
+            logger.error("The log %s has lost message %d.", self.stream, self._next)
         self._gap = self._next
         self._notify()
 
@@ -206,7 +206,7 @@ class SharedStream(StreamLink[Flight]):
         try:
             info = await self._info()
             if leadership_of(info) is None:
-                raise LeaderUnavailable("the log has no leader at the moment")
+                raise LeaderUnavailable("The log has no leader at the moment.")
             is_short = info["state"]["last_seq"] < self.logs.index.messages
             is_same = not is_short and await self._has_last_indexed()
         except Unavailable as error:
@@ -218,7 +218,7 @@ class SharedStream(StreamLink[Flight]):
             self._set_state(State.UNCONFIRMED)
             return False
         if not is_same:
-            logger.warning("the log %s has lost messages, so it is read again", self.stream)
+            logger.warning("The log %s has lost messages, so it is read again.", self.stream)
             self.logs.reset()
             self._next, self._times, self._is_malformed = 1, {}, False
         if not is_same or leadership_of(info) != self._leadership:
@@ -267,7 +267,7 @@ class SharedStream(StreamLink[Flight]):
     async def _catch_up(self) -> Info:
         info = await self._info()
         if leadership_of(info) != self._leadership:
-            raise LeaderUnavailable("the leader of the log has changed")
+            raise LeaderUnavailable("The leader of the log has changed.")
         await self._wait_for_index(info)
         return info
 

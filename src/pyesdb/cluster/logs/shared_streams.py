@@ -62,7 +62,7 @@ class SharedStreams:
         if period.stream not in self._streams:  # another listener may be called first
             self._reconcile()
         if (stream := self._streams.get(period.stream)) is None:
-            raise Unavailable("the stream of the period is no longer recorded")
+            raise Unavailable("The stream of the period is no longer recorded.")
         return PartLog(stream.logs, store_id, (incarnation, period.after))
 
     def size(self, key: str) -> tuple[int, int]:

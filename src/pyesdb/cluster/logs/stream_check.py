@@ -139,7 +139,7 @@ class StreamCheck(PeriodCheck):
         if self.record_answers(answers, own) > extent.last:
             newer = await ask_leader(self._connection, self.question.stream)
             if leadership_of(newer) != leadership_of(info):
-                raise LeaderUnavailable("the leader of the log has changed")
+                raise LeaderUnavailable("The leader of the log has changed.")
             extent = self._extent(newer)
         return await self.judge(extent, info)
 

@@ -409,13 +409,13 @@ class StreamLink(ABC, Generic[_Sent]):
         others: list[dict[str, Any]] = group.get("replicas") or []
         has_second = group.get("leader") and any(replica.get("active") for replica in others)
         if self._may_be_alone and not has_second:
-            raise LeaderUnavailable("the log has no second replica at the moment")
+            raise LeaderUnavailable("The log has no second replica at the moment.")
 
     def _on_refusal(self, error: dict[str, object]) -> None:
         if error.get("err_code") == c.LOG_FULL:
             self._full_refusals += 1
         else:
-            logger.warning("the log %s refuses entries: %s", self.stream, error.get("description"))
+            logger.warning("The log %s refuses entries: %s", self.stream, error.get("description"))
         self._set_refused()
 
     def _set_refused(self) -> None:
@@ -534,7 +534,7 @@ class StreamLog(StreamLink[Batch]):
                 self._set_state(State.BEHIND)
                 return True
             if leadership_of(info) is None:
-                raise LeaderUnavailable("the log has no leader at the moment")
+                raise LeaderUnavailable("The log has no leader at the moment.")
             verdict = await self.check.run(info, Progress(self._next - 1, self._newest_time))
         except Unavailable as error:
             self._on_unavailable(error)
@@ -567,7 +567,7 @@ class StreamLog(StreamLink[Batch]):
 
     def _on_gap(self) -> None:
         if self.status.state is not State.BEHIND:
-            logger.error("the log %s has lost entry %d", self.stream, self._next)
+            logger.error("The log %s has lost entry %d.", self.stream, self._next)
         self._set_state(State.BEHIND)  # another node may have applied it
 
     def _fail(self, error: PyesdbError, state: State = State.OPEN) -> None:
@@ -619,7 +619,7 @@ class StreamLog(StreamLink[Batch]):
         except PyesdbError as error:  # from `_entry`; later entries cannot be applied either
             self._connection.soon(self._fail, error)
         except Exception:  # noqa: BLE001  (no entry may be left out)
-            logger.exception("applying entries of %s", self.stream)
+            logger.exception("Applying entries of %s failed.", self.stream)
             delay_s = _RETRY_S
         finally:
             self._deliverer = 0
@@ -660,7 +660,7 @@ def start_task(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
 
 def _report(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and (error := task.exception()) is not None:
-        logger.error("following a log: %r", error, exc_info=error)
+        logger.error("Following a log: %r", error, exc_info=error)
 
 
 def _entry(message: c.StreamMessage) -> Entry:
@@ -676,14 +676,14 @@ def short_error(stream: str, applied: int) -> StoreFailed:
     the only complete replica.
     """
     return StoreFailed(
-        f"the log {stream} has lost entries: it lacks entry {applied}, which this node has applied"
+        f"The log {stream} has lost entries: it lacks entry {applied}, which this node has applied."
     )
 
 
 def diverged_error(stream: str, applied: int) -> StoreFailed:
     """Return the error for a replica that contradicts its log."""
     return StoreFailed(
-        f"the log {stream} has a different entry {applied} than the one that this node applied: "
+        f"The log {stream} has a different entry {applied} than the one that this node applied: "
         "the log was lost and created again. This node keeps its copy, which may contain events "
-        "that no other node has"
+        "that no other node has."
     )

@@ -135,7 +135,7 @@ class Streams:
             return period.after
         first: int = info["state"]["first_seq"]
         if not first and leadership_of(info) is None:  # this replica may not have caught up
-            raise LeaderUnavailable("the log has no leader at the moment")
+            raise LeaderUnavailable("The log has no leader at the moment.")
         return period.after + max(1, first) - 1
 
     def has_vanished(self, key: str) -> bool:
@@ -189,7 +189,7 @@ class Streams:
             page = await self._connection.ask("STREAM.LIST", {"offset": offset})
             streams += page["streams"] or []
             if whole and page.get("missing"):
-                raise Unavailable("some logs do not answer at the moment")
+                raise Unavailable("Some logs do not answer at the moment.")
             offset += page["limit"]  # a page omits the streams that did not answer
             if offset >= page["total"]:
                 return streams
@@ -282,7 +282,7 @@ class Streams:
                 for period in periods[incarnation]:
                     await self.request_deletion(period.stream or str(incarnation))
             except Unavailable as error:
-                logger.debug("a stream cannot be deleted yet: %s", error)
+                logger.debug("A stream cannot be deleted yet: %s", error)
                 return False
             return True
 

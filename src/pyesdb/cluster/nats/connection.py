@@ -81,7 +81,7 @@ class NatsConnection:
         try:
             self.call(self._connect(timeout_s), timeout_s + API_S)
         except (OSError, nats.errors.Error) as error:
-            raise Unavailable(f"the log server at {self._url} does not answer: {error}") from None
+            raise Unavailable(f"The log server at {self._url} does not answer: {error}") from None
 
     def _run(self) -> None:
         asyncio.set_event_loop(self._loop)
@@ -91,14 +91,14 @@ class NatsConnection:
     async def _connect(self, timeout_s: float) -> None:
         async def on_disconnected() -> None:
             if not self._closing:
-                logger.warning("the connection to the log's server is lost")
+                logger.warning("The connection to the log server is lost.")
 
         async def on_reconnected() -> None:
-            logger.info("the connection to the log's server is back")
+            logger.info("The connection to the log server is restored.")
             self.on_connected()
 
         async def on_error(error: Exception) -> None:
-            logger.debug("the connection to the log's server: %r", error)
+            logger.debug("The connection to the log server failed: %r", error)
 
         await self._client.connect(
             self._url,
@@ -128,9 +128,9 @@ class NatsConnection:
             return future.result(timeout_s)
         except TimeoutError:
             future.cancel()
-            raise Unavailable("the log server does not answer: try again") from None
+            raise Unavailable("The log server does not answer: try again.") from None
         except CancelledError:
-            raise Unavailable("the node is shutting down: use another node") from None
+            raise Unavailable("The node is shutting down: use another node.") from None
 
     def soon(self, function: Callable[..., None], *args: Any) -> None:
         """Call a function on the connection's thread. Does nothing after `close`.
@@ -172,7 +172,7 @@ class NatsConnection:
         try:
             self.call(shut_down(), API_S)
         except PyesdbError as error:
-            logger.warning("closing the connection to the log's server: %s", error)
+            logger.warning("Closing the connection to the log server failed: %s", error)
         self.soon(self._loop.stop)
         self._thread.join(API_S)
 
@@ -187,9 +187,9 @@ class NatsConnection:
         try:
             return (await self._client.request(subject, body, timeout=timeout_s)).data
         except nats.errors.NoRespondersError:
-            raise LeaderUnavailable("the log has no leader at the moment") from None
+            raise LeaderUnavailable("The log has no leader at the moment.") from None
         except (nats.errors.Error, TimeoutError, OSError) as error:
-            raise Unavailable(f"no answer from the log server ({type(error).__name__})") from None
+            raise Unavailable(f"No answer from the log server ({type(error).__name__}).") from None
 
     async def publish(self, subject: str, body: bytes, timeout_s: float) -> None:
         """Send a message without expecting an answer; raises Unavailable."""
@@ -198,7 +198,7 @@ class NatsConnection:
                 await self._client.publish(subject, body)
         except (nats.errors.Error, TimeoutError, OSError) as error:
             raise Unavailable(
-                f"the log server accepts no messages ({type(error).__name__})"
+                f"The log server accepts no messages ({type(error).__name__})."
             ) from None
 
     async def ask(
@@ -293,7 +293,7 @@ def _decode_answer(data: bytes) -> dict[str, Any]:
     if "error" in answer:
         error = answer["error"]
         number, text = error.get("err_code", 0), error.get("description", "an error")
-        raise StreamError(f"the log server answered: {text} (error {number})", number=number)
+        raise StreamError(f"The log server answered: {text} (error {number}).", number=number)
     return answer
 
 

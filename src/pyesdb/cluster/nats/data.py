@@ -64,8 +64,8 @@ class ServerData:
             lock.close()
             command = command_of(pid)
             raise DatabaseLocked(
-                f"the log server directory {self._folder} is locked by process {pid} ({command}): "
-                "stop it first",
+                f"The log server directory {self._folder} is locked by process {pid} ({command}): "
+                "stop it first.",
                 pid=pid,
                 host=socket.gethostname(),
                 command=command,
@@ -95,22 +95,22 @@ class ServerData:
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             message = (
                 f"{path} is damaged ({error}): delete the file, and the node will create it again "
-                "at its next start"
+                "at its next start."
             )
             raise Fault(message) from error
         is_alone = len(self._cluster.members) == 1
         if settings.is_alone not in (None, is_alone):  # the streams would become unreadable
             raise InvalidConfig(
                 (
-                    f"the cluster {self._cluster.name} was started with one node, and the logs "
+                    f"The cluster {self._cluster.name} was started with one node, and the logs "
                     f"of a single node cannot be replicated to others: delete {self._folder}, "
-                    "start all nodes, then create new logs with `pyesdb cluster recover`"
+                    "start all nodes, then create new logs with `pyesdb cluster recover`."
                 )
                 if settings.is_alone
                 else (
-                    f"the cluster {self._cluster.name} was started with several nodes, and cannot "
+                    f"The cluster {self._cluster.name} was started with several nodes, and cannot "
                     "shrink to one node: start a new cluster, and restore this cluster's backups "
-                    "into it"
+                    "into it."
                 )
             )
         settings.is_alone = is_alone
@@ -122,7 +122,7 @@ class ServerData:
         if not name or name != settings.server_name:
             if settings.server_name:
                 logger.warning(
-                    "the streams of %s are lost: it rejoins under a new name", settings.server_name
+                    "The streams of %s are lost: it rejoins under a new name.", settings.server_name
                 )
             settings.server_name = name = new_server_name(self._cluster.node)
             (streams / "jetstream").mkdir(mode=0o700, parents=True, exist_ok=True)

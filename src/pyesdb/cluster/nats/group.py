@@ -91,12 +91,12 @@ class ServerGroup:
         for server in replicas:
             if server.get("offline"):
                 error = remove_server(self._kept, str(server["peer"]))
-                logger.info("removing the server %s: %s", server["name"], error or "done")
+                logger.info("Removing the server %s: %s", server["name"], error or "done")
 
     def step_down(self, successor: str) -> None:
         """Make another server the leader of the group."""
         error = step_down(self._kept, successor)
-        logger.debug("handing over the group of log servers to %s: %s", successor, error or "done")
+        logger.debug("Handing over the group of log servers to %s: %s", successor, error or "done")
 
     def missing(self) -> tuple[Member, ...]:
         """Return the other members whose servers are not connected to this node's server."""
@@ -137,7 +137,7 @@ class ServerGroup:
     def why_unformed(self, state: dict[str, Any] | None, timeout_s: float) -> str:
         """Explain why the group has not formed in time. `state` is the answer to /jsz."""
         name, log = self._cluster.name, self._data.log
-        prefix = f"the log servers of the cluster {name!r} were not ready within {timeout_s:g} s: "
+        prefix = f"The log servers of the cluster {name!r} were not ready within {timeout_s:g} s: "
         if state is None:
             return f"{prefix}this node's log server does not answer; see {log}"
         if state.get("disabled"):

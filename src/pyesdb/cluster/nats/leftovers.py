@@ -56,7 +56,7 @@ def _names_in_use(server: LogServer, existing: Collection[str]) -> set[str]:
     """The names of the server's streams among `existing`, and of the Raft groups that it needs."""
     streams, groups = _streams(server), server.monitor.ask("/raftz")
     if groups is None and server.cluster.others:
-        raise Unavailable("the log server does not answer")
+        raise Unavailable("The log server does not answer.")
     # By default, /raftz lists the group of all servers. Its log has no entries of streams.
     names = {name for of_account in (groups or {}).values() for name in of_account}
     for stream in streams:
@@ -68,5 +68,5 @@ def _names_in_use(server: LogServer, existing: Collection[str]) -> set[str]:
 def _streams(server: LogServer) -> list[dict[str, Any]]:
     state = server.monitor.ask("/jsz?streams=true&raft=true")
     if state is None:
-        raise Unavailable("the log server does not answer")
+        raise Unavailable("The log server does not answer.")
     return streams_in(state)

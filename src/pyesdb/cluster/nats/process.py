@@ -50,10 +50,10 @@ def end_process(folder: Path, pid: int) -> None:
             if not runs_in(folder, pid):
                 return
             time.sleep(_POLL_S)
-        logger.warning("nats-server, process %d, still runs after %s", pid, number.name)
+        logger.warning("nats-server, process %d, still runs after %s.", pid, number.name)
     raise Fault(
         f"nats-server (process {pid}) could not be stopped: stop it manually, then start this node "
-        "again"
+        "again."
     )
 
 

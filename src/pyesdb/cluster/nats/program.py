@@ -58,5 +58,5 @@ def _path(program: str | os.PathLike[str] | None) -> Path:
         scripts = sysconfig.get_path("scripts")
         path = shutil.which("nats-server", path=scripts) or shutil.which("nats-server")
         if path is None:
-            raise InvalidConfig(f"a cluster needs the program nats-server: {_REMEDY}")
+            raise InvalidConfig(f"A cluster needs the program nats-server: {_REMEDY}")
     return Path(path).absolute()

@@ -143,7 +143,7 @@ class LogServer:
             digest = self.data.configure(program, settings, save=False)
             self.adopted = _is_answering(settings, digest, version)
             if not self.adopted:
-                logger.info("replacing the nats-server that was left, process %d", pid)
+                logger.info("Replacing a leftover nats-server, process %d.", pid)
                 end_process(self.folder, pid)
         if not self.adopted:
             wait_for_log_port(self.cluster)  # first, so that the error names a local process
@@ -174,7 +174,7 @@ class LogServer:
             if self._watcher is None:
                 return True  # `start` does the rest
             logger.warning(
-                "the logs of this node are deleted, and generation %d begins", generation
+                "The logs of this node are deleted, and generation %d begins.", generation
             )
             self._stop_process()
             self.data.began = size_of(self.data.log)
@@ -197,13 +197,13 @@ class LogServer:
         """
         state = next(filter(None, (self.monitor.ask("/jsz") for _ in range(3))), None)
         if state is None:
-            raise Fault(f"nats-server did not report its settings: see {self.data.log}, and retry")
+            raise Fault(f"nats-server did not report its settings: see {self.data.log}, and retry.")
         settings: dict[str, Any] = state.get("config") or {}
         if settings and not state.get("disabled") and not settings.get("sync_always"):
             raise InvalidConfig(
                 "nats-server would acknowledge entries before they are on the disk, though "
                 f"{self.data.file} says sync_interval: always: use a release that supports this "
-                "setting"
+                "setting."
             )
 
     def wait_until_formed(self, timeout_s: float, check: Callable[[], None] | None = None) -> None:
@@ -222,7 +222,7 @@ class LogServer:
                     check()
                 before, awaited = awaited, self.group.missing()
                 if awaited and (awaited != before or time.monotonic() > reported_at + REMIND_S):
-                    logger.info("the cluster is not complete: %s", no_connection(awaited))
+                    logger.info("The cluster is not complete: %s", no_connection(awaited))
                     reported_at = time.monotonic()
                 checked_at = time.monotonic()
             state = self.monitor.ask("/jsz")
@@ -336,9 +336,9 @@ class LogServer:
                 ) > tidied_at + TIDY_S and self.group.remove_departed_servers():
                     tidied_at = now
             except (PyesdbError, OSError) as error:
-                logger.warning("watching nats-server: %s", error)
+                logger.warning("Monitoring nats-server failed: %s", error)
             except Exception:  # noqa: BLE001  (this thread must keep running)
-                logger.exception("watching nats-server")
+                logger.exception("Monitoring nats-server failed.")
 
     def _restart_replicas(self) -> None:
         """Restart the server. If a restart cannot help, only stop it, and leave it to `_repair`."""
@@ -382,9 +382,9 @@ class LogServer:
     def _report_damage(self, damage: str, obstacle: PyesdbError) -> None:
         message = (
             f"The logs of this node are damaged ({damage}), and it cannot copy them from other "
-            f"nodes: {obstacle}. Nothing was deleted. Start all nodes. If this error remains, stop "
-            f"this node, move {self.folder} out of its directory, start it, and follow "
-            "`pyesdb cluster status`. Keep its stores."
+            f"nodes: {str(obstacle).rstrip('.')}. Nothing was deleted. Start all nodes. If this "
+            f"error remains, stop this node, move {self.folder} out of its directory, start it, "
+            "and follow `pyesdb cluster status`. Keep its stores."
         )
         if message != self._damage:
             self._damage = message
@@ -427,8 +427,8 @@ class LogServer:
             self._disabled = 0
         elif self._disabled == _DISABLED_CHECKS:
             logger.error(
-                "the disk with %s is full, so this node takes no entries. The others continue. "
-                "Make room, and this node resumes by itself",
+                "The disk with %s is full, so this node takes no entries. The others continue. "
+                "Make room, and this node resumes by itself.",
                 self.folder,
             )
 
@@ -447,7 +447,7 @@ class LogServer:
                 return
             had_others, self._had_others = self._had_others, bool(routes.get("routes"))
             if had_others and not self._had_others:
-                logger.warning("nats-server has lost all others, and starts again to wait for them")
+                logger.warning("nats-server has lost all its peers, and restarts to wait for them.")
                 self._restart()
 
     def _restart(self) -> None:
@@ -468,7 +468,7 @@ class LogServer:
         with self._process_lock:
             if copy and copy.renew(lambda: self.data.validate(find_program(self._program)[0])):
                 self._reload()
-                logger.info("nats-server reads its certificate again")
+                logger.info("nats-server reads its certificate again.")
 
 
 def stop_orphaned_server(folder: Path) -> None:

@@ -79,7 +79,7 @@ class CatalogWatch:
             return
         if reason := self._find_fatal_error():
             self._fatal_error = reason
-            logger.error("this node cannot follow the catalog, so it ends: %s", reason)
+            logger.error("This node cannot follow the catalog, so it stops: %s", reason)
             os.kill(os.getpid(), signal.SIGTERM)
             return
         node = self._node
@@ -88,12 +88,12 @@ class CatalogWatch:
         if was_following and not self._follows:
             cause = node.system.problem or "it cannot reach the log, and access tokens have changed"
             logger.error(
-                "this node cannot follow the catalog, so it refuses clients: %s. If that lasts, "
-                "run `pyesdb cluster status` with the cluster secret",
+                "This node cannot follow the catalog, so it refuses clients (%s). If that lasts, "
+                "run `pyesdb cluster status` with the cluster secret.",
                 cause,
             )
         elif self._follows and not was_following:
-            logger.info("this node follows the catalog again")
+            logger.info("This node follows the catalog again.")
 
     def raise_reason(self) -> None:
         """If `check` terminated the process, raise the error that caused it."""
@@ -108,8 +108,8 @@ class CatalogWatch:
         if system.needs_copy or self._is_stream_deleted() or not node.layout.file(SYSTEM).exists():
             mark_outdated(node)
             return Unavailable(
-                "the catalog of this node is too old: restart the node, and it will copy the "
-                "catalog from another node"
+                "The catalog of this node is too old: restart the node, and it will copy the "
+                "catalog from another node."
             )
         if system.log_state is State.DIVERGED:
             directory = shlex.quote(str(node.base))

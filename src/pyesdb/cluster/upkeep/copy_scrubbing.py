@@ -98,7 +98,7 @@ class Scrubbing:
                 raise
             except PyesdbError as error:
                 if replica.ended is None and replica.path.exists():
-                    logger.warning("store %s cannot be checked: %s", replica.store_id, error)
+                    logger.warning("Store %s cannot be checked: %s", replica.store_id, error)
 
     def _check(self, copy: StoreRuntime) -> None:
         def check_active(*_: int) -> None:
@@ -124,9 +124,9 @@ class Scrubbing:
             return
         if copy is self._node.system:
             logger.error(
-                "%s is damaged: %s: restart this node, which repairs it", copy.path, damage
+                "%s is damaged: %s: restart this node, which repairs it.", copy.path, damage
             )
         elif self._placement.replicas_of(copy.incarnation) == 1:
-            logger.error("%s is damaged: %s: restore a backup", copy.path, damage)
+            logger.error("%s is damaged: %s: restore a backup.", copy.path, damage)
         else:
             copy.mark_replica_damaged(damage)

@@ -26,16 +26,16 @@ def check_others_have_logs(cluster: Cluster, peers: Peers) -> None:
     """Raise PyesdbError unless the other nodes can rebuild all log replicas of this node."""
     others = {member.name for member in cluster.others}
     if not others:
-        raise Unavailable("there is no other node")
+        raise Unavailable("There is no other node.")
     answers = answers_of(peers, cluster.others, ListLogServers(), _ASK_S)
     if silent := others - answers.keys():
-        raise Unavailable(f"node {min(silent)} does not answer")
+        raise Unavailable(f"Node {min(silent)} does not answer.")
     for name, servers in sorted(answers.items()):
         if missing := others - {name, *[node_of(server.name) for server in servers]}:
-            raise Unavailable(f"the log servers of {name} and {min(missing)} are not connected")
+            raise Unavailable(f"The log servers of {name} and {min(missing)} are not connected.")
     state = peers.ask(cluster.others[0], DescribeCluster(), _STATUS_S)
     if state.problem:
-        raise Unavailable("the logs of the other nodes do not answer")
+        raise Unavailable("The logs of the other nodes do not answer.")
     for store in state.stores:
         if not store.asleep and store.leader not in others:
-            raise Unavailable(f"no other node leads the log of store {store.store_id}")
+            raise Unavailable(f"No other node leads the log of store {store.store_id}")

@@ -44,7 +44,7 @@ def check_only_one(cluster: Cluster, peers: Peers) -> None:
             raise second_node(cluster.node, hosts)
         if not is_logged:
             logger.info(
-                "the other nodes are still connected to a node %s; waiting until it is gone",
+                "The other nodes are still connected to a node %s; waiting until it is gone.",
                 cluster.node,
             )
             is_logged = True
@@ -54,9 +54,9 @@ def check_only_one(cluster: Cluster, peers: Peers) -> None:
 def second_node(node: str, hosts: Iterable[str] = ()) -> InvalidConfig:
     """Return the error for a node whose name is already in use."""
     return InvalidConfig(
-        f"another node with the name {node} runs{_origin(hosts)} and is connected to the "
+        f"Another node with the name {node} runs{_origin(hosts)} and is connected to the "
         "cluster, so this node does not start. Stop the other node and its nats-server first, or "
-        "start this node with its own --node and an empty directory"
+        "start this node with its own --node and an empty directory."
     )
 
 

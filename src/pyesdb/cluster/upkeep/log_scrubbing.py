@@ -81,8 +81,8 @@ class LogScrubbing:
         key = key_of(stream)
         if gap := self._last_gap(key, self._replication.streams.size_of(stream)._replace(first=1)):
             logger.error(
-                "a replica of the shared stream %s has lost message %d, so its stores move to "
-                "another stream. Check the disks of the nodes",
+                "A replica of the shared stream %s has lost message %d, so its stores move to "
+                "another stream. Check the disks of the nodes.",
                 key,
                 gap,
             )
@@ -98,8 +98,8 @@ class LogScrubbing:
             if gap and entry >= self._replication.first_entry(log.incarnation):
                 self._gaps[log.incarnation] = entry
                 logger.error(
-                    "a replica of the log of store %s has lost entry %d. The log is shortened when "
-                    "all nodes have applied that entry. Check the disks of the nodes",
+                    "A replica of the log of store %s has lost entry %d. The log is shortened when "
+                    "all nodes have applied that entry. Check the disks of the nodes.",
                     log.store_id,
                     entry,
                 )

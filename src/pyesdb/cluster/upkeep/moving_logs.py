@@ -92,7 +92,7 @@ class MovingLogs:
                 self._settled_for = rules, running
                 self._settled_until = time.monotonic() + SETTLED_S
         except Unavailable as error:
-            logger.debug("the logs are not moved now: %s", error)
+            logger.debug("The logs are not moved now: %s", error)
 
     def _streams(self) -> tuple[list[dict[str, Any]], bool]:
         """Return the logs that answer, and whether all logs answered.
@@ -117,14 +117,14 @@ class MovingLogs:
         try:
             if change := next_change(stream, placement, running):
                 self._ask(f"STREAM.UPDATE.{config['name']}", config | change)
-                logger.info("the log %s changes: %s", config["name"], change)
+                logger.info("The log %s changes: %s", config["name"], change)
             elif not placement.has_zones and (
                 leaving := leaving_server(stream, placement.rules.drained)
             ):
                 self._ask(f"STREAM.PEER.REMOVE.{config['name']}", {"peer": leaving})
-                logger.info("the log %s leaves the server %s", config["name"], leaving)
+                logger.info("The log %s leaves the server %s.", config["name"], leaving)
         except StreamError as error:  # no other server can host the log yet
-            logger.info("the log %s stays where it is: %s", config["name"], error)
+            logger.info("The log %s stays where it is: %s", config["name"], error)
 
     def _ask(self, endpoint: str, body: dict[str, Any]) -> None:
         self._connection.call(self._connection.ask(endpoint, body), 2 * API_S)

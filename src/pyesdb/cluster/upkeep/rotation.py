@@ -54,7 +54,7 @@ class Rotation:
         for key in unused_streams(self._node, sorted(self._recorded - named), were_recorded=True):
             self._replication.streams.delete_stream(key)
             self._recorded.remove(key)
-            logger.info("the shared stream %s is deleted", key)
+            logger.info("The shared stream %s is deleted.", key)
 
     def _on_retired(self, _: bool | PyesdbError, /) -> None:  # noqa: FBT001
         self._is_retiring = False

@@ -344,7 +344,7 @@ class Sleeping:
         except DatabaseClosed:
             raise
         except PyesdbError as error:  # another node will record it
-            logger.debug("the end of a period of %s is not recorded: %s", runtime.store_id, error)
+            logger.debug("The end of a period of %s is not recorded: %s", runtime.store_id, error)
         self._writing.discard(incarnation)
 
     # -- deleting streams

@@ -120,7 +120,7 @@ class Trash:
             except PyesdbError as error:
                 is_lasting = pause_s < _RETRY_MAX_S <= 2 * pause_s
                 (logger.warning if is_lasting else logger.debug)(
-                    "store %s in the trash has no complete copy here: %s", record.store_id, error
+                    "Store %s in the trash has no complete copy here: %s", record.store_id, error
                 )
                 schedule = time.monotonic() + pause_s, min(_RETRY_MAX_S, 2 * pause_s)
             else:
@@ -138,14 +138,14 @@ class Trash:
         path, entry = self._file(record), -1
         in_place = self._node.layout.file(record.store_id)
         if in_place.exists() and commit.incarnation_of(in_place, None) == record.incarnation:
-            raise Unavailable("its removal is in progress")
+            raise Unavailable("Its removal is in progress.")
         min_entry = last if path.exists() else 0  # any replica is better than none
         with suppress(Corrupt):
             if path.exists() and not pages.find_damaged(path, self._pause, 1):
                 entry = commit.last_entry(path, None)
                 min_entry = entry + 1
         if entry < last and self._fetch(record, min_entry) < last:
-            raise Unavailable("no running node has its last entry")
+            raise Unavailable("No running node has its last entry.")
 
     def _pause(self, *_: int) -> None:
         if self._stopped.wait(copy_scrubbing.PAUSE_S):
@@ -155,7 +155,7 @@ class Trash:
         """Copy another node's replica that has `min_entry` to the trash; returns its last entry."""
         with drafts.new_draft(self._node) as draft:
             if not self._is_in_trash(record):  # an erasure waits only for the drafts that it finds
-                raise Unavailable("it has left the trash")
+                raise Unavailable("It has left the trash.")
             backup = draft.folder / "backup"
             self._peers.fetch_removed(record.store_id, record.incarnation, min_entry, backup)
             entry = unpacking.unpack(backup, draft.file).seq
@@ -172,7 +172,7 @@ class Trash:
             return
         with typed_errors(path):
             if path.exists() and commit.has_other_history(path, draft.file, None):
-                raise Unavailable(f"{path} has events that the other nodes do not have")
+                raise Unavailable(f"{path} has events that the other nodes do not have.")
             if path.parent.exists():  # it is deleted with the draft
                 os.rename(path.parent, draft.folder / "former")
             new = draft.folder / "new"
@@ -184,4 +184,4 @@ class Trash:
             if not self._is_in_trash(record):  # a recovery under another id takes another lock
                 with suppress(FileNotFoundError):
                     os.rename(path.parent, new)
-        logger.warning("store %s in the trash was copied from another node", record.store_id)
+        logger.warning("Store %s in the trash was copied from another node.", record.store_id)

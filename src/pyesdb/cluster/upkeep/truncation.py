@@ -123,7 +123,7 @@ class Truncation:
 
     def _truncate_before(self, log: LogSize, first: int) -> None:
         self._replication.streams.truncate(log.incarnation, first)
-        logger.info("the log of store %s begins with entry %d now", log.store_id, first)
+        logger.info("The log of store %s begins with entry %d now.", log.store_id, first)
 
     def _is_mine(self, log: LogSize) -> bool:
         """True if it is this node's turn to truncate the log.

@@ -34,7 +34,7 @@ class Zones:
         try:
             set_zone(self._node, self._cluster.node, self._cluster.zone)
         except PyesdbError as error:
-            logger.warning("the zone of this node will be recorded later: %s", error)
+            logger.warning("The zone of this node will be recorded later: %s", error)
 
     def check(self) -> None:
         """Log new warnings.

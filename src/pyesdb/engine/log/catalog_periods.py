@@ -149,7 +149,7 @@ class _OwnSource:
         return []
 
     def open(self, record: LogRecord, after: int, on_done: OnDone) -> None:
-        raise AssertionError("the catalog never sleeps")
+        raise AssertionError("The catalog never sleeps.")
 
     def catch_up(self, on_done: OnDone) -> None:
-        raise AssertionError("the catalog never sleeps")
+        raise AssertionError("The catalog never sleeps.")

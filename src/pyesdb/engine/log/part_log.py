@@ -250,7 +250,7 @@ class PartLog:
         except NotYetError as pause:
             delay_s = pause.delay_s
         except Exception:  # noqa: BLE001  (no entry may be left out)
-            logger.exception("applying entries of store %s", self.store_id)
+            logger.exception("Applying entries of store %s failed.", self.store_id)
             delay_s = _RETRY_S
         finally:
             with logs.mutex:
@@ -307,5 +307,5 @@ def _decode(first: int, batches: list[tuple[int, bytes]]) -> tuple[list[Entry], 
         except PyesdbError as error:
             return entries, error
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            return entries, StoreFailed(f"entry {number} of the log cannot be decoded: {error}")
+            return entries, StoreFailed(f"Entry {number} of the log cannot be decoded: {error}")
     return entries, None

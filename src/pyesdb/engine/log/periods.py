@@ -325,7 +325,7 @@ class PeriodLog:
         try:
             stream = None if period is None else self._source.follow(period)
         except PyesdbError as error:
-            logger.debug("a period cannot be followed yet: %s", error)
+            logger.debug("A period cannot be followed yet: %s", error)
             self._source.later(_RETRY_S, self.advance)
             return
         self._following, self._stream = (period, self._starts), stream
@@ -440,7 +440,7 @@ class PeriodLog:
     def _on_answer(self, error: PyesdbError | None) -> None:
         """End a request to the catalog."""
         if error is not None:
-            logger.debug("a sleeping store cannot be woken yet: %s", error)
+            logger.debug("A sleeping store cannot be woken yet: %s", error)
             self._source.later(_RETRY_S, partial(self._resume, State.NO_LEADER))
         else:
             self._resume(State.OPEN)
@@ -455,8 +455,8 @@ class PeriodLog:
 
 def _diverged_error(entry: int) -> StoreFailed:
     return StoreFailed(
-        f"a period of the log ended with a different entry {entry} than the one that this node "
-        "applied. This node keeps its copy, which may contain events that no other node has"
+        f"A period of the log ended with a different entry {entry} than the one that this node "
+        "applied. This node keeps its copy, which may contain events that no other node has."
     )
 
 

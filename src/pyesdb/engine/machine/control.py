@@ -42,7 +42,7 @@ def _parse_settings(settings: Mapping[str, Any]) -> Settings:
     try:
         return msgspec.convert(settings, Settings)
     except msgspec.ValidationError as error:
-        raise NewerFormat(f"settings of a later release: {error}" + UPGRADE) from None
+        raise NewerFormat(f"The settings are too new: {error}" + UPGRADE) from None
 
 
 def _settings_rows(revision: int, settings: Settings, *, frozen: bool) -> dict[str, int | bytes]:

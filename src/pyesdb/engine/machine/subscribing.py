@@ -29,7 +29,7 @@ def _parse_rules(settings: dict[str, Any]) -> Rules | Refused:
     try:
         rules = msgspec.convert(settings, Rules)
     except msgspec.ValidationError as error:
-        raise NewerFormat(f"settings of a subscription: {error}" + UPGRADE) from None
+        raise NewerFormat(f"Unknown subscription settings: {error}" + UPGRADE) from None
     if rules.order == "none" and rules.on_poison == "park_stream":
         return refuse("invalid_config")
     return rules

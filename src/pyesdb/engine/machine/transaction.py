@@ -57,8 +57,8 @@ _BUFFERED = (
 def newer_machine(version: int) -> NewerFormat:
     """The error for a store that follows rules of a later release."""
     return NewerFormat(
-        f"the store follows machine version {version}, this pyesdb knows {MACHINE_VERSION}: "
-        "upgrade pyesdb"
+        f"The store follows machine version {version}, this pyesdb knows {MACHINE_VERSION}: "
+        "upgrade pyesdb."
     )
 
 

@@ -91,7 +91,7 @@ class Context(ABC):
             if runtime is None or runtime.incarnation != record.incarnation:
                 return
             del self._runtimes[store_id]
-        runtime.close(error or StoreRemoved(f"store {store_id!r} was removed"))
+        runtime.close(error or StoreRemoved(f"Store {store_id!r} was removed."))
         self.open_stores.discard(runtime)
 
     def lock_file(self, store_id: str) -> LockFile:

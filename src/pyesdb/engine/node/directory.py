@@ -127,24 +127,24 @@ def prepare(base: Path, *, create: bool, clustered: bool = False) -> Marker:
         if marker is None:
             if not create:
                 raise DatabaseNotFound(
-                    f"there is no pyesdb database in {base}"
-                    + advice(": check the path, or open with create=True", "create_database")
+                    f"There is no pyesdb database in {base}"
+                    + advice(": check the path, or open with create=True.", "create_database")
                 )
             marker = _create_database(base, Marker(FORMAT, str(uuid4())))
     except PermissionError as error:
         raise AccessDenied(
-            f"{base} cannot be used: {error}" + advice("; check its owner and mode")
+            f"{base} cannot be used: {error}" + advice("; check its owner and mode.")
         ) from error
     except (NotADirectoryError, FileExistsError) as error:
-        raise InvalidTarget(f"{base} is not a directory. Specify a directory") from error
+        raise InvalidTarget(f"{base} is not a directory. Specify a directory.") from error
     except OSError as error:
         if error.errno == errno.ENAMETOOLONG:
-            raise InvalidTarget(f"the path {str(base)!r:.80}... is too long: shorten it") from None
+            raise InvalidTarget(f"The path {str(base)!r:.80}... is too long: shorten it.") from None
         raise translate(error, base) from error
     if marker.format == CLUSTERED and not clustered:
         raise AccessDenied(
             f"{base} belongs to a node of a cluster ({MARKER}): use its server, pyesdb://HOST, and "
-            "`pyesdb store backup` for a copy that can be restored anywhere"
+            "`pyesdb store backup` for a copy that can be restored anywhere."
         )
     return marker
 
@@ -158,7 +158,7 @@ def join(base: Path, database: str) -> None:
     if marker != Marker(CLUSTERED, database):
         raise InvalidTarget(
             f"{base} holds a database that does not belong to this cluster. Start a new node with "
-            "an empty directory"
+            "an empty directory."
         )
 
 
@@ -180,7 +180,7 @@ def read_marker(base: Path) -> Marker | None:
     """The marker of an existing database."""
     base = StrictPath(base)
     if base.exists() and not base.is_dir():
-        raise InvalidTarget(f"{base} is a file. Specify a directory")
+        raise InvalidTarget(f"{base} is a file. Specify a directory.")
     content = _marker_bytes(base)
     if content is None:
         if not base.exists() or all(map(_may_precede_marker, os.listdir(base))):
@@ -189,13 +189,13 @@ def read_marker(base: Path) -> Marker | None:
     if content is None:
         raise NotADatabase(
             f"{base} holds other files and no pyesdb database"
-            + advice(": choose an empty directory")
+            + advice(": choose an empty directory.")
         )
     try:
         marker = msgspec.json.decode(content, type=Marker)
     except msgspec.MsgspecError as error:
         raise Corrupt(
-            f"{base / MARKER} is damaged ({error})" + advice(": restore it from a backup")
+            f"{base / MARKER} is damaged ({error})" + advice(": restore it from a backup.")
         ) from error
     if marker.format > FORMAT and marker.format != CLUSTERED:
         raise NewerFormat(
@@ -309,7 +309,7 @@ def locked_by(base: Path, lock: LockFile) -> DatabaseLocked:
     return DatabaseLocked(
         f"{base} is in use by process {holder.pid} on {holder.host} ({holder.command}), and one of "
         "the two processes needs exclusive access: stop it, or open without exclusive=True in both "
-        "processes",
+        "processes.",
         pid=holder.pid,
         host=holder.host,
         command=holder.command,

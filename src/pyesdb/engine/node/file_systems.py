@@ -59,14 +59,14 @@ def check(base: Path, *, exists: bool, allowed: bool) -> None:
     if exists and mount.kind not in ALWAYS_REFUSED:
         warnings.warn(
             f"{risk}: events may be lost. Move the directory to a local disk while no process "
-            'has it open; file_system="any" turns this warning off',
+            'has it open; file_system="any" turns this warning off.',
             RuntimeWarning,
             stacklevel=4,
         )
         return
     raise UnsafeFileSystem(
         f"{risk}: choose a local disk (in a container, a volume instead of a bind mount), or "
-        'accept the risk with the setting file_system="any" (PYESDB_FILE_SYSTEM=any)'
+        'accept the risk with the setting file_system="any" (PYESDB_FILE_SYSTEM=any).'
     )
 
 

@@ -65,7 +65,7 @@ def _ensure_reserve(layout: Layout, *, refill: bool = False) -> None:
         finally:
             os.close(descriptor)
     except OSError as error:
-        logger.info("the reserve for a full disk stays at %d bytes: %s", current_size, error)
+        logger.info("The reserve for a full disk stays at %d bytes: %s", current_size, error)
         if not current_size:
             path.unlink(missing_ok=True)
 
@@ -165,6 +165,6 @@ def _shorten_log(node: Context, store: StoreRuntime, shorten: Callable[[Compacto
             return run_without_writers(node, store, deadline, lambda: shorten(file))
     except PyesdbError as error:  # its file has no room to grow, or the store is busy
         logger.info(
-            "the write-ahead log of store %s could not be truncated: %s", store.store_id, error
+            "The write-ahead log of store %s could not be truncated: %s", store.store_id, error
         )
         return False

@@ -89,8 +89,8 @@ class Keyring:
         key = self.for_new(store_id)
         if key is None:
             raise AccessDenied(
-                f"store {store_id!r} must be encrypted, and no key was given for it: open the "
-                'database with config={"encryption": {...}}, then create the store again'
+                f"Store {store_id!r} must be encrypted, and no key was given for it: open the "
+                'database with config={"encryption": {...}}, then create the store again.'
             )
         return key
 

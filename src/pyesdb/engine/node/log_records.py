@@ -250,6 +250,6 @@ class LogRecords:
         elif isinstance(call.error, PyesdbError):
             result = call.error
         else:
-            result = Internal(f"the catalog answered {call.error!r}")
+            result = Internal(f"The catalog answered {call.error!r}.")
         if callbacks:
             callbacks.pop()(result)

@@ -200,7 +200,7 @@ class Node(Context):
             except PyesdbError as error:
                 # only this store is affected: its next command applies them
                 logger.warning(
-                    "store %s has not applied its settings yet: %s", runtime.store_id, error
+                    "Store %s has not applied its settings yet: %s", runtime.store_id, error
                 )
                 has_failed = True
         if not has_failed:
@@ -279,9 +279,9 @@ class Node(Context):
             if self.periods:
                 self.periods.records.refresh()
         except PyesdbError as error:  # the next entry tries again
-            logger.warning("the catalog's records of logs cannot be read: %s", error)
+            logger.warning("The catalog's records of logs cannot be read: %s", error)
         except Exception:  # noqa: BLE001  (the entry's calls must be answered)
-            logger.exception("following the catalog's records of logs")
+            logger.exception("Following the catalog's records of logs failed.")
         for listener in self.watch.on_commit:
             listener(store_id)
 
@@ -407,7 +407,7 @@ class Node(Context):
 
     def _wait_until_ready(self, record: Record, wait_s: float | None = None) -> Record | None:
         """Finish the creation of a store; raises StoreStarting if that takes too long."""
-        starting = StoreStarting(f"store {record.store_id!r} is being created: try again")
+        starting = StoreStarting(f"Store {record.store_id!r} is being created: try again.")
         if self.read_only:
             raise starting
         wait_s = self.config_of(record).timeout if wait_s is None else wait_s
@@ -432,28 +432,28 @@ class Node(Context):
         record = None if runtime is self.system else self._existing_record(runtime)
         if self.replication and (record or runtime is self.system) and self._is_in_place(runtime):
             return StoreStarting(
-                f"store {runtime.store_id!r} was copied from another node a moment ago, or its "
+                f"Store {runtime.store_id!r} was copied from another node a moment ago, or its "
                 "log is lost. Nothing was stored. Try again; `pyesdb cluster status` shows the "
-                "cause"
+                "cause."
             )
         moving = replace_directory.pending(runtime.path.parent)
         if record and (moving or not reconcile.matches(self, record)):
             self._wait_until_ready(record)
-            return StoreStarting(f"store {runtime.store_id!r} was being recovered: try again")
+            return StoreStarting(f"Store {runtime.store_id!r} was being recovered: try again.")
         if record and self._is_in_place(runtime):
             return StoreStarting(
-                f"the files of store {runtime.store_id!r} were moved or replaced during the "
-                "call: try again"
+                f"The files of store {runtime.store_id!r} were moved or replaced during the "
+                "call: try again."
             )
         if runtime is self.system:
             return catalog_lost_error(runtime.path)
         if record:
             return StoreFailed(
-                f"store {runtime.store_id!r}: {runtime.path} is missing or was replaced, or does "
+                f"Store {runtime.store_id!r}: {runtime.path} is missing or was replaced, or does "
                 f"not belong to the database of {MARKER}"
                 + advice_for(runtime.path, "put its own file back, or restore it from a backup")
             )
-        error = StoreRemoved(f"store {runtime.store_id!r} was removed")
+        error = StoreRemoved(f"Store {runtime.store_id!r} was removed.")
         with self._mutex:
             if self._runtimes.get(runtime.store_id) is runtime:
                 del self._runtimes[runtime.store_id]
@@ -480,8 +480,8 @@ class Node(Context):
         self.check()
         if self.read_only:
             raise AccessDenied(
-                "the database was opened with read_only=True: to write, open it without "
-                "read_only=True"
+                "The database was opened with read_only=True: to write, open it without "
+                "read_only=True."
             )
 
     def close(self, error: PyesdbError, *, unlock: bool) -> None:

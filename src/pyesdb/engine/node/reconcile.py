@@ -207,7 +207,7 @@ def _place_draft(node: Context, record: c.Record) -> bool:
     path = draft / "store.db"
     if not path.exists():
         if node.replication and now_us() - record.created < _OTHER_NODE_GRACE_US:
-            raise StoreStarting(f"another node is creating store {record.store_id!r}: try again")
+            raise StoreStarting(f"Another node is creating store {record.store_id!r}: try again.")
         return False
     keys = node.keys.of(record.store_id)
     begins = record.begins or Control(0, {}, record.frozen)
@@ -324,7 +324,7 @@ def to_trash(node: Context, record: c.Record) -> None:
         if not node.replication:  # else an entry of the shared log has sealed it
             _seal(node, record, layout.file(store_id), keys, record.removal)
     except (PyesdbError, MovedError) as error:
-        logger.warning("store %s is moved to the trash without a seal: %r", store_id, error)
+        logger.warning("Store %s is moved to the trash without a seal: %r", store_id, error)
     hook("sealed")
     if target.exists():  # only what the catalog records as erased is deleted
         os.rename(target, layout.trash / f"{target.name}.{uuid7_bytes().hex()}")
@@ -365,7 +365,7 @@ def _from_trash(node: Context, record: c.Record) -> None:
                 _seal(node, record, source / "store.db", keys)
         except (Corrupt, MovedError) as error:  # the recovered store reports its failure itself
             logger.warning(
-                "store %s is recovered without being unsealed: %r", record.store_id, error
+                "Store %s is recovered without being unsealed: %r", record.store_id, error
             )
         hook("unsealed")
         os.rename(source, folder)
@@ -409,7 +409,7 @@ def sweep(node: Context) -> None:
                 if node.replication:  # first, as in _wipe
                     node.replication.delete(incarnation)
             except PyesdbError as error:
-                logger.warning("the log of an erased store cannot be deleted yet: %s", error)
+                logger.warning("The log of an erased store cannot be deleted yet: %s", error)
                 continue
             delete(node.layout, node.layout.trash / name)
 
@@ -465,7 +465,7 @@ def _check_unknown(node: Context, store_id: str, incarnation: int | None) -> Non
         path, keys = node.layout.file(store_id), node.keys.of(store_id)
         if commit.incarnation_of(path, keys, node.database) == incarnation:
             raise StoreStarting(
-                f"this node does not yet know the current state of store {store_id!r}"
+                f"This node does not yet know the current state of store {store_id!r}."
             )
 
 
@@ -485,5 +485,5 @@ def check_present(node: Context, record: c.Record) -> None:
     if not exists:
         advice = "restore it from a backup (the file of an existing store is never recreated)"
         raise StoreFailed(
-            f"store {record.store_id!r}: {path} is missing" + advice_for(path, advice)
+            f"Store {record.store_id!r}: {path} is missing" + advice_for(path, advice)
         )

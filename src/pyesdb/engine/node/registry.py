@@ -150,7 +150,7 @@ def _find(base: Path, *, read_only: bool) -> Node | None:
 
 def _already_open_error(node: Node) -> DatabaseLocked:
     return DatabaseLocked(
-        f"{node.base} is already open in this process: close it first",
+        f"{node.base} is already open in this process: close it first.",
         pid=os.getpid(),
         host=socket.gethostname(),
         command=command_of(os.getpid()),

@@ -119,7 +119,7 @@ def clean_copies(node: Node) -> None:
         try:
             clean_copy(node, runtime)
         except PyesdbError as error:  # the next run tries again
-            logger.warning("store %s still has erased events: %s", runtime.store_id, error)
+            logger.warning("Store %s still has erased events: %s", runtime.store_id, error)
     clean_catalog_copy(node)
 
 
@@ -200,7 +200,7 @@ class _FileCleaner:
             if self._requested_rewrite:
                 raise
             logger.warning(
-                "the file of store %s could not be shrunk: %s", self._runtime.store_id, error
+                "The file of store %s could not be shrunk: %s", self._runtime.store_id, error
             )
             return False
 
@@ -220,7 +220,7 @@ class _FileCleaner:
         except DiskFull as error:
             if self._requested_rewrite:
                 raise
-            logger.warning("store %s was not rewritten: %s", self._runtime.store_id, error)
+            logger.warning("Store %s was not rewritten: %s", self._runtime.store_id, error)
             return False
 
     def _empty_log(self, file: Compactor) -> bool:

@@ -124,13 +124,13 @@ def _trailer_hash(version: int, manifest: bytes) -> bytes:
 def read_manifest(path: Path) -> Manifest:
     """The verified manifest of a backup; raises RequestError, Corrupt, NewerFormat."""
     if path.is_dir():
-        raise RequestError(f"{path} is a directory. Specify the backup file")
+        raise RequestError(f"{path} is a directory. Specify the backup file.")
     if not path.exists():
-        raise RequestError(f"there is no file {path}: check the path of the backup")
+        raise RequestError(f"There is no file {path}: check the path of the backup.")
     if is_open(path):  # reading it would drop SQLite's locks on it
         raise RequestError(
             f"{path} is not a backup, but the file of an open store: back the store up "
-            "(backup_store), or copy it (copy_store)"
+            "(backup_store), or copy it (copy_store)."
         )
     with typed_errors(path), path.open("rb") as file:
         return _parse_manifest(file, path)
@@ -153,7 +153,7 @@ def _parse_manifest(file: BinaryIO, path: Path) -> Manifest:
     if version > VERSION:
         raise NewerFormat(
             f"{path} is a backup of version {version}, but this pyesdb supports version "
-            f"{VERSION}: upgrade pyesdb"
+            f"{VERSION}: upgrade pyesdb."
         )
     try:
         manifest = msgspec.json.decode(encoded, type=Manifest)
@@ -162,7 +162,7 @@ def _parse_manifest(file: BinaryIO, path: Path) -> Manifest:
     if manifest.format > MANIFEST_FORMAT:
         raise NewerFormat(
             f"{path} has format {manifest.format}, but this pyesdb supports format "
-            f"{MANIFEST_FORMAT}: upgrade pyesdb"
+            f"{MANIFEST_FORMAT}: upgrade pyesdb."
         )
     if manifest.bytes != start:
         raise _damage_error(
@@ -176,13 +176,13 @@ def _no_trailer_error(file: BinaryIO, path: Path) -> Corrupt | RequestError:
     if file.read(len(_SQLITE)) == _SQLITE:
         return Corrupt(
             f"{path} has no manifest at its end: the backup is incomplete or damaged, or the "
-            "file is a database and not a backup: use another backup"
+            "file is a database and not a backup: use another backup."
         )
-    return RequestError(f"{path} is not a backup of a pyesdb store, or its end is missing")
+    return RequestError(f"{path} is not a backup of a pyesdb store, or its end is missing.")
 
 
 def _damage_error(path: Path, part: str) -> Corrupt:
-    return Corrupt(f"{path} is damaged in {part}: use another backup")
+    return Corrupt(f"{path} is damaged in {part}: use another backup.")
 
 
 def verified_sha256(path: Path, manifest: Manifest, on_step: Callable[[int, int], None]) -> str:

@@ -91,7 +91,7 @@ class FileSnapshot:
         if self._is_unlocked and not files.never_written(self.path):
             raise Unavailable(
                 f"{self.path} was being read when another process opened it for writing for the "
-                "first time: try again"
+                "first time: try again."
             )
 
     def close(self) -> None:

@@ -87,7 +87,7 @@ def read_check(path: Path) -> KeyCheck | None:
         check = msgspec.json.decode(content, type=KeyCheck)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise Corrupt(
-            f"{check_file} is damaged ({error})" + advice(": restore it from a backup")
+            f"{check_file} is damaged ({error})" + advice(": restore it from a backup.")
         ) from error
     if check.format > CHECK_FORMAT or check.cipher != CIPHER:
         raise NewerFormat(
@@ -116,11 +116,11 @@ def remedy() -> str:
 def require(path: Path | None = None) -> None:
     """Raise AccessDenied, which names the remedy, if this process cannot encrypt."""
     if not available():
-        subject = "encrypted stores" if path is None else f"{path} is encrypted: such stores"
+        subject = "Encrypted stores" if path is None else f"{path} is encrypted: such stores"
         raise AccessDenied(
             f"{subject} need apsw with SQLite3 Multiple Ciphers, and the apsw of this Python "
             f"({apsw.apsw_version()}) does not include it"
-            + advice(f": run `{remedy()}`, then start again")
+            + advice(f": run `{remedy()}`, then start again.")
         )
 
 
@@ -137,13 +137,13 @@ def key_for(check: KeyCheck, keys: Keys | None, path: Path) -> Key:
             f"{prefix}, and no key was given for it"
             + advice(
                 ': open the database with config={"encryption": {...}}; without its key it cannot '
-                "be read",
+                "be read.",
                 "give_key",
             )
         )
     raise AccessDenied(
         f"{prefix}, and the key that was given is the wrong key (the file is not damaged)"
-        + advice(": use the key that it was encrypted with")
+        + advice(": use the key that it was encrypted with.")
     )
 
 
@@ -172,7 +172,7 @@ def connect(
     )
     try:
         if connection.open_vfs != VFS:  # it would accept the key without encrypting
-            raise AccessDenied(f"{path} was opened with the VFS {connection.open_vfs}, not {VFS}")
+            raise AccessDenied(f"{path} was opened with the VFS {connection.open_vfs}, not {VFS}.")
         connection.execute(f"PRAGMA cipher='{CIPHER}'", can_cache=False).fetchall()
         statement = f'PRAGMA key="raw:{key.material.hex()}"'
         answer = connection.execute(statement, can_cache=False).fetchall()
@@ -202,4 +202,4 @@ def check_encrypted(path: Path) -> None:
     """Raise Fault if a new file, already closed, can be read without a key."""
     with open(path, "rb") as file:
         if file.read(16) == b"SQLite format 3\0":
-            raise Fault(f"{path} should be encrypted and is not: please report this")
+            raise Fault(f"{path} should be encrypted and is not: please report this.")

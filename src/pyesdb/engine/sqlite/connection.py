@@ -145,8 +145,8 @@ class Connection(apsw.Connection):
         self.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
         self.close()
         raise Forked(
-            f"this process cannot open {name}: its parent was in the middle of a write or a long "
-            "statement on it at the time of the fork. Fork again, or start a new process"
+            f"This process cannot open {name}: its parent was in the middle of a write or a long "
+            "statement on it at the time of the fork. Fork again, or start a new process."
         )
 
     def use_caller_lock(self, *, adapting: bool = False) -> None:

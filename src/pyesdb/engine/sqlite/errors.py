@@ -78,20 +78,20 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
         case apsw.ReadOnlyError() if index_is_not_ready(error):
             return Unavailable(
                 f"{path} is being opened for writing by another process: try again. If the error "
-                "persists, open the database once without read_only"
+                "persists, open the database once without read_only."
             )
         case apsw.ReadOnlyError() | apsw.PermissionsError() | apsw.AuthError() | PermissionError():
-            return AccessDenied(f"{path} cannot be written: check its owner and mode ({error})")
+            return AccessDenied(f"{path} cannot be written: check its owner and mode ({error}).")
         case apsw.CantOpenError() if unreadable_file := _find_unreadable_file(path):
             return AccessDenied(
-                f"{unreadable_file} cannot be opened" + advice(": check its owner and mode")
+                f"{unreadable_file} cannot be opened" + advice(": check its owner and mode.")
             )
         case OSError(errno=30):
-            return AccessDenied(f"{path} is on a read-only file system: open with read_only=True")
+            return AccessDenied(f"{path} is on a read-only file system: open with read_only=True.")
         case apsw.BusyError() | apsw.LockedError():
-            return Unavailable(f"{path} is in use by another program ({error}): try again")
+            return Unavailable(f"{path} is in use by another program ({error}): try again.")
         case apsw.IOError() | apsw.CantOpenError() | OSError() | MemoryError() | apsw.NoMemError():
-            return Unavailable(f"{_describe_failure(error, path)}, then try again")
+            return Unavailable(f"{_describe_failure(error, path)}, then try again.")
         case _:
             return Fault(f"{path}: {type(error).__name__}: {error}")
 
@@ -111,9 +111,9 @@ def _find_unreadable_file(path: Path | str) -> str:
 
 
 _DISK_FULL = {
-    ENOSPC: ("the disk is full", "free some space"),
-    EDQUOT: ("the disk quota is exceeded", "remove files of this user, or raise the quota"),
-    EFBIG: ("the file size limit is reached", "raise the limit (ulimit -f)"),
+    ENOSPC: ("The disk is full", "free some space"),
+    EDQUOT: ("The disk quota is exceeded", "remove files of this user, or raise the quota"),
+    EFBIG: ("The file size limit is reached", "raise the limit (ulimit -f)"),
 }
 """The problem and its remedy, by errno."""
 
@@ -150,7 +150,7 @@ def _describe_failure(error: BaseException, path: Path | str) -> str:
                 "(ulimit -n)"
             )
         case MemoryError() | apsw.NoMemError():
-            problem, remedy = f"there is no memory left to work with {path}", "free some"
+            problem, remedy = f"There is no memory left to work with {path}", "free some"
         case _:
             problem, remedy = f"{path} could not be read or written ({error})", "check the disk"
     return f"{problem}: nothing was stored; {remedy}"

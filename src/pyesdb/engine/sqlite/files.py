@@ -116,7 +116,7 @@ def _connect_writer(path: Path, key: Key | None, durability: str) -> Connection:
             connection = cipher.connect(path, key, flags=flags, statements=STATEMENTS)
         with closed_on_error(connection):
             if connection.readonly("main"):  # SQLite falls back to this without write permission
-                raise AccessDenied(f"{path} cannot be written: check its owner and mode")
+                raise AccessDenied(f"{path} cannot be written: check its owner and mode.")
             _persist_wal(connection)
             _stabilize_plans(connection)
             connection.set_busy_timeout(BUSY_MS)
@@ -150,9 +150,9 @@ def ensure_log(connection: Connection, path: Path) -> None:
     try:
         connection.execute("PRAGMA journal_mode=WAL").fetchall()
     except (apsw.BusyError, apsw.LockedError) as error:
-        logger.warning("%s has no write-ahead log and is in use (%s): trying later", path, error)
+        logger.warning("%s has no write-ahead log and is in use (%s): trying later.", path, error)
     else:
-        logger.warning("%s: restored the write-ahead log that another program had removed", path)
+        logger.warning("%s: restored the write-ahead log that another program had removed.", path)
 
 
 def set_pragmas(connection: Connection, *pragmas: str) -> None:
@@ -227,7 +227,7 @@ def _read_only_mode(path: Path) -> str:
     if wal_bytes and (not has_index or wal_bytes == _LOG_HEADER):
         raise Unavailable(
             f"{path} has a write-ahead log without its index: open the database once without "
-            "read_only"
+            "read_only."
         )
     return "mode=ro&readonly_shm=1" if has_index else _IMMUTABLE
 

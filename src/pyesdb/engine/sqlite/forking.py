@@ -242,7 +242,7 @@ def detect_fork() -> None:
             if not _mark[0] and not _is_resetting:
                 _reset_in_child(
                     f"a thread of its parent was inside SQLite when it was forked, and {_NO_HOOKS}",
-                    Forked(f"the database was opened before the fork, and {_NO_HOOKS}"),
+                    Forked(f"The database was opened before the fork, and {_NO_HOOKS}"),
                 )
 
 
@@ -270,7 +270,7 @@ def _reset_in_child(reason: str, error: Forked) -> None:
     _is_resetting = True
     quiet = not _refusal and all(lock.acquire(blocking=False) for lock in _locks)
     if not quiet and not _refusal:
-        _refusal = f"this process cannot open a database: {reason}"
+        _refusal = f"This process cannot open a database: {reason}"
     _locks, _thread_state = set[threading.RLock](), threading.local()
     _entry_lock, _fork_lock, _fork_requested_at = new_rlock(), new_rlock(), None
     for callback in _child_callbacks:

@@ -21,9 +21,9 @@ def checked_path(path: object) -> Path:
     """Validate a user's path and make it absolute. Raises RequestError."""
     text: object = path.__fspath__() if isinstance(path, PathLike) else path
     if not isinstance(text, str):
-        raise RequestError(f"path must be a str or a path, not {path!r:.60}")
+        raise RequestError(f"path must be a str or a path, not {path!r:.60}.")
     if not text or "\0" in text:
-        raise RequestError(f"path {text!r:.60} does not name a file. Specify the path of a file")
+        raise RequestError(f"Path {text!r:.60} does not name a file. Specify the path of a file.")
     check_local_file(text)
     return Path(os.path.abspath(text))
 
@@ -33,7 +33,7 @@ def check_new(target: Path) -> None:
     if os.path.lexists(target):
         raise exists_error(target)
     if not target.parent.is_dir():
-        raise RequestError(f"{target.parent} is not a directory. Create it, or use another path")
+        raise RequestError(f"{target.parent} is not a directory. Create it, or use another path.")
 
 
 def put(part: Path, target: Path) -> None:
@@ -54,4 +54,4 @@ def put(part: Path, target: Path) -> None:
 
 def exists_error(target: Path) -> RequestError:
     """The error for a path that exists."""
-    return RequestError(f"{target} exists, and a backup overwrites nothing. Use another path")
+    return RequestError(f"{target} exists, and a backup overwrites nothing. Use another path.")

@@ -68,7 +68,7 @@ class CopyCheck:
                     f"{self._path} was copied while it was in use, and the copy is inconsistent "
                     f"({problem}): make another copy with `pyesdb store backup --all --dir "
                     "DIRECTORY`, or while no process has the database open. To read the contents "
-                    "of this copy, open it with read_only=True"
+                    "of this copy, open it with read_only=True."
                 )
         if recorded != current:
             self._write(lock, current)
@@ -96,7 +96,7 @@ class CopyCheck:
 
     def _problem(self) -> str:
         """The first problem of the copy; "" if it is consistent."""
-        logger.info("%s was copied while it was in use: it is verified once", self._path)
+        logger.info("%s was copied while it was in use: it is verified once.", self._path)
         try:
             if self._last_entry_without_log() > self._last_entry(files.open_without_checkpoint):
                 return "its log is older than its file"

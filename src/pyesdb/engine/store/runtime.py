@@ -302,7 +302,7 @@ class StoreRuntime:
             try:
                 notify_consumers(self.changes.groups, entry.commands)
             except Exception:  # noqa: BLE001  (the entry is stored, and its calls must be answered)
-                logger.exception("notifying the consumers of store %s failed", self.store_id)
+                logger.exception("Notifying the consumers of store %s failed.", self.store_id)
         for listener in self._on_commit:
             listener(self.store_id)
         if self.applier.has_pending_work and self._tidy_call is None:

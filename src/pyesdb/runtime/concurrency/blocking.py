@@ -19,7 +19,7 @@ def finish(step: Coroutine[Any, Any, T]) -> T:
     except StopIteration as done:
         return done.value
     step.close()
-    raise RuntimeError("a blocking step waited for an event loop")
+    raise RuntimeError("A blocking step waited for an event loop.")
 
 
 async def run_inline(step: Coroutine[Any, Any, T]) -> T:

@@ -55,7 +55,7 @@ class Cancellable:
     def check(self) -> None:
         """Raise Unavailable if the call was cancelled."""
         if self.ended:
-            raise Unavailable("the call was cancelled: try again")
+            raise Unavailable("The call was cancelled: try again.")
 
 
 class Loop:
@@ -71,7 +71,7 @@ class Loop:
             self._loop = running
         elif self._loop is not running:
             raise WrongEventLoop(
-                "this handle belongs to another event loop: open the database in each loop"
+                "This handle belongs to another event loop: open the database in each loop."
             )
         return running
 

@@ -46,9 +46,9 @@ class _Task:
             pass  # the task is about to be removed
         except (PyesdbError, OSError) as error:
             level = self.level if isinstance(error, PyesdbError) else logging.WARNING
-            logger.log(level, "periodic task %r failed, and will retry: %s", self.name, error)
+            logger.log(level, "Periodic task %r failed, and will retry: %s", self.name, error)
         except Exception:  # noqa: BLE001  (the other tasks must run)
-            logger.exception("periodic task %r failed, and will retry", self.name)
+            logger.exception("Periodic task %r failed, and will retry.", self.name)
 
 
 class PeriodicTasks:
@@ -143,7 +143,7 @@ class PeriodicTasks:
             self._started.add(thread)
         except RuntimeError as error:  # the next `add` or run tries again
             logger.warning(
-                "periodic tasks are delayed, because no thread could be started: %s", error
+                "Periodic tasks are delayed, because no thread could be started: %s", error
             )
 
     def _work(self) -> None:

@@ -195,7 +195,7 @@ class Relay:
         try:
             job()
         except BaseException:  # noqa: BLE001  (the other jobs must run)
-            logger.exception("a job of the thread %s failed", self._name)
+            logger.exception("A job of the thread %s failed.", self._name)
 
     def _pass_on_gathered(self) -> None:
         if self._gathered:

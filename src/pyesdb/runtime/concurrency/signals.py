@@ -140,7 +140,7 @@ def _wake(waiters: Iterable[Waiter]) -> None:
         try:
             waiter.wake()
         except Exception:  # noqa: BLE001  (it must not reach the notifier or stop the others)
-            logger.exception("waking a waiter")
+            logger.exception("Waking a waiter.")
     for loop, loop_waiters in by_loop.items():
         _wake_on(loop, loop_waiters)
 

@@ -51,4 +51,4 @@ def run_despite_signals(step: Callable[[], object]) -> None:
         except Exception:
             raise
         except BaseException as error:  # noqa: BLE001  (the caller raises the first one)
-            logger.debug("interrupted again while recovering from an interrupt: %r", error)
+            logger.debug("Interrupted again while recovering from an interrupt: %r", error)

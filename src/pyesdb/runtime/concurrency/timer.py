@@ -62,7 +62,7 @@ class Timer:
         except RuntimeError as error:
             if not self._failing:
                 logger.warning(
-                    "acknowledgements are delayed, no thread could be started: %s", error
+                    "Acknowledgements are delayed, no thread could be started: %s", error
                 )
             self._failing = True
             return False
@@ -86,7 +86,7 @@ class Timer:
             try:
                 next_time = action()
             except Exception:  # noqa: BLE001  (the other functions must be called)
-                logger.exception("a function of the timer failed")
+                logger.exception("A timer callback failed.")
                 next_time = None
             if next_time is not None:
                 self.at(next_time, action)

@@ -109,7 +109,7 @@ class Paths:
         if len(self._logged) >= _LOGGED_MAX:
             self._logged.clear()
         self._logged.add(text)
-        logger.warning("a call of a client failed: %s", text)
+        logger.warning("A call of a client failed: %s", text)
 
     def answer(self, answer: Any, identity: Identity) -> Any:
         """Remove the server's paths from the answer to a request or a job."""

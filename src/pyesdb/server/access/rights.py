@@ -56,8 +56,8 @@ class Identity(NamedTuple):
                     "administer the database" if needs_admin else f"{right} store {store_id!r:.80}"
                 )
                 raise AccessDenied(
-                    f"the token {self.name!r} may not {action}: ask an administrator for a token "
-                    "with this right (`pyesdb access add`)"
+                    f"The token {self.name!r} may not {action}: ask an administrator for a token "
+                    "with this right (`pyesdb access add`)."
                 )
 
 

@@ -29,4 +29,4 @@ def check_template(node: Node, identity: Identity, name: str) -> None:
         return
     template = node.catalog.template(name)
     if template is None or template.removed or name in hidden_templates(node, identity):
-        raise InvalidConfig(f"there is no template {name!r:.80}: ask an administrator to save it")
+        raise InvalidConfig(f"There is no template {name!r:.80}: ask an administrator to save it.")

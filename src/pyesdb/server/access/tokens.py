@@ -86,8 +86,8 @@ class Tokens:
         if digest and digest == self._cluster:
             if not (self._in_clear or is_secure(scope)):
                 raise AccessDenied(
-                    "the cluster secret was sent from another machine without TLS, so others may "
-                    "have read it: configure a new secret on all nodes, and connect with TLS"
+                    "The cluster secret was sent from another machine without TLS, so others may "
+                    "have read it: configure a new secret on all nodes, and connect with TLS."
                 )
             return Identity(CLUSTER, host=host, digest=digest)
         if not self._node.follows_catalog:
@@ -105,7 +105,7 @@ class Tokens:
         if self._is_open_to_all and not digest:
             return Identity(ANYBODY, host=host)
         raise Unauthenticated(
-            "the token is not known, or was removed" if digest else "a token is needed"
+            "The token is not known, or was removed." if digest else "A token is needed."
         )
 
     async def _catch_up(self, digest: bytes) -> None:
@@ -207,13 +207,13 @@ def check_browser(headers: dict[bytes, bytes], names: Collection[str] | None, sc
     host = headers.get(b"host", b"").decode("latin-1").lower()
     origin = headers.get(b"origin")
     if origin is not None and _origin_host(origin.decode("latin-1").lower()) != host:
-        raise AccessDenied("a page of another site may not connect to this server")
+        raise AccessDenied("A page of another site may not connect to this server.")
     if origin and uses_tls(headers, scheme) and not origin.lower().startswith(b"https:"):
         raise AccessDenied("A page without TLS may not connect to this server. Use https://.")
     if names is not None and not _is_address(host) and _name(host) not in names:
         raise AccessDenied(
-            f"this server does not answer to the name {_name(host)!r:.80}: connect to its address, "
-            "or start the server with --name"
+            f"This server does not answer to the name {_name(host)!r:.80}: connect to its address, "
+            "or start the server with --name."
         )
 
 

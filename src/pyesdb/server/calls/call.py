@@ -197,7 +197,7 @@ class ClientState:
         )
         if isinstance(redacted, e.PyesdbError):
             return redacted
-        logger.error("a call of a client failed", exc_info=redacted)
+        logger.error("A call of a client failed.", exc_info=redacted)
         return e.Internal("The server failed to answer. Its log says why.")
 
     def close(self) -> None:

@@ -106,10 +106,10 @@ def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last
         if state == "current" or not (is_last or _is_stale(database, runtime)):
             raise StoreStarting(
                 f"The newest events of store {store_id!r} may be missing on this node. Try "
-                f"again. ({error})",
+                f"again. ({error}).",
                 begun=False,
             ) from None
-        logger.warning("the backup of store %s may lack the last events: %s", store_id, error)
+        logger.warning("The backup of store %s may lack the last events: %s", store_id, error)
         return False
     return True
 
@@ -360,7 +360,7 @@ class Forwarder:
                 raise Unavailable(f"{address} does not accept forwarded calls. Upgrade that node.")
         except BaseException as error:
             self.all.mark_unreachable(address)
-            logger.debug("no connection to %s for a client: %r", address, error)
+            logger.debug("No connection to %s for a client: %r", address, error)
             await connection.link.close()
             raise
         if self.closed:
@@ -541,7 +541,7 @@ def _no_replica_error(store_id: str) -> LeaderUnavailable:
     This error does not end followers; they keep waiting.
     """
     return LeaderUnavailable(
-        f"no node that has a copy of store {store_id!r} can be reached. Nothing was stored. Try "
+        f"No node that has a copy of store {store_id!r} can be reached. Nothing was stored. Try "
         "again later.",
         unanswered=True,
     )

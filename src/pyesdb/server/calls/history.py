@@ -64,7 +64,7 @@ class HistoryCheck:
         except HistoryChanged as error:
             history_error = error
         except PyesdbError as error:  # each call reports it, or is forwarded to another node
-            logger.debug("the history of store %s cannot be checked now: %s", key[0], error)
+            logger.debug("The history of store %s cannot be checked now: %s", key[0], error)
         finally:
             if not loop.is_closed():
                 loop.call_soon_threadsafe(self._on_checked, key, history_error)

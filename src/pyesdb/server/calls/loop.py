@@ -85,7 +85,7 @@ class StandbyLoop(asyncio.SelectorEventLoop):
         try:
             work()
         except Exception:  # noqa: BLE001  (the loop has other work, too)
-            logger.exception("work outside the event loop")
+            logger.exception("Work outside the event loop failed.")
         finally:
             self._take_back()
 

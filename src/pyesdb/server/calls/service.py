@@ -79,7 +79,7 @@ class Service:
                 check_browser(dict(scope["headers"]), None, scope.get("scheme", ""))
             identity = self._authenticate(scope)
             if identity is None:
-                raise Unauthenticated("the client is not known")
+                raise Unauthenticated("The client is not known.")
         except PyesdbError as error:
             if isinstance(error, AccessDenied):
                 self.shared.refusals.add(asyncio.get_running_loop(), UNKNOWN, host, str(error))
@@ -98,7 +98,7 @@ class Service:
         Raises Unavailable if the client cannot be served.
         """
         if self.shared.health.is_stopping:
-            raise Unavailable("the server is stopping")
+            raise Unavailable("The server is stopping.")
         observer = observer or Observer()
         caller = Caller(self.shared, self._handlers, identity, address, observer, self.callers)
         if self._watch_task is None or self._watch_task.done():
@@ -127,7 +127,7 @@ class Service:
                 except Ended:
                     return
                 except PyesdbError as error:
-                    logger.warning("the access tokens cannot be read: %s", error)
+                    logger.warning("The access tokens cannot be read: %s", error)
                     await asyncio.sleep(_RETRY_S)
                     continue
                 self._refresh_waiter = waiter
@@ -163,7 +163,7 @@ class Service:
         deadline = time.monotonic() + DRAIN_S
         while any(caller.busy for caller in self.callers) and not is_forced():
             if time.monotonic() > deadline:
-                logger.warning("the server is stopping before all calls were answered")
+                logger.warning("The server is stopping before all calls were answered.")
                 return
             await asyncio.sleep(_DRAIN_CHECK_S)
 

@@ -123,7 +123,7 @@ class _WorkQueue:
             try:
                 next_work()
             except Exception:  # noqa: BLE001  (an executor would hide it)
-                logger.exception("work on a thread of the server")
+                logger.exception("Work on a server thread failed.")
             finally:
                 next_work = self._start_next()
 
@@ -354,12 +354,12 @@ class Shares:
             identity.name, Share(self._pool, self._recent, self._sql.put)
         )
         if self._connections >= self.connections_max:
-            raise Unavailable("the server has reached its connection limit: try again later")
+            raise Unavailable("The server has reached its connection limit: try again later.")
         if share.connections >= max(1, self.connections_max // 2):
             raise Unavailable(
-                f"the clients of {identity.name!r} have {share.connections:,} connections, half of "
+                f"The clients of {identity.name!r} have {share.connections:,} connections, half of "
                 "the server's limit: close unused connections, and share one database object "
-                "among the threads of a process. The server's `ulimit -n` sets this limit"
+                "among the threads of a process. The server's `ulimit -n` sets this limit."
             )
         share.calls_per_second = identity.calls_per_second
         share.connections += 1

@@ -121,8 +121,8 @@ class Transfer:
         end = part.offset + len(data)
         if part.offset > self.size and len(self._out_of_order) >= PARTS_AHEAD:
             raise RequestError(
-                f"a part of the file arrived too early: it begins at byte {part.offset:,}, but "
-                f"only {self.size:,} bytes were received in order"
+                f"A part of the file arrived too early: it begins at byte {part.offset:,}, but "
+                f"only {self.size:,} bytes were received in order."
             )
         if part.offset >= self.size and part.offset not in self._out_of_order:
             if (min_size := max(total, end)) > self.claim.size:
@@ -235,7 +235,7 @@ class Transfers:
 
     def _receive_part(self, client: TransferClient, request: files.SendPart) -> int:
         if "manage" not in client.identity.rights:
-            raise AccessDenied(f"{client.identity.name} may not restore backups")
+            raise AccessDenied(f"{client.identity.name} may not restore backups.")
         if not request.part.offset:
             self._begin(client, request)
         with self._lock_transfer(client, request) as transfer:

@@ -80,7 +80,7 @@ def failure_of(error: BaseException) -> Failure:
         return _failure_of_store(error, mask_secrets(message_of(error).render(TERMS)))
     if isinstance(error, DecodeError):
         return Failure(Code.INVALID_ARGUMENT, "The request is not a valid message of this method.")
-    logger.error("a call of a KurrentDB client failed", exc_info=error)
+    logger.error("A call of a KurrentDB client failed.", exc_info=error)
     return Failure(Code.UNKNOWN, "Exception was thrown by handler. The server's log has details.")
 
 

@@ -66,7 +66,7 @@ def _severity(problem: m.Attention) -> tuple[int, int, str, str]:
 
 def _search_words(search: str) -> list[str]:
     words = search.casefold().split()
-    check_int(len(words), "the number of words of a search", most=WORDS_MAX)
+    check_int(len(words), "The number of words of a search", most=WORDS_MAX)
     return words
 
 

@@ -174,7 +174,7 @@ class Sampler:
                 return
             except Exception as error:  # noqa: BLE001  (the next sample may succeed)
                 outcome = "changed"
-                logger.warning("the figures of the stores could not be sampled: %r", error)
+                logger.warning("The stores' statistics could not be sampled: %r", error)
             last_sample_at, cost_s = time.monotonic(), time.thread_time() - began
 
     def sample(self, first_reads_s: float = FIRST_READS_S) -> Outcome:

@@ -128,7 +128,7 @@ class Session(Observer):
                     self._start_calls(batch)
                     self._handle_control(message)
                 elif message.n in calls or message.n in batch:
-                    raise RequestError(f"call {message.n} has not been answered yet")
+                    raise RequestError(f"Call {message.n} has not been answered yet.")
                 else:
                     batch[message.n] = message
         finally:
@@ -164,10 +164,10 @@ class Session(Observer):
         """End the connection of a client that sends no Hello, or does not read."""
         now, hello_s = self.caller.client.loop.time(), limits.CLIENT_HELLO_MAX_S
         if self._protocol is None and now > self._connected_at + hello_s:
-            self.caller.end(RequestError(f"the client said nothing for {hello_s:.0f} s"))
+            self.caller.end(RequestError(f"The client sent nothing for {hello_s:.0f} s."))
         if self.sender.is_stuck(now):
             read_s = limits.CLIENT_READ_MAX_S
-            self.caller.end(Unavailable(f"the client read nothing for {read_s:.0f} s"))
+            self.caller.end(Unavailable(f"The client read nothing for {read_s:.0f} s."))
 
     def cluster_changed(self) -> None:
         """Send Welcome, which carries the node's health."""

@@ -66,9 +66,9 @@ def import_kurrentdb(
     each of them, a repeated call continues.
     """
     if type(batch) is not int or batch < 1:
-        raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}")
+        raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}.")
     if isinstance(skip_streams, str):
-        raise pyesdb.RequestError("skip_streams must be a collection of names, not one name")
+        raise pyesdb.RequestError("skip_streams must be a collection of names, not one name.")
     name = positions.SOURCE if source_id is None else source_id
     with closing(KurrentSource(address)) as source:
         return _Import(store, source, name, frozenset(skip_streams), batch).run(
@@ -232,9 +232,9 @@ class _Import:
         except pyesdb.RequestError as error:
             self._store_batch()
             text = (
-                f"Cannot import event {revision} of stream {stream!r}: {error}. The events "
-                "before it are stored. Truncate or delete the stream in KurrentDB, or skip it, and "
-                "repeat the import."
+                f"Cannot import event {revision} of stream {stream!r}: {str(error).rstrip('.')}. "
+                "The events before it are stored. Truncate or delete the stream in KurrentDB, or "
+                "skip it, and repeat the import."
             )
             error.args = (text,)
             raise

@@ -58,7 +58,7 @@ def position_from_kurrentdb(
     """
     source = SOURCE if source_id is None else source_id
     if type(commit_position) is not int or commit_position < 0:
-        text = f"commit_position must be an int of at least 0, not {commit_position!r:.40}"
+        text = f"commit_position must be an int of at least 0, not {commit_position!r:.40}."
         raise pyesdb.RequestError(text)
     head = head_of(store)
     reached = store.tracked(source)

@@ -18,7 +18,7 @@ from tests.support.crash.faults import applier_of
 
 LOG, FILE = f"{HURT}/store.db-wal", f"{HURT}/store.db"
 AGAIN = r"Unavailable: stores/orders/store.db could not be read .*; check the disk"
-DOUBT = r"OutcomeUnknown: it is unknown whether the command was stored .* with command_id=\.\.\."
+DOUBT = r"OutcomeUnknown: It is unknown whether the command was stored .* with command_id=\.\.\."
 TIMES = {"once": 1, "three times": 3, "every time": ALWAYS}
 
 
@@ -142,7 +142,7 @@ def checkpoint_sync(scene: Scene) -> None:
     checkpoint(scene, Fault("xSync", FILE, apsw.SQLITE_IOERR_FSYNC))
 
 
-CATALOG = r"OutcomeUnknown: it is unknown whether the catalog recorded .*list_stores"
+CATALOG = r"OutcomeUnknown: It is unknown whether the catalog recorded .*list_stores"
 
 
 @entry("The catalog's log cannot be written", CATALOG)

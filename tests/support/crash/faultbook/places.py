@@ -292,7 +292,7 @@ def locks(scene: Scene) -> None:
         scene.other_goes_on()
 
 
-@entry("SQLite has no memory left", r"Unavailable: there is no memory left")
+@entry("SQLite has no memory left", r"Unavailable: There is no memory left")
 def memory(scene: Scene) -> None:
     before = apsw.hard_heap_limit(apsw.memory_used() + 20_000)
     scene.append(count=100, size=10_000)

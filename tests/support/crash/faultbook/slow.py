@@ -13,9 +13,9 @@ from tests.support.crash.faultbook.scene import HURT, OTHER, Scene, patched
 from tests.support.crash.faultbook.vfs import Fault, Gate, faults
 
 LOG = f"{HURT}/store.db-wal"
-LATE = "DeadlineExceeded: the deadline passed while .* queued; nothing was stored: try again, .*"
+LATE = "DeadlineExceeded: The deadline passed while .* queued; nothing was stored: try again, .*"
 """Of a caller who waits behind the one whose fsync it is."""
-UNKNOWN = r"OutcomeUnknown: it is unknown .*its commit did not end in time.*command_id=\.\.\."
+UNKNOWN = r"OutcomeUnknown: It is unknown .*its commit did not end in time.*command_id=\.\.\."
 """Of a caller whose command is in that COMMIT."""
 
 

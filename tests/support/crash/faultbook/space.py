@@ -25,7 +25,7 @@ NEW = ".new/store.db"
 """The file of a store in the making; it has no log until it is complete."""
 IDENTITY = 2
 """So many pages are written for the identity and the settings of a store."""
-FREE = "DiskFull: the disk is full at .*: nothing was stored; free some space"
+FREE = "DiskFull: The disk is full at .*: nothing was stored; free some space"
 
 
 @contextmanager
@@ -188,7 +188,7 @@ def drafts(scene: Scene) -> None:
     scene.db.remove_store("more", purge=True)
 
 
-@entry("The disk is full during an export", "DiskFull: no room for .*")
+@entry("The disk is full during an export", "DiskFull: There is no space for .*")
 def export(scene: Scene) -> None:
     target = scene.directory / "orders.jsonl"
     with small_disk(scene.directory / "disk", "size=64k"):

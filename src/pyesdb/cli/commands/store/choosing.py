@@ -40,9 +40,9 @@ class StoreSelection:
 
     def __post_init__(self) -> None:
         if self.prefix == "" or "" in self.tags:  # an unset variable must not match every store
-            raise click.UsageError("--prefix or --tag is empty. Specify a value, or omit it")
+            raise click.UsageError("--prefix or --tag is empty. Specify a value, or omit it.")
         if bool(self.ids) == (self.prefix is not None or bool(self.tags)):
-            raise click.UsageError("specify either STORE_ID, or --prefix and --tag (one or both)")
+            raise click.UsageError("Specify either STORE_ID, or --prefix and --tag (one or both).")
 
     @classmethod
     def of(cls, store_id: str | None, prefix: str | None, tags: Sequence[str]) -> "StoreSelection":

@@ -70,11 +70,11 @@ def backup(
     """
     if everything:
         if store_id is not None or directory is None:
-            raise click.UsageError("use --all with --dir DIRECTORY, without STORE_ID and PATH")
+            raise click.UsageError("Use --all with --dir DIRECTORY, without STORE_ID and PATH.")
         return _back_up_all(directory, keep or KEEP, every)
     if store_id is None or path is None or any(o is not None for o in (directory, keep, every)):
         raise click.UsageError(
-            "specify STORE_ID and PATH, or --all --dir DIRECTORY with its options"
+            "Specify STORE_ID and PATH, or --all --dir DIRECTORY with its options."
         )
     with _open_source() as db, progress(f"backing up {store_id}") as bar:
         info = db.backup_store(store_id, path, on_progress=bar.at)
@@ -179,7 +179,7 @@ def restore(path: str | None, as_: str | None, directory: str | None) -> int:
     from pyesdb.operations.backups import check_backup
 
     if (path is None) == (directory is None) or (directory is not None and as_ is not None):
-        raise click.UsageError("specify PATH, or --from DIRECTORY without --as")
+        raise click.UsageError("Specify PATH, or --from DIRECTORY without --as.")
     if directory is None:
         check_backup(path or "", as_)
         with database(create=True) as db:
@@ -197,7 +197,7 @@ def _restore_everything(directory: Path) -> int:
     if not any(backups_in(directory, store_id) for store_id in ids_in(directory)):
         raise click.UsageError(
             f"{directory} has no backups. Specify the directory that was passed as --dir to `store "
-            "backup`"
+            "backup`."
         )
     failures = Failures()
     with database(create=True) as db:

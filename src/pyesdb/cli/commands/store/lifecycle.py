@@ -107,7 +107,7 @@ def update(
     stores = StoreSelection.of(store_id, prefix, with_tags)
     settings = settings_from_options(clearing=True)
     if not settings and template is None:
-        raise click.UsageError("specify at least one setting, like --timeout 30, or --template")
+        raise click.UsageError("Specify at least one setting, like --timeout 30, or --template")
     template_change: dict[str, Any] = (
         {} if template is None else {"template": None if template == "none" else template}
     )
@@ -187,7 +187,7 @@ def clean(
     from pyesdb.operations import CleanUp, clean_up
 
     if prefix == "":  # an unset variable in a script: it would match every store
-        raise click.UsageError("--prefix is empty. Specify a prefix, or omit the option")
+        raise click.UsageError("--prefix is empty. Specify a prefix, or omit the option.")
     policy = CleanUp(
         action=action,
         idle_for=None if idle_for is None else timedelta(seconds=idle_for),

@@ -59,7 +59,7 @@ def show_one(name: str) -> None:
         settings = db.templates().get(name)
     if settings is None:
         raise click.UsageError(
-            f"there is no template {name!r}: `pyesdb store template list` shows the templates"
+            f"There is no template {name!r}: `pyesdb store template list` shows the templates."
         )
     if current().json:
         show.line(Template(template=name, settings=settings))

@@ -30,7 +30,7 @@ def verify(
     exit code is 1 if anything is wrong.
     """
     if everything + bool(store_ids) + (prefix is not None or bool(with_tags)) != 1:
-        raise click.UsageError("specify store ids, or --all, or --prefix and --tag (one or both)")
+        raise click.UsageError("Specify store ids, or --all, or --prefix and --tag (one or both).")
     stores = None if everything else StoreSelection(store_ids, prefix, with_tags)
     verdicts: list[bool] = []
 

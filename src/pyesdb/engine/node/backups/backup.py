@@ -75,7 +75,7 @@ def backup_store(context: RequestContext, request: BackUpStore) -> BackupInfo:
             with typed_errors(target):
                 backup.discard(part)
     if info.stale and not node.is_stopped_node:
-        logger.warning("the backup of store %s may lack the last events", store_id)
+        logger.warning("The backup of store %s may lack the last events.", store_id)
     return replace(info, path=str(target))
 
 
@@ -238,7 +238,7 @@ def check_identity(identity: Mapping[str, object], runtime: StoreRuntime) -> Non
     """Raise StoreRemoved if an opened file belongs to another store than `runtime`."""
     if identity.get("incarnation") != runtime.incarnation:
         raise StoreRemoved(
-            f"store {runtime.store_id!r} was removed or replaced during the backup: try again"
+            f"Store {runtime.store_id!r} was removed or replaced during the backup: try again."
         )
 
 
@@ -249,7 +249,7 @@ def _new_path(node: Node, path: object) -> Path:
     layout, parent = node.layout, target.parent.resolve()
     for reserved in (layout.stores, layout.locks, layout.trash, layout.drafts, layout.swap):
         if parent.is_relative_to(reserved.resolve()):
-            raise RequestError(f"{target} is among the database's own files. Use another path")
+            raise RequestError(f"{target} is among the database's own files. Use another path.")
     return target
 
 
@@ -285,7 +285,7 @@ def _manifest(
     """Describe a snapshot whose copy has this size and hash. `removed`: it is in the trash."""
     record = removed or (_CATALOG if store_id == SYSTEM else node.catalog.get(store_id))
     if record is None:
-        raise StoreRemoved(f"store {store_id!r} was removed")
+        raise StoreRemoved(f"Store {store_id!r} was removed.")
     template = node.catalog.template(record.template) if record.template else None
     state = newest_state(snapshot.all)
     from importlib.metadata import version

@@ -40,13 +40,13 @@ def rekey_store(node: Node, store_id: str, timeout_s: float) -> bool:
     """
     node.check_writable()
     if store_id == SYSTEM:
-        raise RequestError(f"the catalog, {SYSTEM}, keeps the key that it was created with")
+        raise RequestError(f"The catalog, {SYSTEM}, keeps the key that it was created with.")
     runtime = node.runtime(check_store_id(store_id))
     offered = node.keys.offered(store_id)
     if not offered:
         raise InvalidConfig(
-            f"no key is configured for store {store_id!r}: configure the new key first, followed "
-            "by the old one, and keep both until this call has returned"
+            f"No key is configured for store {store_id!r}: configure the new key first, followed "
+            "by the old one, and keep both until this call has returned."
         )
     check = cipher.read_check(runtime.path)
     if check is not None and check.matches(offered[0]):
@@ -63,7 +63,7 @@ def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key
     """Replace the file while no process writes; returns False if another call changed the key."""
     record = node.catalog.get(runtime.store_id)
     if record is None or not record.ready or record.incarnation != runtime.incarnation:
-        raise StoreNotFound(f"store {runtime.store_id!r} was removed during the call")
+        raise StoreNotFound(f"Store {runtime.store_id!r} was removed during the call.")
     if cipher.read_check(runtime.path) != check:
         return False
     runtime.ask(applied)  # checks the log too, or commits after damage would be left out
@@ -75,7 +75,7 @@ def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key
         rekeying.rewrite(runtime.path, keys, new_path, key)
         # Verify that the new file has the same history and that the offered keys open it.
         if rekeying.summary(runtime.path, keys) != rekeying.summary(new_path, keys):
-            raise Internal(f"{new_path} differs from its source: please report this")
+            raise Internal(f"{new_path} differs from its source: please report this.")
         reconcile.hook("rekeyed")
         replace_directory.replace(folder, reconcile.hook)
     runtime.readers.renew()

@@ -67,10 +67,10 @@ def _backup_key(node: Node, manifest: Manifest, store_id: str, source: Path) -> 
         return None
     if node.replication is not None:
         raise RequestError(
-            f"the backup of store {manifest.store_id!r} is encrypted, and a cluster cannot have "
+            f"The backup of store {manifest.store_id!r} is encrypted, and a cluster cannot have "
             "encrypted stores yet. Nothing was restored. Restore it into a directory or a single "
             "server that has its key. To get its events into the cluster unencrypted, export them "
-            "from the restored store and import them into the cluster"
+            "from the restored store and import them into the cluster."
         )
     return cipher.key_for(manifest.key, node.keys.of(store_id, manifest.store_id), source)
 
@@ -119,7 +119,7 @@ def _layers(node: Node, manifest: Manifest) -> list[dict[str, Any]]:
         layers.append(layer)
     for setting in sorted(dropped):
         logger.warning(
-            "store %s is restored without its setting %s, which needs %s",
+            "Store %s is restored without its setting %s, which needs %s.",
             manifest.store_id,
             setting,
             "a cluster" if node.replication is None else "`pyesdb cluster upgrade`",

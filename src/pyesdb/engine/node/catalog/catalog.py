@@ -123,7 +123,7 @@ class Record(msgspec.Struct, frozen=True):
 
     def absence_reason(self) -> str:
         """Why the store does not exist, as the text of an error."""
-        store = f"store {self.store_id!r}"
+        store = f"Store {self.store_id!r}"
         if self.in_trash:
             until = to_datetime(self.trash_until).isoformat(timespec="seconds")
             text = f"{store} was removed; its data is in the trash until {until}"
@@ -133,7 +133,7 @@ class Record(msgspec.Struct, frozen=True):
         if self.last == LEFT:
             new_id = private(f"as {self.reason!r}", "under another id", store=self.reason)
             return f"{store} was removed, and recovered " + new_id
-        create = advice(": create_store() creates a new one", "recreate_store")
+        create = advice(": create_store() creates a new one.", "recreate_store")
         if self.kept_by_cluster:
             return f"{store} was removed permanently, but may not be erased from all nodes" + create
         return f"{store} was removed and erased" + create
@@ -406,8 +406,8 @@ def not_found_error(store_id: str, record: Record | None) -> StoreNotFound:
     """The error for a store that does not exist."""
     if record is not None:
         return StoreNotFound(record.absence_reason())
-    create = f": create_store({store_id!r}) creates it, list_stores() shows the existing stores"
-    return StoreNotFound(f"there is no store {store_id!r}" + advice(create, "create_store"))
+    create = f": create_store({store_id!r}) creates it, list_stores() shows the existing stores."
+    return StoreNotFound(f"There is no store {store_id!r}" + advice(create, "create_store"))
 
 
 def append_to_catalog(
@@ -459,10 +459,10 @@ def append_together(
             outcome = system.submit(command, 15.0)
     except OutcomeUnknown as error:  # callers have no command id to repeat the append with
         raise OutcomeUnknown(
-            f"it is unknown whether the catalog recorded {changes[0][2]} of {changes[0][0]!r}"
+            f"It is unknown whether the catalog recorded {changes[0][2]} of {changes[0][0]!r}"
             + advice(
                 ": repair the disk, check with list_stores() or audit(), and call again if it did "
-                "not",
+                "not.",
                 "check_outcome",
             ),
             command_id=error.command_id,
@@ -477,7 +477,7 @@ def catalog_errors() -> Generator[None]:
         yield
     except Corrupt as error:
         what, _ = message_of(error).split_advice()
-        raise Corrupt(f"the catalog is damaged ({what})" + advice(f": {REBUILD}")) from error
+        raise Corrupt(f"The catalog is damaged ({what})" + advice(f": {REBUILD}")) from error
 
 
 def _event(change: Change) -> NewEvent:

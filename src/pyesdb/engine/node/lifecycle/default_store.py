@@ -44,11 +44,11 @@ def id_taken_error(store_id: str, default: str) -> StoreAlreadyExists:
     """The error for an id that is taken; it names a remedy that works for this store."""
     if store_id == default:
         return StoreAlreadyExists(
-            f"store {store_id!r} is the default store and has been used or set up, so it is not "
-            "replaced: use another id. PYESDB_STORE_ID can make that id the default"
+            f"Store {store_id!r} is the default store and has been used or set up, so it is not "
+            "replaced: use another id. PYESDB_STORE_ID can make that id the default."
         )
     return StoreAlreadyExists(
-        f"store {store_id!r} exists: use another id, or remove the store first"
+        f"Store {store_id!r} exists: use another id, or remove the store first."
     )
 
 
@@ -62,7 +62,7 @@ def is_used(node: Node, record: c.Record) -> bool:
     if not path.exists() and not replace_directory.wait(path):
         if node.replication and node.catalog.get(record.store_id) == record:
             raise StoreStarting(
-                f"store {record.store_id!r} has just been moved off this node: try again"
+                f"Store {record.store_id!r} has just been moved off this node: try again."
             )
         return False
     if record.frozen or record.settings or record.template is not None:
@@ -78,8 +78,8 @@ def is_used(node: Node, record: c.Record) -> bool:
         return False  # it was replaced meanwhile, so `changes` for this record are refused
     except Corrupt as error:
         raise StoreAlreadyExists(
-            f"store {record.store_id!r} exists and is damaged ({error}): close the database in all "
-            f"processes, move {path.parent} to another place and keep it, then try again"
+            f"Store {record.store_id!r} exists and is damaged ({error}): close the database in all "
+            f"processes, move {path.parent} to another place and keep it, then try again."
         ) from error
 
 
@@ -150,5 +150,5 @@ def _replace_unused(
         with typed_errors(folder):
             reconcile.to_trash(node, msgspec.structs.replace(record, removal=position))
     except PyesdbError as error:  # reconcile moves it before it creates the new store
-        logger.warning("store %s is not in the trash yet: %s", record.store_id, error)
+        logger.warning("Store %s is not in the trash yet: %s", record.store_id, error)
     return position

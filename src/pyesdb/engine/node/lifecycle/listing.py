@@ -131,7 +131,7 @@ def list_stores(context: RequestContext, request: a.ListStores) -> dict[str, Sto
     """The existing stores by id. If the request has tags, a store must have all of them."""
     node, visible, prefix = context.node, context.visible, request.prefix
     if prefix is not None and not isinstance(prefix, str):  # pyright: ignore[reportUnnecessaryIsInstance]
-        raise RequestError(f"prefix must be a str, not {type(prefix).__name__}")
+        raise RequestError(f"prefix must be a str, not {type(prefix).__name__}.")
     required_tags = set(request.tags or ())
     stores = {SYSTEM: _system_info(node)} if request.system and visible(SYSTEM) else {}
     for store_id, record in sorted(node.catalog.records().items()):

@@ -41,10 +41,10 @@ def _limit_condition(catalog: Catalog, store_id: str, max_stores: int) -> Condit
     count, position = catalog.count()
     if count >= max_stores:
         raise LimitExceeded(
-            f"store {store_id!r} cannot be added: {count} stores exist, and max_stores is "
+            f"Store {store_id!r} cannot be added: {count} stores exist, and max_stores is "
             f"{max_stores}"
             + advice(
-                ". Remove a store with remove_store(), or open with a higher max_stores",
+                ". Remove a store with remove_store(), or open with a higher max_stores.",
                 "max_stores",
             ),
             limit=max_stores,

@@ -84,7 +84,7 @@ def _change(
 ) -> c.Record:
     """Append the event that `change` returns for the record, and apply it to the store."""
     if store_id == SYSTEM:
-        raise RequestError("store '$system' is the catalog: its settings are fixed")
+        raise RequestError("Store '$system' is the catalog: its settings are fixed.")
     while True:
         record = existing(node, store_id)
         replica_files.check_here(node, record)
@@ -136,7 +136,7 @@ def remove_template(context: RequestContext, request: a.RemoveTemplate) -> None:
     def change(template: c.Template | None) -> tuple[str, dict[str, Any]]:
         if template is None or template.removed:
             names = ", ".join(sorted(t.name for t in node.catalog.templates())) or "none"
-            raise InvalidConfig(f"there is no template {name!r}: the templates are {names}")
+            raise InvalidConfig(f"There is no template {name!r}: the templates are {names}")
         return c.TEMPLATE_REMOVED, {}
 
     _change_template(node, name, change)
@@ -158,7 +158,7 @@ def check_cluster_settings(
                 check_cluster_setting(node.replication, name, value)
             if name in unsupported_settings(node):
                 raise InvalidConfig(
-                    f"the {name} setting needs machine version {version}, and this cluster has "
+                    f"The {name} setting needs machine version {version}, and this cluster has "
                     f"{node.machine()}. Nothing was changed. Run `pyesdb cluster upgrade` first"
                     + (
                         f", or set {name} in the settings file of every node"
@@ -168,8 +168,8 @@ def check_cluster_settings(
                 )
     if node.replication is not None and settings.get("durability") == "os":
         raise InvalidConfig(
-            'a cluster has no durability "os": it acknowledges events only after a majority of '
-            "the nodes has them on disk. Nothing was changed. Omit the setting"
+            'A cluster has no durability "os": it acknowledges events only after a majority of '
+            "the nodes has them on disk. Nothing was changed. Omit the setting."
         )
 
 
@@ -188,12 +188,12 @@ def check_cluster_setting(
     if replication is None:
         raise InvalidConfig(
             f"{where}the {name} setting applies only to clusters, and this database is not in a "
-            "cluster: each store has one copy. Nothing was changed. Omit the setting"
+            "cluster: each store has one copy. Nothing was changed. Omit the setting."
         )
     if name == "replicas" and value > replication.replicas_max:
         raise InvalidConfig(
             f"{where}replicas={value} needs {value} nodes that are not drained, and this cluster "
-            f"has {replication.replicas_max}. Nothing was changed. Add nodes, or use fewer replicas"
+            f"has {replication.replicas_max}. Nothing was changed. Add nodes or use fewer replicas."
         )
 
 
@@ -204,7 +204,7 @@ def check_template(node: Node, name: str | None) -> None:
     names = sorted(template.name for template in node.catalog.templates())
     if name not in names:
         raise InvalidConfig(
-            f"there is no template {name!r:.80}"
+            f"There is no template {name!r:.80}"
             + advice(": save_template() creates one", "save_template")
             + (f", the templates are {', '.join(names)}" if names else "")
         )

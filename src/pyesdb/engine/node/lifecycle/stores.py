@@ -122,7 +122,7 @@ def keeping_default(context: RequestContext) -> Generator[None]:
             try:
                 create_store(context, a.CreateStore(context.default, {}, exist_ok=True))
             except PyesdbError as error:  # the next open creates it
-                logger.warning("the default store could not be created: %s", error)
+                logger.warning("The default store could not be created: %s", error)
         raise
 
 
@@ -194,23 +194,23 @@ def _check_existing(
 ) -> None:
     if not exist_ok:
         raise StoreAlreadyExists(
-            f"store {record.store_id!r} exists"
-            + advice(": open it with store(), or pass exist_ok=True", "exist_ok")
+            f"Store {record.store_id!r} exists"
+            + advice(": open it with store(), or pass exist_ok=True.", "exist_ok")
         )
     if template not in (None, record.template):
         raise InvalidConfig(
-            f"store {record.store_id!r} exists with template {record.template!r}, not {template!r}"
+            f"Store {record.store_id!r} exists with template {record.template!r}, not {template!r}."
         )
     config = node.config_of(record)
     for name, value in settings.items():
         actual = getattr(config, name)
         if actual != table.as_tuple(value):
             raise InvalidConfig(
-                f"store {record.store_id!r} exists with {name}="
+                f"Store {record.store_id!r} exists with {name}="
                 + literal(actual)
                 + f", not {value!r}"
                 + advice(
-                    ": use update_store to change the settings of an existing store", "update_store"
+                    ": use update_store to change an existing store's settings.", "update_store"
                 )
             )
     if not record.ready:
@@ -256,7 +256,7 @@ def remove_store(context: RequestContext, request: a.RemoveStore) -> None:
     node, store_id, purge = context.node, request.store_id, request.purge
     if store_id in (SYSTEM, context.default):
         raise RequestError(
-            f"store {store_id!r} cannot be removed: it is "
+            f"Store {store_id!r} cannot be removed: it is "
             + ("the catalog" if store_id == SYSTEM else "the default store (PYESDB_STORE_ID)")
         )
     with full_disk.using_reserve(node.layout):
@@ -297,7 +297,7 @@ def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
             continue
         folder = node.layout.folder(store_id)
         if folder.exists() and not os.access(folder, os.W_OK):  # before the removal is recorded
-            raise AccessDenied(f"{folder} cannot be moved or erased: check its owner and mode")
+            raise AccessDenied(f"{folder} cannot be moved or erased: check its owner and mode.")
         keep_s = node.config_of(record).trash_keep
         data: dict[str, object] = {
             "incarnation": record.incarnation,
@@ -368,7 +368,7 @@ def recover_store(context: RequestContext, request: a.RecoverStore) -> str:
             continue  # the two reads differ: a store of this id may exist now
         if trashed is None:
             if record is not None and record.exists:
-                raise StoreAlreadyExists(f"store {store_id!r} exists, and none is in the trash")
+                raise StoreAlreadyExists(f"Store {store_id!r} exists, and none is in the trash.")
             raise c.not_found_error(store_id, record)
         if _finish_removal(node, target_record) or _finish_removal(node, record):
             continue
@@ -399,8 +399,8 @@ def _id_taken(target: str, default: str) -> StoreAlreadyExists:
     if target == default:
         return id_taken_error(target, default)
     return StoreAlreadyExists(
-        f"store {target!r} exists"
-        + advice(": use recover_store(as_=...) to recover the store under another id", "recover_as")
+        f"Store {target!r} exists"
+        + advice(": use recover_store(as_=...) to recover it under another id.", "recover_as")
     )
 
 

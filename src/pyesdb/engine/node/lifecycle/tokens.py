@@ -26,8 +26,8 @@ def add_token(node: Node, request: a.AddToken) -> None:
         if token.digest == request.digest:
             return None
         raise ConflictError(
-            f"the token {request.name!r} already exists: rotate it, or remove it first to change "
-            "its rights"
+            f"The token {request.name!r} already exists: rotate it, or remove it first to change "
+            "its rights."
         )
 
     _change(node, request.name, change)
@@ -78,13 +78,13 @@ def list_tokens(node: Node) -> list[AccessToken]:
 
 def _require_token(token: t.TokenRecord | None, name: str) -> t.TokenRecord:
     if token is None or token.removed:
-        raise NotFound(f"there is no token {name!r}: `pyesdb access list` shows the tokens")
+        raise NotFound(f"There is no token {name!r}: `pyesdb access list` shows the tokens.")
     return token
 
 
 def _hex(digest: bytes) -> str:
     if len(digest) != _DIGEST_BYTES:
-        raise RequestError("the digest of a token must have 32 bytes")
+        raise RequestError("The digest of a token must have 32 bytes.")
     return digest.hex()
 
 

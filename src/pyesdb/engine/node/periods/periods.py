@@ -161,7 +161,7 @@ class Periods:
             if error := runtime.ended or runtime.problem:
                 raise error
             if self._catalog.erased(runtime.incarnation):
-                raise StoreRemoved(f"store {runtime.store_id!r} was removed")
+                raise StoreRemoved(f"Store {runtime.store_id!r} was removed.")
             remaining_s = deadline - time.monotonic()
             if remaining_s <= 0 or runtime.halted:
                 raise Unavailable(

@@ -103,7 +103,7 @@ def _refuse_intact_catalog(
     incarnations = old.records.keys() | old.erased
     unknown = [store for store in scan.stores if store.incarnation not in incarnations]
     if not unknown and path.exists() and verify_file(path, identity, keys=keyring.of(SYSTEM)).ok:
-        raise RequestError(f"the catalog, {path}, is intact, so it is not replaced")
+        raise RequestError(f"The catalog, {path}, is intact, so it is not replaced.")
 
 
 def _refuse_empty_rebuild(layout: Layout, marker: Marker, scan: Survey, old: OldCatalog) -> None:
@@ -113,13 +113,13 @@ def _refuse_empty_rebuild(layout: Layout, marker: Marker, scan: Survey, old: Old
     if scan.foreign:
         also = ", and so is the catalog" if old.database in scan.foreign else ""
         raise RequestError(
-            f"no store in {layout.stores} belongs to database {marker.database}; they belong to "
+            f"No store in {layout.stores} belongs to database {marker.database}; they belong to "
             f"{', '.join(sorted(scan.foreign))}{also}: {layout.base / MARKER} belongs to "
-            "another database. Put the original file back"
+            "another database. Put the original file back."
         )
     raise RequestError(
-        f"no store in {layout.stores} can be read ({scan.skipped[0][1]}): restore backups into a "
-        "new directory, or move these stores to another place and keep them, then try again"
+        f"No store in {layout.stores} can be read ({scan.skipped[0][1]}): restore backups into a "
+        "new directory, or move these stores to another place and keep them, then try again."
     )
 
 
@@ -149,7 +149,7 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
         )
         report = verify_file(draft / "store.db", identity, keys=keyring.of(SYSTEM))
         if not report.ok:
-            raise Internal(f"the new catalog is damaged ({report.problems[0]}): please report this")
+            raise Internal(f"The new catalog is damaged ({report.problems[0]}): report this.")
         files.sync(draft / "store.db")
         files.sync(draft)
         old_catalog_path = _install(layout, draft)
@@ -296,7 +296,7 @@ def _write_catalog(
             outcomes += applier.commit(commands[start : start + _BATCH_SIZE])[1]
         files.finish_staging(connection)
     if refused := commit.refusals(outcomes):
-        raise Internal(f"the catalog cannot be rebuilt ({refused[0]}): please report this")
+        raise Internal(f"The catalog cannot be rebuilt ({refused[0]}): please report this.")
 
 
 def _command(changes: list[c.Change]) -> Any:

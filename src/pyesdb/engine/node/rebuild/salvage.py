@@ -113,7 +113,7 @@ def _pages(reader: Reader, source: OneConnection, name: str, after: int) -> list
             if size > 1:
                 size = 1  # one by one, up to the damaged event
                 continue
-            logger.warning("the catalog cannot be read further (%s): %s", name, error)
+            logger.warning("The catalog cannot be read further (%s): %s", name, error)
             return events
         if not page:
             return events

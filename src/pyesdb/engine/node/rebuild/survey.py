@@ -66,7 +66,7 @@ class Survey:
                 path / "store.db", check_store_id(store_id), keys, trashed=trashed
             )
             if any(candidate.incarnation == store.incarnation for store in self.stores):
-                raise RequestError("it is a copy of another store in this directory")
+                raise RequestError("It is a copy of another store in this directory.")
         except TEMPORARY as error:
             add_advice(error, path)
             raise
@@ -78,14 +78,14 @@ class Survey:
     def _examine(self, path: Path, store_id: str, keyring: Keyring, *, trashed: bool) -> StoreFile:
         with typed_errors(path):
             if not path.exists():
-                raise RequestError(f"it has no {path.name}")
+                raise RequestError(f"It has no {path.name}")
             try_repair(path)
             with closing(Reader(path, read_only=False, keys=keyring.of(store_id))) as reader:
                 meta: dict[str, Any] = dict(reader.all("meta"))
                 first = reader.all("all_forwards", 0, POSITION_MAX, 1)
         if meta.get("database") != self._database:
             self.foreign.add(str(meta.get("database")))
-            raise RequestError("it belongs to another database")
+            raise RequestError("It belongs to another database.")
         return StoreFile(
             store_id,
             meta["incarnation"],
@@ -100,8 +100,8 @@ class Survey:
 
 def add_advice(error: PyesdbError, path: Path) -> None:
     """Extend an error that ends the survey with its effect on the rebuild, and a remedy."""
-    what = f"{error}; the catalog cannot be rebuilt without this store, and nothing was changed"
-    error.args = (f"{what}: correct the cause, or move {path} to another place, then try again",)
+    what = f"{str(error).rstrip('.')}. The rebuild needs this store, so nothing was changed"
+    error.args = (f"{what}: correct the cause, or move {path} to another place, then try again.",)
 
 
 def survey(layout: Layout, database: str, ring: Keyring) -> Survey:

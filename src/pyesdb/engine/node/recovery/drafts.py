@@ -81,8 +81,8 @@ def encrypt(node: Context, draft: Draft, store_id: str, key: Key | None) -> dict
 def without_key(store_id: str) -> AccessDenied:
     """The error for encrypted content whose new store has no key."""
     return AccessDenied(
-        f"the content of store {store_id!r} is encrypted, and no key was given for {store_id!r}: "
-        'open the database with config={"encryption": {...}} that provides this key'
+        f"The content of store {store_id!r} is encrypted, and no key was given for {store_id!r}: "
+        'open the database with config={"encryption": {...}} that provides this key.'
     )
 
 
@@ -115,7 +115,7 @@ def _begin(layout: Layout) -> Draft:
             raise
         _release(path, lock)  # a sweep took the lock first and deletes the file
     raise Unavailable(
-        f"{layout.drafts}: no temporary directory for a new store could be locked: try again"
+        f"{layout.drafts}: no temporary directory for a new store could be locked: try again."
     )
 
 
@@ -133,7 +133,7 @@ def _end(node: Context, draft: Draft) -> None:
             shutil.rmtree(draft.folder, ignore_errors=True)
         draft.lock.path.unlink(missing_ok=True)
     except (PyesdbError, OSError) as error:  # the next sweep does it
-        logger.warning("draft %s could not be removed: %s", draft.folder, error)
+        logger.warning("Draft %s could not be removed: %s", draft.folder, error)
     finally:
         _release(draft.lock.path, draft.lock)
 
@@ -185,7 +185,7 @@ def sweep_empty(node: Context) -> None:
             locked(node, match[1], time.monotonic(), sweep_one)
         except PyesdbError as error:
             # another process may be creating it; the next open tries again
-            logger.info("leftover files in %s could not be removed: %s", match[0], error)
+            logger.info("Leftover files in %s could not be removed: %s", match[0], error)
 
 
 def _sweep_empty(node: Context, folder: Path, store_id: str, incarnation: str) -> None:

@@ -86,7 +86,7 @@ def expire(node: Context) -> None:
             try:
                 _erase(node, record, now, _PERIODIC_TIMEOUT_S)
             except PyesdbError as error:  # only this store; the next run tries again
-                logger.warning("store %s stays in the trash: %s", record.store_id, error)
+                logger.warning("Store %s stays in the trash: %s", record.store_id, error)
         redacting.redact(node)
 
 

@@ -42,7 +42,7 @@ def redact(node: Context) -> None:
         if _erase_old_bytes(node):  # otherwise the next call tries again
             node.catalog.mark_redacted([event.position for event in events])
     except PyesdbError as error:
-        logger.warning("the catalog still has descriptions of erased stores: %s", error)
+        logger.warning("The catalog still has descriptions of erased stores: %s", error)
 
 
 def clean_catalog_copy(node: Context) -> bool:

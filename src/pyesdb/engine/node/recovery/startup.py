@@ -22,7 +22,7 @@ def settle(node: Context) -> None:
         try:
             reconcile.reconcile(node, store_id, time.monotonic() + 1.0)
         except PyesdbError as error:  # only this store; the next open or call tries again
-            logger.warning("store %s could not be reconciled yet: %s", store_id, error)
+            logger.warning("Store %s could not be reconciled yet: %s", store_id, error)
     drafts.sweep(node)
     drafts.sweep_empty(node)
 

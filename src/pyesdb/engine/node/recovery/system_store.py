@@ -46,7 +46,7 @@ def make_system(node: Context, path: Path, begins: int = 0) -> None:
 def catalog_lost_error(path: Path) -> StoreFailed:
     """The error for a catalog that is missing or belongs to another database."""
     return StoreFailed(
-        f"the catalog, {path}, is missing or was replaced, or {MARKER} belongs to another "
+        f"The catalog, {path}, is missing or was replaced, or {MARKER} belongs to another "
         "database" + advice(f": put the original file back, or {REBUILD}")
     )
 

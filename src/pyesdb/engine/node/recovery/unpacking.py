@@ -42,19 +42,19 @@ def verify_backup(
         if not other_programs.runs_nothing(snapshot.connection):
             raise Corrupt(
                 f"{source} has triggers or virtual tables, which a store never has. Use another "
-                "backup"
+                "backup."
             )
         machine, state = snapshot.identity.get("machine", 0), newest_state(snapshot.all)
     if int(machine) > MACHINE_VERSION:
         raise NewerFormat(
             f"{source} has machine version {machine}, but this pyesdb supports only up to "
-            f"{MACHINE_VERSION}: upgrade pyesdb"
+            f"{MACHINE_VERSION}: upgrade pyesdb."
         )
     if cluster_version is not None and int(machine) > cluster_version:
         raise NewerFormat(
-            f"the backup has machine version {machine}, but this cluster has {cluster_version}. "
+            f"The backup has machine version {machine}, but this cluster has {cluster_version}. "
             "Nothing was restored. Run `pyesdb cluster upgrade` when all nodes have the new "
-            "release"
+            "release."
         )
 
     def on_progress(done: int, total: int) -> None:
@@ -67,8 +67,8 @@ def verify_backup(
         first = result.problems[0]
         raise Corrupt(
             f"{source} is damaged ({first.where}: {first.what}; {len(result.problems)} in total): "
-            "use another backup"
+            "use another backup."
         )
     history = (state.position, state.seq, state.chain.hex())
     if history != (manifest.position, manifest.seq, manifest.chain):
-        raise Corrupt(f"{source}: its history does not match its manifest: use another backup")
+        raise Corrupt(f"{source}: its history does not match its manifest: use another backup.")

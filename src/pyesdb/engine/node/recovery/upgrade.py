@@ -91,7 +91,7 @@ def _in_use_error(node: Context, lock: LockFile) -> DatabaseLocked:
         f"{node.base} was written by an older release and must be upgraded before this release can "
         f"write to it, but {subject} it open. Nothing was changed. Stop all processes that use the "
         "directory, then start them with the new release; or open with read_only=True, which needs "
-        "no upgrade",
+        "no upgrade.",
         pid=pids[0],
         host=process.host,
         command=command_of(pids[0]),
@@ -117,4 +117,4 @@ def _upgrade(node: Context, lock: LockFile) -> None:
         raise catalog_lost_error(path)
     set_format(node.base, node.database)
     reconcile.hook("directory upgraded")
-    logger.info("%s was upgraded: older releases can no longer open it", node.base)
+    logger.info("%s was upgraded: older releases can no longer open it.", node.base)

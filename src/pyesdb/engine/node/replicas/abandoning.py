@@ -44,7 +44,7 @@ def abandon_stream(node: Context, request: AbandonStream) -> CopyState | None:
     assert node.periods is not None
     check_store_id(request.store_id)
     if not request.stream:  # it would match the first periods of all stores
-        raise RequestError("only a stream with a name can be abandoned")
+        raise RequestError("Only a stream with a name can be abandoned.")
     node.periods.records.abandoned.add(request.stream)
     # the store may have been recovered under another id
     store_id = node.catalog.id_of(request.incarnation) or request.store_id
@@ -57,7 +57,7 @@ def abandon_shared_stream(
     """Like `abandon_stream`, by incarnation. It omits the stores that it cannot report on yet."""
     assert node.periods is not None
     if not is_shared(request.stream):
-        raise RequestError(f"{request.stream!r:.80} is not the name of a shared stream")
+        raise RequestError(f"{request.stream!r:.80} is not the name of a shared stream.")
     node.periods.records.abandoned.add(request.stream)
     copies: dict[int, CopyState | None] = {}
     deadline = time.monotonic() + _SYNCING_S
@@ -73,7 +73,7 @@ def _state_of(node: Context, store_id: str, incarnation: int) -> CopyState | Non
     for record in node.catalog.get(store_id), *node.catalog.trash(store_id):
         if record is not None and record.incarnation == incarnation:
             return _last_state(node, record)
-    raise Unavailable(f"the catalog of this node does not have store {store_id!r} yet")
+    raise Unavailable(f"The catalog of this node does not have store {store_id!r} yet.")
 
 
 def _last_state(node: Context, record: Record) -> CopyState | None:
@@ -97,7 +97,7 @@ def _last_state(node: Context, record: Record) -> CopyState | None:
     if last is None and (cached := idle_state(node, record)):
         last = cached.entry
     if last is None:
-        raise Unavailable(f"the copy of store {record.store_id!r} cannot be read, or is moving")
+        raise Unavailable(f"The copy of store {record.store_id!r} cannot be read, or is moving.")
     return CopyState(record.store_id, record.incarnation, last, "", "it cannot be read")
 
 

@@ -68,7 +68,7 @@ def renew_catalog(node: Context, timeout_s: float) -> bool:
             return False
         if is_intact and commit.last_entry(path, None) + 1 >= first:
             return False
-        logger.error("%s is %s, and is being rebuilt", path, "too old" if is_intact else "damaged")
+        logger.error("%s is %s, and is being rebuilt.", path, "too old" if is_intact else "damaged")
         if first == 1:
             reconcile.discard(node, SYSTEM)
     has_stores = not all(is_system_entry(path.name) for path in node.layout.stores.iterdir())
@@ -122,7 +122,7 @@ def _fetch_unless_replayable(node: Context, replication: Replication, deadline: 
         except Unavailable as error:
             if time.monotonic() >= deadline:
                 raise
-            logger.debug("the catalog cannot be copied yet: %s", error)
+            logger.debug("The catalog cannot be copied yet: %s", error)
             time.sleep(_RETRY_S)
             continue
         with suppress(Unavailable):
@@ -152,8 +152,8 @@ def _fetch(node: Context, replication: Replication) -> None:
     backup.unlink()
     if commit.incarnation_of(path, None, node.database) != 0:
         shutil.rmtree(draft)
-        raise Unavailable("the catalog of the other nodes belongs to another database")
+        raise Unavailable("The catalog of the other nodes belongs to another database.")
     files.sync(path)
     files.sync(draft)
     reconcile.place_copy(node, SYSTEM, draft)
-    logger.info("the catalog was copied from another node")
+    logger.info("The catalog was copied from another node.")

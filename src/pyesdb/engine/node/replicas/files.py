@@ -66,7 +66,7 @@ def check_here(node: Context, record: c.Record) -> None:
     is_assigned = node.replication is None or node.replication.keeps(record.incarnation)
     if not is_assigned and not is_here(node, record):
         raise StoreElsewhere(
-            f"store {record.store_id!r} is on other nodes. Send the call to one of them",
+            f"Store {record.store_id!r} is on other nodes. Send the call to one of them.",
             incarnation=record.incarnation,
         )
 
@@ -117,7 +117,7 @@ def check_copy(node: Context, store_id: str) -> None:
     can_replay = record.begins is not None and not record.draft
     if not can_replay or node.replication.first_entry(record.incarnation) > 1:
         raise StoreStarting(
-            f"this node has no copy of store {store_id!r} yet. Send the call to another node"
+            f"This node has no copy of store {store_id!r} yet. Send the call to another node."
         )
 
 
@@ -193,7 +193,7 @@ def _release(node: Context, replication: Replication, record: c.Record, deadline
     replicas = list_copies(node, ListCopies(record.store_id, durable=True, marks=True))
     if not replicas or not replication.is_kept(replicas[0]):
         return False
-    error = StoreStarting(f"store {record.store_id!r} has moved to other nodes: try again")
+    error = StoreStarting(f"Store {record.store_id!r} has moved to other nodes: try again.")
     node.close_removed(record, error)
 
     def delete() -> None:
@@ -203,13 +203,13 @@ def _release(node: Context, replication: Replication, record: c.Record, deadline
     locked(node, record.store_id, deadline, delete)
     node.close_removed(record, error)  # a call may have opened it meanwhile
     node.file_states.forget(record.incarnation)
-    logger.info("store %s has moved to other nodes", record.store_id)
+    logger.info("Store %s has moved to other nodes.", record.store_id)
     return True
 
 
 def renew(node: Context, record: c.Record, deadline: float) -> None:
     """Replace this node's damaged or outdated replica with a copy from another node."""
-    logger.warning("store %s is being copied from another node", record.store_id)
+    logger.warning("Store %s is being copied from another node.", record.store_id)
     _fetch(node, record, deadline, again=True)
 
 
@@ -223,7 +223,7 @@ def _fetch(node: Context, record: c.Record, deadline: float, *, again: bool) -> 
         unpacking.unpack(backup, draft.file)
         backup.unlink()
         draft.sync()
-        error = StoreStarting(f"store {store_id!r} was copied from another node: try again")
+        error = StoreStarting(f"Store {store_id!r} was copied from another node: try again.")
         if again:
             _check_no_gap(node, record, node.replication.first_entry(record.incarnation), draft)
             node.close_removed(record, error)
@@ -245,8 +245,8 @@ def _check_no_gap(node: Context, record: c.Record, first: int, draft: drafts.Dra
     last = commit.last_entry(draft.file, node.keys.of(record.store_id))
     if last + 1 < first:
         raise Unavailable(
-            f"the copies of store {record.store_id!r} on the running nodes end with entry "
-            f"{last}, but its log begins with entry {first}. Start the other nodes"
+            f"The copies of store {record.store_id!r} on the running nodes end with entry "
+            f"{last}, but its log begins with entry {first}. Start the other nodes."
         )
 
 
@@ -273,7 +273,7 @@ def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float
         if not (isinstance(error, Corrupt) or is_stuck):
             raise
         # the other nodes seal it, too, and this replica would never apply the seal
-        logger.warning("store %s is moved to the trash without a seal: %s", record.store_id, error)
+        logger.warning("Store %s is moved to the trash without a seal: %s", record.store_id, error)
 
 
 def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
@@ -444,7 +444,7 @@ def set_aside(node: Context, store_id: str, incarnation: int) -> None:
     record = node.catalog.get(store_id)
     if record is None or record.incarnation != incarnation or not is_here(node, record):
         return
-    error = StoreStarting(f"store {store_id!r} is being copied from another node: try again")
+    error = StoreStarting(f"Store {store_id!r} is being copied from another node: try again.")
     node.close_removed(record, error)
     deadline = time.monotonic() + STEP_S
     locked(node, store_id, deadline, lambda: reconcile.set_aside(node.layout, store_id))

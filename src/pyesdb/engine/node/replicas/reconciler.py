@@ -92,7 +92,7 @@ class Reconciler:
             except DatabaseClosed:
                 return
             except Exception as error:  # noqa: BLE001  (this thread must continue)
-                logger.warning("the replicas could not be reconciled with the catalog: %r", error)
+                logger.warning("The replicas could not be reconciled with the catalog: %r", error)
             self._waiter.wait(remaining_s if remaining_s > 0 else _RETRY_S)
         head.discard(self._waiter)
 
@@ -194,7 +194,7 @@ class Reconciler:
         except DatabaseClosed:
             raise
         except Exception as error:  # noqa: BLE001  (the other stores must be reconciled)
-            logger.warning("the replica of store %s could not be reconciled: %r", store_id, error)
+            logger.warning("The replica of store %s could not be reconciled: %r", store_id, error)
             return
         self._unfinished.discard(store_id)
 
@@ -223,7 +223,7 @@ class Reconciler:
                     replica_files.renew(self._node, record, time.monotonic() + replica_files.STEP_S)
                     self._unsettled[store_id] = self._node.runtime(store_id, replica_files.STEP_S)
                 except Exception as error:  # noqa: BLE001  (as above)
-                    logger.warning("store %s cannot be copied yet: %r", store_id, error)
+                    logger.warning("Store %s cannot be copied yet: %r", store_id, error)
 
     def _release(self) -> None:
         """Delete the replicas that this node should not keep, if the other nodes have them."""
@@ -239,7 +239,7 @@ class Reconciler:
             except DatabaseClosed:
                 raise
             except Exception as error:  # noqa: BLE001  (as above)
-                logger.warning("store %s cannot leave this node yet: %r", store_id, error)
+                logger.warning("Store %s cannot leave this node yet: %r", store_id, error)
 
     def _settle(self, record: c.Record) -> bool:
         """Stop visiting a replica if it is settled, and return whether it is."""

@@ -39,8 +39,8 @@ def wait_for_copies(node: Context, store_id: str, incarnation: int) -> None:
                 return
         if time.monotonic() >= deadline:
             raise Unavailable(
-                f"store {store_id!r} exists, but too few nodes have a copy of it yet. The other "
-                "nodes create their copies when they are running. Check `pyesdb cluster status`"
+                f"Store {store_id!r} exists, but too few nodes have a copy of it yet. The other "
+                "nodes create their copies when they are running. Check `pyesdb cluster status`."
             )
         time.sleep(_POLL_S)
 

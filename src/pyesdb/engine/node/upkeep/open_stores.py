@@ -201,7 +201,7 @@ class OpenStores:
         try:
             runtime.close_if_idle()
         except Exception as error:  # noqa: BLE001  (must not fail the call of another store)
-            logger.warning("closing the files of store %s failed: %s", runtime.store_id, error)
+            logger.warning("Closing the files of store %s failed: %s", runtime.store_id, error)
         with self._mutex:
             if runtime.open:
                 return False
@@ -252,7 +252,7 @@ class OpenStores:
                     if not runtime.shrink():
                         account.has_changed = True
                 except Exception as error:  # noqa: BLE001  (the other stores must shrink)
-                    logger.warning("shrinking store %s failed: %s", runtime.store_id, error)
+                    logger.warning("Shrinking store %s failed: %s", runtime.store_id, error)
                 if was_open and not runtime.open:
                     self.close(runtime)
                 with self._mutex:
@@ -346,6 +346,6 @@ class OpenStores:
                 with self.visit(runtime.store_id):
                     runtime.expire_if_used()
             except Exception as error:  # noqa: BLE001  (only this store; the next run tries again)
-                logger.warning("the expiry check of store %s failed: %s", runtime.store_id, error)
+                logger.warning("The expiry check of store %s failed: %s", runtime.store_id, error)
                 if not runtime.open:
                     self.close(runtime)

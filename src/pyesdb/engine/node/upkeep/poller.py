@@ -109,7 +109,7 @@ class Poller:
         except PyesdbError:
             runtime.changes.check_failed()  # the waiting call raises the error itself
         except Exception:  # noqa: BLE001  (the other stores must be polled)
-            logger.exception("polling store %s for new events failed", runtime.store_id)
+            logger.exception("Polling store %s for new events failed.", runtime.store_id)
             runtime.changes.check_failed()
 
     def _sweep(self) -> None:

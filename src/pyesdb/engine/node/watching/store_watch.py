@@ -164,7 +164,7 @@ class StoreWatch:
                     self._check()
                 pause = CHECK_S
             except Exception as error:  # noqa: BLE001  (readers get the error if it persists)
-                logger.debug("watching the stores failed: %s", error)
+                logger.debug("Watching the stores failed: %s", error)
                 self._catalog_changed, pause = True, RETRY_S
                 self.changed.notify()
         with self._check_lock:

@@ -142,7 +142,7 @@ def _repair(path: Path, *, read_only: bool) -> Pages:
     logger.warning(
         "%s: another SQLite program wrote %d pages without their checksums. The data was "
         "verified as intact, and the checksums were written. To avoid this, open the file of a "
-        "store read-only (file:...?mode=ro), use the command line (pyesdb read), or open a backup",
+        "store read-only (file:...?mode=ro), use the command line (pyesdb read), or open a backup.",
         path,
         len(misfits) + len(last),
     )

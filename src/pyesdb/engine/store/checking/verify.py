@@ -157,7 +157,7 @@ def _checkpoint(reader: Reader) -> None:
         if isinstance(translated, DiskFull):  # the file is incomplete now, but the log has the rest
             raise translated from error
         # a read-only handle cannot run a checkpoint
-        logger.info("verify could not run a checkpoint: %s", error)
+        logger.info("Verification could not run a checkpoint: %s", error)
 
 
 def _check_pages(

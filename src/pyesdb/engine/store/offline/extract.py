@@ -132,7 +132,7 @@ class _Builder:
         self._entries, self._size = [], 0
         for outcome in outcomes:
             if isinstance(outcome, Refused):
-                raise Internal(f"an event could not be copied: {error_of(outcome)}")
+                raise Internal(f"An event could not be copied: {error_of(outcome)}")
 
     def describe(self, reader: Reader) -> None:
         """Copy the retention and the custom metadata of the streams."""

@@ -56,7 +56,7 @@ def answer(store: Source, clock: LogClock, query: q.Query[Any], reader: Reader) 
     """
     handler = _ANSWERS.get(query.__class__)
     if handler is None:
-        raise NewerFormat(f"this pyesdb does not know the query {query!r:.80}: upgrade pyesdb")
+        raise NewerFormat(f"This pyesdb does not know the query {query!r:.80}: upgrade pyesdb.")
     return handler(reader, store, clock, query)
 
 
@@ -100,7 +100,7 @@ def stream_info(reader: Reader, stream: str) -> StreamInfo:
     with reader.transaction():
         rows = reader.all("stream_info", stream) or reader.erased("stream_info", stream)
         if not rows:
-            raise StreamNotFound(f"there is no stream {stream!r}: check the name")
+            raise StreamNotFound(f"There is no stream {stream!r}: check the name.")
         revision = _revision(reader, rows[0])
     custom = rows[0][8]
     decoded: dict[str, Any] = decode_json(custom, "custom") if custom else {}
@@ -171,7 +171,7 @@ def snapshot_at(reader: Reader, source: str, stream: str, version_: int | None) 
     elif rows := reader.all("snapshot_at", stream, source, version_):
         return _to_snapshot(rows[0])
     at = "" if version_ is None else f" at version {version_}"
-    raise SnapshotNotFound(f"there is no snapshot of {stream!r} by {source!r}{at}")
+    raise SnapshotNotFound(f"There is no snapshot of {stream!r} by {source!r}{at}")
 
 
 def snapshot_to_load(
@@ -185,8 +185,8 @@ def snapshot_to_load(
     if first <= snapshot.version + 1:
         return snapshot
     logger.warning(
-        "snapshot of %r by %r at version %d is not used: the events from there to version %d are "
-        "hidden",
+        "Snapshot of %r by %r at version %d is not used: the events from there to version %d are "
+        "hidden.",
         stream,
         source,
         snapshot.version,

@@ -97,7 +97,7 @@ class ReaderPool:
             if advanced:
                 raise Unavailable(
                     f"{self._path} was changed by another SQLite program, and has been repaired: "
-                    "try again"
+                    "try again."
                 ) from error
         return self._read(question)
 

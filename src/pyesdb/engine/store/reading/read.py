@@ -233,8 +233,8 @@ def build(
     from pyesdb.model.errors import Corrupt
 
     raise Corrupt(
-        f"an event of store {source.origin.store!r} refers to a stream or type whose name is "
-        "missing"
+        f"An event of store {source.origin.store!r} refers to a stream or type whose name is "
+        "missing."
     )
 
 
@@ -509,12 +509,12 @@ def missing_stream_error(stream: str, state: int | None) -> PyesdbError:
     """The error of a stream that cannot be read; `state` None: it does not exist."""
     if state is None:
         return StreamNotFound(
-            f"there is no stream {stream!r}"
-            + advice(": check the name, or pass missing_ok=True", "missing_ok")
+            f"There is no stream {stream!r}"
+            + advice(": check the name, or pass missing_ok=True.", "missing_ok")
         )
     if state == DELETED:
-        return StreamDeleted(f"stream {stream!r} was deleted; an append recreates it")
-    return StreamTombstoned(f"stream {stream!r} was tombstoned: use another name")
+        return StreamDeleted(f"Stream {stream!r} was deleted; an append recreates it.")
+    return StreamTombstoned(f"Stream {stream!r} was tombstoned: use another name.")
 
 
 class AllRead(Read):

@@ -106,7 +106,7 @@ def _run_in_child(request: sandbox.Request, check_cancelled: Callable[[], None])
         reply = msgspec.msgpack.decode(output, type=sandbox.Reply)
     except msgspec.DecodeError:
         text = errors[-2000:].decode(errors="replace")
-        logger.error("the process for SQL ended with status %s: %s", child.returncode, text)
+        logger.error("The process for SQL ended with status %s: %s", child.returncode, text)
         raise Unavailable(
             f"The process that runs the statement ended with status {child.returncode}. The log "
             "says why."

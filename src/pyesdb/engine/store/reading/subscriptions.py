@@ -19,8 +19,8 @@ def subscription_row(reader: Reader, name: str) -> q.SubscriptionRow:
     rows = reader.all("subscription", name)
     if not rows:
         raise SubscriptionNotFound(
-            f"there is no subscription {name!r:.300}"
-            + advice(": check the name, or create it with save_subscription()", "save_subscription")
+            f"There is no subscription {name!r:.300}"
+            + advice(": check the name or create it with save_subscription().", "save_subscription")
         )
     number, clauses, settings, cursor = rows[0]
     select = Selector(decode_clauses(clauses))

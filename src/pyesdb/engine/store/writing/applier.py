@@ -329,10 +329,10 @@ class Applier:
         if busy:
             connection.keep_log()
             text = f"{self._log_name} was deleted or replaced while the store was in use"
-            raise CommitInDoubtError(text, Unavailable(f"{text}; nothing was stored: try again"))
+            raise CommitInDoubtError(text, Unavailable(f"{text}; nothing was stored: try again."))
         logger.warning(
             "%s was deleted while the store was in use. Nothing is lost: this process still had it "
-            "open, and has saved its content. Never delete the files beside a store",
+            "open, and has saved its content. Never delete the files beside a store.",
             self._log_name,
         )
         self.must_reopen = True
@@ -454,7 +454,7 @@ class Applier:
         self.rollback()
         if entry.seq <= applied:
             return None
-        raise Fault(f"{self._path}: entry {entry.seq} came after entry {applied}")
+        raise Fault(f"{self._path}: entry {entry.seq} came after entry {applied}.")
 
     def apply(self, entry: Entry) -> list[Outcome]:
         """Apply the next entry in the open transaction, and commit it."""
@@ -471,7 +471,7 @@ class Applier:
                 raise
         if self._begin()[0] + 1 != entry.seq:
             self.rollback()
-            raise Unavailable(f"{self._path} was changed while it was being repaired: try again")
+            raise Unavailable(f"{self._path} was changed while it was being repaired: try again.")
         return self._apply(entry)
 
     def deliver_together(self, entries: Sequence[Entry]) -> list[Outcome]:
@@ -483,7 +483,7 @@ class Applier:
         self.begin()
         connection, tx = self._connection, self._tx
         if connection is None or tx is None:
-            raise Internal("the draft's file is not open")
+            raise Internal("The draft's file is not open.")
         outcomes: list[Outcome] = []
         with typed_errors(self._path):
             for entry in entries:
@@ -496,7 +496,7 @@ class Applier:
     def _apply(self, entry: Entry) -> list[Outcome]:
         connection, tx = self._connection, self._tx
         if connection is None or tx is None:
-            raise Internal("an entry was applied outside a transaction")
+            raise Internal("An entry was applied outside a transaction.")
         try:
             outcomes = apply(tx, entry)
         except FAILURES as error:
@@ -523,7 +523,7 @@ class Applier:
         """
         connection = self._connection
         if connection is None or self._tx is None:
-            raise Internal("an entry was committed outside a transaction")
+            raise Internal("An entry was committed outside a transaction.")
         try:
             connection.execute("COMMIT")
         except FAILURES as error:
@@ -537,7 +537,7 @@ class Applier:
         """The second half of `complete`: check the log, and notify the waiters."""
         connection, tx = self._connection, self._tx
         if connection is None or tx is None:
-            raise Internal("the store's file was closed during a commit")
+            raise Internal("The store's file was closed during a commit.")
         if self._log_inode and time.monotonic() >= self._next_log_check:
             self._check_log(connection)
         tx.publish()
@@ -587,7 +587,7 @@ class Applier:
             self.close()
             if not isinstance(error, (*FAILURES, PyesdbError)):
                 raise
-            logger.warning("reopening %s after %s", self._path, error)
+            logger.warning("Reopening %s after %s.", self._path, error)
         if self._tx is not None:  # a leader interrupted after COMMIT has notified no waiter
             self.head.on_commit(self._tx.state.position)
             self.external_entries.notify()
@@ -618,7 +618,7 @@ class Applier:
                 self.begin()
                 self.rollback()
         if self._tx is None:
-            raise Internal("the store's file is not open")
+            raise Internal("The store's file is not open.")
         from pyesdb.engine.machine import deduplication
 
         with typed_errors(self._path), in_sqlite():
@@ -701,7 +701,7 @@ class Applier:
                 with lock:
                     connection.shut()
             except FAILURES as error:
-                logger.warning("closing %s failed: %s", self._path, error)
+                logger.warning("Closing %s failed: %s", self._path, error)
             finally:  # if interrupted, the connection closes with its last reference
                 self._connection = None
             connection.after_close()

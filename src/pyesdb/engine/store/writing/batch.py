@@ -214,6 +214,6 @@ def moved_error(on_moved: Callable[[], PyesdbError]) -> PyesdbError:
 
 def internal(error: BaseException) -> Internal:
     """The error that reports a defect of pyesdb."""
-    defect = Internal(f"{type(error).__name__}: {error}: nothing was stored; please report this")
+    defect = Internal(f"{type(error).__name__}: {error}: nothing was stored; please report this.")
     defect.__cause__ = error
     return defect

@@ -161,7 +161,7 @@ class WaitingCalls:
         """The error of a call that was still queued at its deadline; names what blocked it."""
         why = self.lock_holder() or why
         return DeadlineExceeded(
-            "the deadline passed while the call was queued"
+            "The deadline passed while the call was queued"
             + (why and " (" + why + ")")
             + "; nothing was stored: try again"
             + advice(", or use a longer timeout=", "longer_timeout")
@@ -181,7 +181,7 @@ class WaitingCalls:
         if call.error is not None:
             raise call.error.with_traceback(None)
         if outcome is None:
-            raise Internal("a command was settled without an outcome; please report this")
+            raise Internal("A command was settled without an outcome; please report this.")
         if isinstance(outcome, Refused):
             raise error_of(outcome)
         return outcome
@@ -435,11 +435,11 @@ class WriteQueue(WaitingCalls):
                 if not self._commit_batch(_WORKER):
                     return None
         except Exception as error:  # noqa: BLE001  (every call must get an answer)
-            logger.exception("committing a batch")
+            logger.exception("Committing a batch.")
             self._batch.fail(internal(error))
             self._lock.release(self._applier)
         except BaseException as error:  # noqa: BLE001  (a signal: this may be the main thread)
-            logger.debug("interrupted while committing a batch: %r", error)
+            logger.debug("Interrupted while committing a batch: %r", error)
             self._batch.recover()
             self._requeue()
         return self._next_leader(_WORKER)
@@ -567,7 +567,7 @@ class WriteQueue(WaitingCalls):
             self._lock.acquire(self._applier)
         except (OSError, PyesdbError) as error:
             if self._closed is None:
-                logger.error("waiting for a store's lock file: %s", error)
+                logger.error("Waiting for a store's lock file failed: %s", error)
         with self._mutex:
             self._leader = _WORKER
         self._lead_on_worker()

@@ -153,9 +153,9 @@ def outcome_unknown(
     """The error of a command that was proposed and not answered."""
     id_ = command_id_of(call.command)
     return OutcomeUnknown(
-        f"it is unknown whether the command was stored ({why})"
+        f"It is unknown whether the command was stored ({why})"
         + advice(
-            f": call again with command_id={id_}, or check store.outcome(command_id)",
+            f": call again with command_id={id_}, or check store.outcome(command_id).",
             "check_outcome",
         ),
         command_id=id_,

@@ -239,7 +239,7 @@ def _run_logged(work: Work) -> None:
     try:
         work()
     except Exception:  # noqa: BLE001  (other stores wait for this thread)
-        logger.exception("committing the calls of a store")
+        logger.exception("Committing the calls of a store failed.")
 
 
 def _pop_first(items: deque[T]) -> T | None:

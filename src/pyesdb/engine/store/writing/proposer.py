@@ -301,7 +301,7 @@ class Proposer(WaitingCalls):
             self.on_error(error)  # even without a call, because this replica is falling behind
             self._fail_queued(error)
             if self._log.status.state is State.BEHIND:  # their entries will not be applied here
-                self._fail_in_flight(StoreStarting("the copy on this node is too old for its log"))
+                self._fail_in_flight(StoreStarting("The copy on this node is too old for its log."))
             return
         while (flight := self._next_flight()) is not None:
             self._log.propose(flight.batch)
@@ -578,7 +578,7 @@ class Proposer(WaitingCalls):
         except MovedError:
             return moved_error(self._on_moved)
         except Corrupt as error:  # only a copy from another node helps
-            logger.error("the file of a store cannot be opened: %s", error)
+            logger.error("The file of a store cannot be opened: %s", error)
             self._stop(error)
             return error
         except PyesdbError as error:
@@ -633,7 +633,7 @@ class Proposer(WaitingCalls):
         except Fault as fault:
             self._stop(fault)
         except PyesdbError as error:
-            logger.warning("a store's file cannot be opened yet: %s", error)
+            logger.warning("A store's file cannot be opened yet: %s", error)
         if not self._is_following and self.stopped is None:
             self._applier.close()
             raise NotYetError(self._retry_s)
@@ -649,7 +649,7 @@ class Proposer(WaitingCalls):
                 "here. Please report this with the traceback in the log."
             )
             failure.__cause__ = error
-        logger.error("entry %s cannot be applied: %s", entry.seq, failure, exc_info=error)
+        logger.error("Entry %s cannot be applied: %s", entry.seq, failure, exc_info=error)
         self._stop(failure)
 
     def _stop(self, error: PyesdbError) -> None:

@@ -60,7 +60,7 @@ def _event_at(reader: Reader, position: int) -> _Event | None:
 def related(reader: Reader, query: b.Related) -> b.Chain:
     """Answer `Related`."""
     position = query.position
-    check_int(len(query.known), "the number of known events", most=2 * LINKS_MAX + 1)
+    check_int(len(query.known), "The number of known events", most=2 * LINKS_MAX + 1)
     with reader.transaction():
         event = _event_at(reader, position)
         if event is None:

@@ -86,7 +86,7 @@ def subscription_states(reader: Reader, query: b.SubscriptionStates) -> b.Subscr
 
 def deliveries_of(reader: Reader, query: b.DeliveriesOf) -> list[b.Delivery]:
     """Answer `DeliveriesOf`."""
-    check_int(len(query.positions), "the number of positions", most=b.ROWS_MAX)
+    check_int(len(query.positions), "The number of positions", most=b.ROWS_MAX)
     positions = sorted({check_int(position, "position") for position in query.positions})
     if not positions:
         return []

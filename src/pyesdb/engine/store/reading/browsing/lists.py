@@ -82,7 +82,7 @@ def stream_rows(reader: Reader, query: b.StreamRows, text: str = "") -> b.Stream
 def snapshot_rows(reader: Reader, query: b.SnapshotRows) -> b.SnapshotPage:
     """Answer `SnapshotRows`."""
     after = max(query.after or ("", "", -1), (query.stream or "", "", -1))
-    check_int(after[2], "the version of `after`", least=-1)
+    check_int(after[2], "The version of `after`", least=-1)
     scanned = scan(reader, "snapshots_after", *after, TOP if query.stream is None else query.stream)
     rows, last = page_of(scanned, lambda row: query.source in (None, row[1]), query.limit)
     snapshots = [b.SnapshotRow(*row[:3], to_datetime(row[3]), *row[4:]) for row in rows]  # pyright: ignore[reportCallIssue]

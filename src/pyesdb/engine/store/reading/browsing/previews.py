@@ -168,6 +168,6 @@ def _tags(encoded: bytes) -> tuple[str, ...]:
 
 def positions_at(reader: Reader, query: b.PositionsAt) -> list[int]:
     """Answer `PositionsAt`."""
-    check_int(len(query.times), "the number of times", most=b.TIMES_MAX)
+    check_int(len(query.times), "The number of times", most=b.TIMES_MAX)
     with reader.transaction():
         return [position_at(reader, time) for time in query.times]

@@ -18,7 +18,7 @@ _ID_DIGITS_MIN = 8
 
 def text_search(reader: Reader, query: b.TextSearch) -> b.PreviewPage:
     """Answer `TextSearch`."""
-    check_int(len(query.words), "the number of words of a search", most=b.WORDS_MAX)
+    check_int(len(query.words), "The number of words of a search", most=b.WORDS_MAX)
     words = [
         (word, msgspec.json.encode(word).decode()[1:-1], word.replace("-", ""))
         for word in map(_fold_case, query.words)
