@@ -28,16 +28,22 @@ PHASES = {
 Run = dict[str, Any]
 
 
+def to_manual_terms(name: str) -> str:
+    """Reword the internal name of a step or a counter for the manual."""
+    return name.replace("noted", "recorded").replace("made", "created").replace("there", "present")
+
+
 def kills(found: Run) -> Run:
     """Processes killed under load: `tests/support/crash/lab`."""
     events = found["events"]
     figures = {
         "kills": found["kills"],
-        "not at their place": found["missed"],
-        **{f"events {name}": n for name, n in events.items()},
+        "kills that missed their step": found["missed"],
+        **{to_manual_terms(f"events {name}"): n for name, n in events.items()},
     }
     rows = [
-        {**row, "lost": "nothing" if row["lost"] == 0 else row["lost"]} for row in found["rows"]
+        {**row, "fault": to_manual_terms(row["fault"]), "lost": row["lost"] or "nothing"}
+        for row in found["rows"]
     ]
     return {"seed": found["seed"], "figures": figures, "rows": rows}
 
@@ -46,7 +52,7 @@ def power(found: Run) -> Run:
     """Simulated power cuts: `tests/support/crash/power`."""
     figures = {
         "power cuts": found["cuts"],
-        "disk images looked at": found["images"],
+        "disk images checked": found["images"],
         "stores read before a recovery": found["looks"]["answered"],
         "events acknowledged": found["acknowledged"],
         "events lost": found["lost"],

@@ -238,14 +238,15 @@ def settings_page() -> str:
 
 _FAULTS_HEAD = """# Faults
 
-What was done to a database in use, what its user saw, and what was lost of what had been
-acknowledged. Each row is a test that ran: work before the fault, calls during it, calls behind it;
-then a fresh process looked for every acknowledged event (there exactly once, at its version and
-position), for whole batches, for calls that were answered with "nothing was stored" and had stored
-something, ran `verify()`, and compared the catalog with the disk.
+This page lists faults that were injected into a running database, the errors that its user saw, and
+any acknowledged data that was lost. Each row is a test that makes calls before, during and after
+the fault. A new process then checks that every acknowledged event exists exactly once at its
+version and position, that batches are complete, and that no call stored anything if its error said
+"nothing was stored". It also runs `verify()` and compares the catalog with the disk.
 
-Faults below SQLite are result codes of its file functions; small disks, read-only file systems,
-modes, descriptors and flipped bits are real. Where nothing was seen, no call failed.
+Faults below SQLite are injected as result codes of its file functions. Small disks, read-only file
+systems, modes, descriptor limits and flipped bits are real. If the user saw "nothing", no call
+failed.
 """
 _REPORTS = "tests/support/crash/reports"
 
@@ -303,8 +304,8 @@ def faults_page() -> str:
         lines += _lab_table(_report(name))
     lines += [
         "",
-        f"Generated from `{_REPORTS}` by `tools/generated.py`. The tests compare each row of the",
-        "chapters with what happens; the laboratories are the long runs of `make stress`, kept",
+        f"Generated from `{_REPORTS}` by `tools/generated.py`. The tests check each injected fault",
+        "against its row. The last three sections are long runs of `make stress`, recorded",
     ]
     return "\n".join([*lines, "by `tools/crash_reports.py`."]) + "\n"
 

@@ -13,9 +13,9 @@ from tests.support.crash.faultbook import vfs
 from tests.support.crash.faultbook.scene import Scene
 
 CHAPTERS = {
-    "space": "No room",
+    "space": "No space",
     "disk": "A disk with errors",
-    "slow": "A disk that answers late",
+    "slow": "A slow disk",
     "places": "Directories, descriptors, memory",
     "flips": "Flipped bits",
     "logs": "Flipped bits in the log",
@@ -49,7 +49,7 @@ class Entry:
 
 
 BOOK: dict[str, Entry] = {}
-GOES_ON = "goes on without a restart"
+GOES_ON = "continues without a restart"
 
 
 def entry(

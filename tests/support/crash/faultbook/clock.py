@@ -82,7 +82,7 @@ def other_process(scene: Scene) -> None:
     scene.db.remove_store("once", purge=True)
 
 
-@entry("The clock is set back an hour behind the removal of a store, and it is recovered")
+@entry("The clock is set back an hour after the removal of a store, and it is recovered")
 def trash(scene: Scene) -> None:
     before = scene.read()
     scene.db.remove_store(HURT)
@@ -94,7 +94,7 @@ def trash(scene: Scene) -> None:
         scene.work()
 
 
-@entry("The clock jumps a year while a call waits for another one's fsync: deadlines do not follow")
+@entry("The clock jumps a year while a call waits for another's fsync: deadlines are unaffected")
 def deadlines(scene: Scene) -> None:
     gate, queue = Gate(), queue_of(scene.db.store(HURT))
     with faults(Fault("xSync", f"{HURT}/store.db-wal", times=1, gate=gate)):

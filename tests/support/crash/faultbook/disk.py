@@ -60,7 +60,7 @@ def sync_behind(scene: Scene) -> None:
     appends(Fault("xSync", LOG, apsw.SQLITE_IOERR_FSYNC, times=1, behind=True), scene)
 
 
-@entry("Writing fails when the log begins anew behind a checkpoint", AGAIN)
+@entry("Writing fails when the log restarts after a checkpoint", AGAIN)
 def begin_anew(scene: Scene) -> None:
     """Then the old header and old frames, all of them whole, lie where SQLite says is nothing."""
     store = scene.db.store(HURT)
@@ -174,7 +174,7 @@ def create(scene: Scene) -> None:
     create_while(scene, write_of_new())
 
 
-@entry("The file of a new store cannot be given its log", MADE)
+@entry("The file of a new store cannot get its log", MADE)
 def create_settled(scene: Scene) -> None:
     create_while(scene, write_of_new(IDENTITY))
 

@@ -34,7 +34,7 @@ REMEDY = (
 )
 BACKUP = r"Corrupt: names stores/orders/store.db"
 VERIFY = r"verify\(\) names the page"
-BACK = "the file as it was, or a backup, has everything"
+BACK = "the undamaged file or a backup has all events"
 
 
 def spread(size: int, step: int = PAGE, every: int = 1) -> list[int]:
@@ -221,7 +221,7 @@ def key_check(scene: Scene) -> None:
 @entry(
     "A bit flips in the lock file of a database that another process holds exclusively",
     r"DatabaseLocked: ",
-    then="the lock is the kernel's: it holds until that process ends",
+    then="the kernel keeps the lock until that process ends",
 )
 def lock_file(scene: Scene) -> None:
     scene.close()
@@ -271,7 +271,7 @@ def trash(scene: Scene) -> None:
 
 
 @entry(
-    "A bit flips in a backup", r"Corrupt: names orders.backup", then="another backup has everything"
+    "A bit flips in a backup", r"Corrupt: names orders.backup", then="another backup has all events"
 )
 def backup(scene: Scene) -> None:
     path = scene.directory / "orders.backup"
@@ -293,7 +293,7 @@ def backup(scene: Scene) -> None:
 EXPORT = r"InvalidExport or TruncatedExport: names the file and the line"
 
 
-@entry("A bit flips in an export", EXPORT, then="the file as it was has everything")
+@entry("A bit flips in an export", EXPORT, then="the undamaged file has all events")
 def export(scene: Scene) -> None:
     right = asked(scene)["all"]
     for name in ("orders.jsonl", "orders.jsonl.gz"):

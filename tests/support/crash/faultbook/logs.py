@@ -25,7 +25,7 @@ LOG = r"Corrupt: names stores/orders/store.db-wal"
 LOST = r"Corrupt: stores/orders/store.db-wal is damaged .* restore a backup"
 
 
-@entry("A bit flips in the index of the log (-shm)", then="the index is made anew")
+@entry("A bit flips in the index of the log (-shm)", then="the index is rebuilt")
 def index(scene: Scene) -> None:
     killed(scene)
     right, _ = logged(scene)
@@ -86,7 +86,7 @@ def all_pages(scene: Scene) -> None:
 
 @entry(
     "A bit flips in the last COMMIT of the log of a process that was killed",
-    lost="that COMMIT, as a whole: SQLite takes it for a write that the crash cut short",
+    lost="that COMMIT, as a whole: SQLite treats it as a write that the crash cut short",
     then="a backup has what was backed up",
 )
 def end(scene: Scene) -> None:
@@ -120,7 +120,7 @@ def logged(scene: Scene) -> tuple[dict[str, Any], int]:
 @entry(
     "A bit flips in the log under a running process, which reads it",
     r"verify\(\) names the events",
-    then="what is read until then may be wrong: SQLite does not look at checksums there",
+    then="earlier reads may be wrong: SQLite does not verify checksums there",
 )
 def running(scene: Scene) -> None:
     """Also where the log was never closed: its pages have no checksum before a checkpoint."""

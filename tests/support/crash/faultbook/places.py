@@ -96,7 +96,7 @@ def no_backup(scene: Scene) -> None:
     "The file system is remounted read-only under a running database, as ext4 does on an error",
     DOUBT,
     r"AccessDenied: .*",
-    then="goes on when the file system is repaired and the database opened again",
+    then="continues after the file system is repaired and the database is reopened",
 )
 def read_only(scene: Scene) -> None:
     scene.close()
@@ -176,7 +176,7 @@ def database_moved(scene: Scene) -> None:
 
 
 @entry(
-    "The directory of a store is replaced by that of a store of another database",
+    "The directory of a store is replaced by a store of another database",
     r"StoreFailed: .*was replaced, or does not belong to the database",
 )
 def store_replaced(scene: Scene) -> None:

@@ -1,4 +1,4 @@
-"""A disk that answers late: an fsync that the test lets go on when it has seen enough."""
+"""A slow disk: an fsync that the test lets go on when it has seen enough."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def started(doing: Callable[[], object]) -> threading.Thread:
 
 
 @entry(
-    "The fsync of a COMMIT takes longer than the deadline of those who wait",
+    "The fsync of a COMMIT takes longer than the deadline of queued calls",
     LATE,
     then=f"{GOES_ON}; the caller whose thread is in the COMMIT waits for the disk",
 )
@@ -44,7 +44,7 @@ def fsync(scene: Scene) -> None:
 
 
 @entry(
-    "The same, and the calls are asynchronous: the event loop goes on, and so do reads",
+    "The same, and the calls are asynchronous: the event loop and reads continue",
     LATE,
     UNKNOWN,
 )

@@ -1,4 +1,4 @@
-"""No room: on the disk, in the log, in the directory; really, and from below SQLite."""
+"""No space: on the disk, in the log, in the directory; really, and from below SQLite."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def log_async(scene: Scene) -> None:
     appends_while(scene, Fault("xWrite", LOG, FULL))
 
 
-@entry("The disk is full behind the first page of a batch", FREE)
+@entry("The disk is full after the first page of a batch", FREE)
 def log_middle(scene: Scene) -> None:
     with faults(Fault("xWrite", LOG, FULL, skip=3)):
         scene.append(count=50, size=3000)
@@ -118,7 +118,7 @@ def create_again(scene: Scene) -> None:
     assert scene.append("more", 2)
 
 
-@entry("The disk is full when a store's file is made", FREE)
+@entry("The disk is full when a store's file is created", FREE)
 def create_file(scene: Scene) -> None:
     with no_room("more.4.new/store.db", "/store.db"):
         create(scene)
@@ -139,7 +139,7 @@ def create_settled(scene: Scene) -> None:
     create_again(scene)
 
 
-@entry("The disk is full when the catalog notes a new store", FREE)
+@entry("The disk is full when the catalog records a new store", FREE)
 def create_noted(scene: Scene) -> None:
     with faults(Fault("xWrite", "$system/store.db-wal", FULL)):
         create(scene)
@@ -150,7 +150,7 @@ def create_noted(scene: Scene) -> None:
     create_again(scene)
 
 
-@entry("There is no room for a store's lock file", FREE)
+@entry("There is no space for a store's lock file", FREE)
 def lock_file(scene: Scene) -> None:
     scene.reopen()
     with no_room("locks/orders.lock"):
@@ -199,7 +199,7 @@ def export(scene: Scene) -> None:
     export_events(scene.db.store(HURT), target)
 
 
-@entry("The file system has no room for another file", FREE)
+@entry("The file system has no space for another file", FREE)
 def inodes(scene: Scene) -> None:
     scene.close()
     scene.data.rename(scene.directory / "made")

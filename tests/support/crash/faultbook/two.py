@@ -46,8 +46,8 @@ def fsync(scene: Scene) -> None:
 
 @entry(
     "The fsync of a COMMIT fails, everything reached the disk, and the process is killed before "
-    "an entry stands behind it",
-    then="the call had no answer: it is there as a whole, or not at all",
+    "an entry follows it",
+    then="the call had no answer: it is stored completely or not at all",
 )
 def resurrected(scene: Scene) -> None:
     """SQLite finds a whole COMMIT in the log and takes it: nobody was told that it failed."""
@@ -59,8 +59,8 @@ def resurrected(scene: Scene) -> None:
 
 
 @entry(
-    "The process is killed, then another SQLite program looks into a store and closes it last",
-    then="the next open proves the data and writes the page checksums",
+    "The process is killed, then another SQLite program reads a store and closes it last",
+    then="the next open verifies the data and writes the page checksums",
 )
 def looked_into(scene: Scene) -> None:
     killed(scene)

@@ -54,7 +54,7 @@ class Report:
 
     def written(self) -> dict[str, Any]:
         """For the docs: what was done, what was seen, what was lost."""
-        seen = "all that was answered, once; the rest whole or not at all"
+        seen = "each acknowledged append once; any other completely or not at all"
         faults = [(f"kill -9: {place}", count) for place, count in sorted(self.places.items())]
         rows = [
             {"fault": fault, "times": count, "seen": seen, "lost": self.events["lost"]}

@@ -45,12 +45,12 @@ LARGE = 0.3
 
 
 FAULTS = {
-    "log write": ("while a commit is written", "the append is there whole, or not at all"),
+    "log write": ("while a commit is written", "the append is stored completely or not at all"),
     "log sync": ("between a commit's writes and its fsync", "the same; its caller had no answer"),
-    "checkpoint": ("in a checkpoint", "torn pages of the file are taken from the log again"),
-    "lifecycle": ("in a change of a store's life", "it is done or undone by the next open"),
-    "at rest": ("when all was answered and closed", "all of it is there"),
-    "other": ("while files are opened, made or deleted", "the next open goes on"),
+    "checkpoint": ("in a checkpoint", "torn pages of the file are restored from the log"),
+    "lifecycle": ("in a store's lifecycle change", "the next open completes or reverts it"),
+    "at rest": ("after a clean close", "all events are stored"),
+    "other": ("while files are opened, created or deleted", "the next open succeeds"),
 }
 """Kinds of operations: when the power went, and what who opens the database then sees."""
 
@@ -84,7 +84,7 @@ class Report:
         """For the page of faults: what was done, what was seen, what was lost."""
         return [
             {
-                "fault": f"power cut {when}; what was not synced dropped, reordered or torn",
+                "fault": f"power cut {when}; unsynced writes dropped, reordered or torn",
                 "times": self.cuts[kind],
                 "seen": seen,
                 "lost": "; ".join(self.problems) or "nothing",
