@@ -111,6 +111,8 @@ class EmbeddedDatabase:
         context, handler = self.context(on_progress, visible), self.handlers.get(type(request))
         if handler is None:
             refuse_without_cluster()
+        if handler.precheck:
+            handler.precheck(request)
         if request.CHANGES:
             context.node.check_writable()
         request = validate(request)

@@ -36,3 +36,5 @@ class Handler(Generic[R]):
     """Replaces `run` if another attempt has written to the catalog. By default, it answers None."""
     skips_barrier: Callable[[RequestContext, R], bool] | None = None
     """Whether a node of a cluster can run this change without catching up with the catalog."""
+    precheck: Callable[[R], object] | None = None
+    """A check whose error takes precedence over the refusal of a read-only database."""

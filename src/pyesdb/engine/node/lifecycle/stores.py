@@ -433,7 +433,12 @@ def _recovery_events(
 
 
 HANDLERS = (
-    Handler(a.CreateStore, create_store, skips_barrier=needs_no_barrier),
+    Handler(
+        a.CreateStore,
+        create_store,
+        skips_barrier=needs_no_barrier,
+        precheck=lambda request: check_store_id(request.store_id),
+    ),
     Handler(a.RemoveStore, remove_store, _resume_removal),
     Handler(a.EraseFromTrash, erase_from_trash, _resume_erasure),
     Handler(a.FinishErasure, _finish_erasure),

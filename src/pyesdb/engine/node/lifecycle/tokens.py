@@ -99,7 +99,9 @@ def _change(
 
 
 HANDLERS = (
-    Handler(a.AddToken, lambda context, request: add_token(context.node, request)),
+    Handler(
+        a.AddToken, lambda context, request: add_token(context.node, request), precheck=added_data
+    ),
     Handler(a.RotateToken, lambda context, request: rotate_token(context.node, request)),
     Handler(a.RemoveToken, lambda context, request: remove_token(context.node, request.name)),
     Handler(a.ListTokens, lambda context, _: list_tokens(context.node)),
