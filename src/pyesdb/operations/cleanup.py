@@ -143,16 +143,18 @@ def _examine(
 def _act(db: pyesdb.Database, policy: CleanUp, info: pyesdb.StoreInfo, written: datetime) -> bool:
     """Freeze, check again, then remove. No other writer can append after the second check."""
     store_id = info.store_id
+    was_running = db.get_store_status(store_id) == pyesdb.StoreStatus.RUNNING  # `info` may be old
     with with_reason(str(policy)):
         db.freeze_store(store_id)  # also if it is frozen: it may have been thawed meanwhile
         try:
             if policy.idle_for is not None and written_at(db, info) != written:
-                db.thaw_store(store_id)
+                if was_running:
+                    db.thaw_store(store_id)
                 return False
             if policy.action == "remove":
                 db.remove_store(store_id)
         except pyesdb.PyesdbError:
-            if info.status != pyesdb.StoreStatus.FROZEN:
+            if was_running:
                 db.thaw_store(store_id)
             raise
     return True

@@ -160,3 +160,30 @@ def test_a_frozen_store_that_nobody_writes_to_is_removed(aged: Any) -> None:
 def test_now_is_a_moment(aged: Any) -> None:
     with pytest.raises(pyesdb.RequestError, match="time zone"):
         clean_up(aged, CleanUp(action="freeze", older_than=DAY), now=aged.now.replace(tzinfo=None))
+
+
+@pytest.mark.parametrize("listed", ["running", "frozen"])
+@pytest.mark.parametrize("status", ["running", "frozen"])
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_store_that_stays_keeps_its_latest_status(
+    aged: Any, monkeypatch: pytest.MonkeyPatch, listed: str, status: str, fails: bool
+) -> None:
+    written_at = module.written_at
+
+    def fail(*_: object) -> None:
+        raise pyesdb.Unavailable
+
+    def change_after_the_check(db: Any, info: Any) -> Any:
+        monkeypatch.setattr(module, "written_at", fail if fails else written_at)
+        written = written_at(db, info)
+        db.thaw_store("old")
+        db.store("old").append("s", NewEvent("Late"))
+        if status == "frozen":
+            db.freeze_store("old")
+        return written
+
+    if listed == "frozen":
+        aged.freeze_store("old")
+    monkeypatch.setattr(module, "written_at", change_after_the_check)
+    clean_up(aged, CleanUp(action="remove", idle_for=30 * DAY, prefix="old"), now=aged.now)
+    assert aged.get_store_status("old") == status
