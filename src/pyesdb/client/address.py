@@ -133,9 +133,11 @@ def _parse_host(entry: str) -> tuple[str, int]:
     except ValueError as error:
         raise InvalidTarget(f"{SCHEME}://{entry:.200}: {error}") from None
     try:
-        port = parts.port or PORT
+        port = PORT if parts.port is None else parts.port
     except ValueError:
-        raise InvalidTarget(f"Invalid port in {entry!r}. Use a number from 1 to 65535.") from None
+        port = 0
+    if port == 0:
+        raise InvalidTarget(f"Invalid port in {entry!r}. Use a number from 1 to 65535.")
     if not parts.hostname:
         raise InvalidTarget("The address has no host. Write it like pyesdb://127.0.0.1:2115")
     return parts.hostname, port

@@ -184,3 +184,9 @@ def test_a_file_may_have_a_name_like_a_host(database: Any) -> None:
 def test_an_address_in_place_of_the_settings_is_not_shown() -> None:
     with pytest.raises(pyesdb.InvalidConfig, match="not an address"):
         pyesdb.open("data", config=ADDRESS)
+
+
+@pytest.mark.parametrize("hosts", ["db:0", "db:00", "[::1]:0", "a:1,b:0", "db:65536", "db:x"])
+def test_an_invalid_port_is_refused(hosts: str) -> None:
+    with pytest.raises(pyesdb.InvalidTarget, match="Invalid port"):
+        parse(f"pyesdb://{hosts}")
