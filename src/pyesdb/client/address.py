@@ -14,7 +14,7 @@ from pyesdb.wire.local import find_local_token
 
 SCHEME = "pyesdb"
 PORT = 2115
-_LOOPBACK = ("localhost", "127.0.0.1", "::1")
+LOOPBACK = ("localhost", "127.0.0.1", "::1")
 _OPTIONS = ("tls", "tls_ca", "consistency", "spread", "path")
 _SECRET_AS_HOST = re.compile(r"pyesdb_[\w-]{30}|[\w+=-]{64}")
 """Matches a token (even a truncated one) or a cluster secret in place of a host name.
@@ -57,7 +57,7 @@ class Address(NamedTuple):
         The local token changes whenever the server starts, so it is read for each connection.
         """
         token = self.token
-        if not token and host in _LOOPBACK:
+        if not token and host in LOOPBACK:
             host, token = find_local_token(host, port)
         name = f"[{host}]" if ":" in host else host
         return f"{'wss' if self.tls else 'ws'}://{name}:{port}{self.path}/connect", token
@@ -112,7 +112,7 @@ def _parse_tls(
 ) -> tuple[bool, str | None]:
     """Return whether to use TLS, and the path of the CA file."""
     authority = options.get("tls_ca")
-    is_local = all(host in _LOOPBACK for host, _ in hosts)
+    is_local = all(host in LOOPBACK for host, _ in hosts)
     tls = options.get("tls", "off" if is_local and authority is None else "on")
     if tls not in ("on", "off"):
         raise InvalidTarget(f"tls must be on or off, not {tls!r}.")

@@ -6,16 +6,18 @@ import json
 import re
 import time
 from collections.abc import AsyncIterator
+from unittest.mock import Mock
 
 import pytest
 from starlette.requests import Request
 from starlette.responses import Response
 
 from pyesdb import InvalidSelector, RequestError
+from pyesdb.client.address import parse
 from pyesdb.model import console_records
 from pyesdb.runtime.telemetry import clock
 from pyesdb.server.access import login_link
-from pyesdb.server.console import charts, filter_line, payloads, uploads
+from pyesdb.server.console import charts, filter_line, payloads, snippets, uploads
 from pyesdb.server.console.cookies import Cookies, signing_key
 
 JSON = "application/json"
@@ -145,3 +147,13 @@ def test_an_upload_may_arrive_in_any_parts(step: int) -> None:
 def test_a_broken_upload_is_refused(body: bytes) -> None:
     with pytest.raises(RequestError, match="incomplete"):
         asyncio.run(upload(body, 1000))
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.parametrize(
+    "host", ["localhost.example.com", "127.0.0.10:80", "LOCALHOST:2115", "[::1]", "127.0.0.1", "db"]
+)
+def test_a_snippet_uses_tls_if_the_browser_does(scheme: str, host: str) -> None:
+    request = Request({"type": "http", "scheme": scheme, "headers": [(b"host", host.encode())]})
+    address, _ = snippets._addresses(Mock(request=request, root=""))
+    assert parse(address).tls == (scheme == "https")

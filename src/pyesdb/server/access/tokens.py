@@ -210,10 +210,10 @@ def check_browser(headers: dict[bytes, bytes], names: Collection[str] | None, sc
         raise AccessDenied("A page of another site may not connect to this server.")
     if origin and uses_tls(headers, scheme) and not origin.lower().startswith(b"https:"):
         raise AccessDenied("A page without TLS may not connect to this server. Use https://.")
-    if names is not None and not _is_address(host) and _name(host) not in names:
+    if names is not None and not _is_address(host) and host_name(host) not in names:
         raise AccessDenied(
-            f"This server does not answer to the name {_name(host)!r:.80}: connect to its address, "
-            "or start the server with --name."
+            f"This server does not answer to the name {host_name(host)!r:.80}: connect to its "
+            "address, or start the server with --name."
         )
 
 
@@ -224,7 +224,8 @@ def _origin_host(origin: str) -> str:
         return ""
 
 
-def _name(host: str) -> str:
+def host_name(host: str) -> str:
+    """Return the name or the address in a Host header; "" if it is malformed."""
     try:
         return urlsplit(f"//{host}").hostname or ""
     except ValueError:
@@ -233,7 +234,7 @@ def _name(host: str) -> str:
 
 @lru_cache(maxsize=16)  # called for each HTTP request, and parsing is slow
 def _is_address(host: str) -> bool:
-    name = _name(host)
+    name = host_name(host)
     if name == "localhost":
         return True
     try:

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from pyesdb.server.access.tokens import uses_tls
+from pyesdb.client.address import LOOPBACK
+from pyesdb.server.access.tokens import host_name, uses_tls
 from pyesdb.server.console import filter_line
 from pyesdb.server.console.visit import PAGE_ROWS
 
@@ -39,7 +40,7 @@ def _addresses(visit: Visit) -> tuple[str, str]:
     has_tls, host = _has_tls(visit), visit.request.headers.get("host", "")
     port = "" if host.rpartition(":")[2].isdigit() else ":443" if has_tls else ":80"
     options = [f"path={visit.root}"] if visit.root else []
-    if has_tls == host.startswith(("localhost", "127.0.0.1", "[::1]")):  # not the default
+    if has_tls == (host_name(host) in LOOPBACK):  # not the default
         options.append(f"tls={'on' if has_tls else 'off'}")
     native = f"pyesdb://{host}{port}{'?' if options else ''}{'&'.join(options)}"
     return native, f"{api_address(visit)}/stores/{visit.store_id}"
