@@ -1,6 +1,6 @@
 """Events in and out: export to files, import from them, copy between stores.
 
-Built only on the public interface (`import pyesdb`), like a user's program. Everything here is
+Events can also be imported from KurrentDB. The functions take a local or a remote `Store`, and are
 synchronous. With asyncio use `await asyncio.to_thread(import_events, store, path)`.
 """
 
