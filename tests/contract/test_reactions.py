@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pickle
 from typing import Any
+from uuid import UUID, uuid4
 
 import pytest
 
 import pyesdb
-from pyesdb import AppendCondition, Decider, NewEvent, StreamState, select
+from pyesdb import Append, AppendCondition, Decider, NewEvent, StreamState, select
 from tests.support.contract.shop import SEATS, Seats
 
 
@@ -73,3 +74,45 @@ def test_a_repeated_reaction_stores_nothing(store: Any, target: Any) -> None:
     handled = store.handle(SEATS, target, sell, command_id=command_id)
     assert handled.state == Seats([0])
     assert handled.result.duplicate
+
+
+@pytest.fixture
+def cause(own_store: Any) -> pyesdb.RecordedEvent:
+    own_store.append("cause", NewEvent("Paid"))
+    return own_store.read("cause").first()
+
+
+def test_a_repeated_append_may_create_its_events_again(own_store: Any, cause: Any) -> None:
+    store, own_id = own_store, uuid4()
+    for is_repeated in (False, True):
+        pickled = pickle.loads(pickle.dumps(cause.effect_id("pickled")))
+        parts = [Append("s", sold(4)), Append("t", sold(4)), Append("s", sold(4))]
+        results = [
+            store.append("s", sold(0).caused_by(cause), command_id=cause.effect_id("single")),
+            store.append("s", [sold(1), sold(2, id=own_id)], command_id=pickled),
+            store.append(None, sold(3), command_id=cause.effect_id("no stream")),
+            store.append_many(parts, command_id=cause.effect_id("many")),
+        ]
+        assert [result.duplicate for result in results] == [is_repeated] * 4
+    ids = [event.id for event in store.read_all(after=cause.position)]
+    assert len(ids) == len(set(ids)) == 7
+    assert ids[2] == own_id
+    with pytest.raises(pyesdb.CommandMismatch):
+        store.append(None, sold(99), command_id=cause.effect_id("no stream"))
+
+
+def test_other_command_ids_leave_event_ids_alone(own_store: Any) -> None:
+    for command_id in (uuid4(), UUID("01900000-0000-8000-8000-000000000001")):
+        event = sold(0)
+        own_store.append("s", event, command_id=command_id)
+        assert own_store.read("s", backwards=True).first().id == event.id
+        with pytest.raises(pyesdb.CommandMismatch):
+            own_store.append("s", sold(0), command_id=command_id)
+
+
+def test_a_constant_does_not_keep_the_id_of_a_failed_reaction(own_store: Any, cause: Any) -> None:
+    constant, command_id = sold(0), cause.effect_id("sell")
+    with pytest.raises(pyesdb.WrongExpectedVersion):
+        own_store.append("s", constant, expected=7, command_id=command_id)
+    own_store.append("s", constant, command_id=command_id)
+    assert not own_store.append("s", constant).duplicate

@@ -4,6 +4,7 @@
 
 from collections.abc import Iterable, Mapping
 from typing import Any, Literal
+from uuid import UUID
 
 from msgspec import UNSET
 
@@ -13,9 +14,9 @@ from pyesdb.model.appends import Append, Types, limit_error, part_of, target_of
 from pyesdb.model.checks import check_int, check_uuid
 from pyesdb.model.errors import InvalidEvent, RequestError
 from pyesdb.model.event_classes import to_event_list
-from pyesdb.model.event_ids import assign_ids, record_failure
+from pyesdb.model.event_ids import assign_ids, derive_ids, record_failure
 from pyesdb.model.events import NewEvent, Place, Store
-from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.ids import is_effect_id, uuid7_bytes
 from pyesdb.model.names import check_label, valid_stream
 from pyesdb.model.outcomes import Appended, Outcome
 from pyesdb.model.queries import Recorded
@@ -63,7 +64,9 @@ def append(
     guard = None if condition is None else _check_condition(condition)
     source = None if tracking is None else _check_tracking(tracking)
     place = store, part.stream
-    if is_single and events._reuse is None:
+    if command_id is not None and is_effect_id(command_id):
+        part = _with_derived_ids(part, events, command_id, stream, 0)
+    elif is_single and events._reuse is None:
         events._reuse = place  # as in `assign_ids`
     else:
         keep_ids = part.expected >= NO_STREAM or command_id is not None or source is not None
@@ -83,9 +86,14 @@ def append_many(
     parts: list[c.StreamAppend] = []
     counts: dict[str | None, int] = {}
     begins: list[str] = []
+    effect_id = command_id if is_effect_id(command_id) else None
     for append in appends:
         offset = counts.get(append.stream, 0)
         parts.append(append.part(types, command_id, offset))
+        if effect_id:
+            parts[-1] = _with_derived_ids(
+                parts[-1], append.events, effect_id, append.stream, offset
+            )
         if append.first_version is not None and append.stream not in counts:
             begins.append(parts[-1].stream)
         counts[append.stream] = offset + len(append.events)
@@ -96,7 +104,9 @@ def append_many(
     keep_ids = command_id is not None or source is not None
     keep_ids = keep_ids or any(part.expected >= NO_STREAM for part in parts)
     parts = [
-        _with_ids(part, (store, part.stream), append.events, keep_ids=keep_ids)
+        part
+        if effect_id
+        else _with_ids(part, (store, part.stream), append.events, keep_ids=keep_ids)
         for part, append in zip(parts, appends, strict=True)
     ]
     return c.append_events(id_, parts, guard, source, many=True, begins=tuple(begins) or UNSET)
@@ -113,11 +123,22 @@ def _with_ids(part: c.StreamAppend, place: Place, events: Any, *, keep_ids: bool
     return c.stream_append(part.stream, part.expected, records)
 
 
-def release_ids(store: Store, command: c.AppendEvents, events: list[Any]) -> None:
+def _with_derived_ids(
+    part: c.StreamAppend, events: Any, effect_id: UUID, stream: str | None, offset: int
+) -> c.StreamAppend:
+    records = derive_ids(_to_list(events), part.events, effect_id, stream, offset)
+    return c.stream_append(part.stream, part.expected, records)
+
+
+def release_ids(
+    store: Store, command: c.AppendEvents, events: list[Any], command_id: object
+) -> None:
     """Record a failed append, so that a retry with the same events reuses their ids.
 
     `events` has one item for each part of the append.
     """
+    if is_effect_id(command_id):  # another append with these ids would count as its duplicate
+        return
     for part, part_events in zip(command.appends, events, strict=True):
         record_failure(_to_list(part_events), part.events, (store, part.stream))
 

@@ -20,12 +20,11 @@ from pyesdb.model.errors import DeadlineExceeded, RequestError
 from pyesdb.model.event_classes import listed_or_one
 from pyesdb.model.event_ids import is_id_used
 from pyesdb.model.events import NewEvent, Store, with_id
-from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.ids import derived_id, uuid7_bytes
 from pyesdb.model.names import EVENTS, check_target
 from pyesdb.model.results import AppendManyResult, AppendResult, StreamInfo
 from pyesdb.model.selectors import AppendCondition, Selector, select
 from pyesdb.model.states import StreamState, StreamVersion
-from pyesdb.types.resolved import derived_id
 
 S = TypeVar("S")
 Result = AppendResult | AppendManyResult

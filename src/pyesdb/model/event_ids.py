@@ -15,7 +15,7 @@ from typing import Any
 from uuid import UUID
 
 from pyesdb.model.events import NewEvent, Place, Record
-from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.ids import derived_id, uuid7_bytes
 from pyesdb.model.mutexes import new_rlock
 
 _PLACES_MAX = 1000
@@ -60,6 +60,21 @@ def assign_ids(
                 record = records[index]
                 result[index] = (record[0], id_, *record[2:])
     return result
+
+
+def derive_ids(
+    events: list[Any], records: list[Record], effect_id: UUID, stream: str | None, offset: int
+) -> list[Record]:
+    """Like `assign_ids`, for an append under an effect id, whose retry has new NewEvents.
+
+    `offset` is the number of events before these that the call has for the same stream.
+    """
+    return [
+        (record[0], derived_id(effect_id, stream, number).bytes, *record[2:])
+        if isinstance(event, NewEvent) and not isinstance(event._reuse, UUID)
+        else record
+        for number, (event, record) in enumerate(zip(events, records, strict=True), offset)
+    ]
 
 
 def _places(event: NewEvent) -> dict[Place, list[bytes]]:

@@ -14,7 +14,7 @@ from pyesdb.model.encoding import JSON
 from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import InvalidEvent, LimitExceeded, RequestError
 from pyesdb.model.event_classes import not_an_event, to_event_list
-from pyesdb.model.ids import derived_uuid, uuid7_bytes
+from pyesdb.model.ids import as_effect_id, derived_uuid, uuid7_bytes
 from pyesdb.model.names import check_label, check_tags, check_type
 from pyesdb.model.redaction import redacted_paths
 from pyesdb.model.versions import Cursor
@@ -363,12 +363,13 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
 
         The id is the same in every process and at every delivery, so a command that is repeated
         with it within the `dedup_window` stores nothing. Give each command its own name.
-        A repeated `append` must also have the same events, so derive each `NewEvent.id` likewise.
+        An append derives the ids of events without `id=` from it. Their content must not vary.
         """
         effect = check_label(name, "The name of an effect")
         # event ids are unique only within a stream, and a copy of a store has the same events
         identity = f"{self.store}/{self.version}/{len(effect)}/{effect}{self.stream}"
-        return derived_uuid((self._created // 1000).to_bytes(6), self._id, identity, version=8)
+        id_ = derived_uuid((self._created // 1000).to_bytes(6), self._id, identity, version=8)
+        return as_effect_id(id_)
 
     def to_cloudevent(self) -> dict[str, Any]:
         """This event as a CloudEvent 1.0 in JSON format. Its `data` has floats, like `json()`."""

@@ -11,7 +11,8 @@ from collections import deque
 from collections.abc import Callable
 from struct import Struct
 from time import time_ns
-from uuid import UUID
+from typing import TypeGuard
+from uuid import UUID, SafeUUID
 
 from pyesdb.model.process import fork_mark
 
@@ -57,3 +58,23 @@ def derived_uuid(time: bytes, origin: bytes, name: str, *, version: int) -> UUID
     raw[6] = raw[6] & 0x0F | version << 4
     raw[8] = raw[8] & 0x3F | 0x80
     return UUID(bytes=bytes(raw))
+
+
+def derived_id(command_id: UUID, stream: object, number: int) -> UUID:
+    """Derive an event's id from its command's id. Both ids have the same timestamp."""
+    raw, version = command_id.bytes, 7 if command_id.version == 7 else 8
+    return derived_uuid(raw[:6], raw, f"{number}/{stream}", version=version)
+
+
+def as_effect_id(id_: UUID) -> UUID:
+    """Mark a UUID of version 8 as an effect id, without changing its value or its class.
+
+    The version alone would include users' own ids, and sqlite3's adapters reject a subclass.
+    Python sets `is_safe` only for version 1, and keeps it in copies and pickles.
+    """
+    return UUID(int=id_.int, is_safe=SafeUUID.safe)
+
+
+def is_effect_id(value: object) -> TypeGuard[UUID]:
+    """True for a result of `RecordedEvent.effect_id`."""
+    return isinstance(value, UUID) and value.is_safe is SafeUUID.safe and value.version == 8

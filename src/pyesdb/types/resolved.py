@@ -8,7 +8,7 @@ from pyesdb.model import encoding
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.event_classes import kind_of, name_of, not_an_event, to_event_list
 from pyesdb.model.events import NewEvent, RecordedEvent, raw_metadata, source_object, with_metadata
-from pyesdb.model.ids import derived_uuid
+from pyesdb.model.ids import derived_id
 from pyesdb.types.codecs import Codec, version_in
 
 
@@ -153,9 +153,3 @@ def _add_version(metadata: bytes, codec: Codec) -> bytes:
         return codec.stamp
     fields = encoding.decode_exactly(metadata, "metadata")
     return encoding.encode({**fields, "schema_version": codec.version}, "metadata")
-
-
-def derived_id(command_id: UUID, stream: object, number: int) -> UUID:
-    """Derive an event's id from its command's id. Both ids have the same timestamp."""
-    raw, version = command_id.bytes, 7 if command_id.version == 7 else 8
-    return derived_uuid(raw[:6], raw, f"{number}/{stream}", version=version)

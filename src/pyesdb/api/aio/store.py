@@ -273,7 +273,7 @@ class AsyncStore(AsyncSubscribing):
         try:
             outcome = await self._submit(command, timeout)
         except BaseException:
-            appending.release_ids(place, command, [events])
+            appending.release_ids(place, command, [events], command_id)
             raise
         return appending.to_result(command, outcome, self._binding.last.token())
 
@@ -292,7 +292,7 @@ class AsyncStore(AsyncSubscribing):
         try:
             outcome = await self._submit(command, timeout)
         except BaseException:
-            appending.release_ids(place, command, [part.events for part in parts])
+            appending.release_ids(place, command, [part.events for part in parts], command_id)
             raise
         return appending.to_result(command, outcome, self._binding.last.token())
 

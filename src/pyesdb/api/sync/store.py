@@ -303,7 +303,7 @@ class Store(Subscribing):
         try:
             outcome = self._submit(command, timeout)
         except BaseException:
-            appending.release_ids(place, command, [events])
+            appending.release_ids(place, command, [events], command_id)
             raise
         return appending.to_result(command, outcome, self._binding.last.token())
 
@@ -328,7 +328,7 @@ class Store(Subscribing):
         try:
             outcome = self._submit(command, timeout)
         except BaseException:
-            appending.release_ids(place, command, [part.events for part in parts])
+            appending.release_ids(place, command, [part.events for part in parts], command_id)
             raise
         return appending.to_result(command, outcome, self._binding.last.token())
 
