@@ -41,7 +41,7 @@ Text = Annotated[str, Body(min_length=1)]
 @app.put("/halls/{hall}", status_code=204)
 def open_hall(request: Request, hall: str) -> None:
     """Create the hall's store. The worker finds it by itself."""
-    request.app.state.db.create_store(f"hall-{hall}", exist_ok=True)
+    request.app.state.db.create_store(f"hall-{hall}", exist_ok=True, record_traceparent=True)
 
 
 @app.put("/halls/{hall}/courses/{course}")

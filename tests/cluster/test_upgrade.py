@@ -15,7 +15,15 @@ import pytest
 from msgspec.structs import replace
 
 import pyesdb
-from pyesdb import ConflictError, NewerFormat, NewEvent, OutcomeUnknown, Unavailable, select
+from pyesdb import (
+    ConflictError,
+    InvalidConfig,
+    NewerFormat,
+    NewEvent,
+    OutcomeUnknown,
+    Unavailable,
+    select,
+)
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.embedded.database import node_of
@@ -293,6 +301,8 @@ def test_nothing_of_version_4_is_used_before_the_upgrade(nodes: Nodes) -> None:
     keyed = with_keys(append_events(bytes(16), [], many=True), EventKeys("cloudevents", []))
     with pytest.raises(NewerFormat, match="follows machine version 3"):
         node.runtime("before").submit(keyed, 60)
+    with pytest.raises(InvalidConfig, match="cluster upgrade"):
+        database.update_store("before", record_traceparent=True)
     nodes.raise_machine()
     node.runtime("before").submit(keyed, 60)
     after = database.create_store("after")

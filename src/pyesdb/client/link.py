@@ -90,6 +90,8 @@ class OutgoingCall(msgspec.Struct, frozen=True):
     """The history that the caller's handle belongs to."""
     mark: m.Mark | None = None
     """For a forwarded call: the mark that the original client sent."""
+    trace: str | None = None
+    """For a forwarded call: the original client's span."""
 
     def within(self, timeout_s: float) -> OutgoingCall:
         """Return the same call with another timeout."""
@@ -131,7 +133,7 @@ class PendingCall:
         self.on_done = on_done
         self.on_progress = on_progress
         self.size = len(sent.body)
-        self.trace = traceparent()
+        self.trace = traceparent() if sent.trace is None else sent.trace
         self.parts: tuple[bytes, ...] = ()
         """The parts of a long answer that have arrived so far."""
         self.n = 0

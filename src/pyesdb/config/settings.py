@@ -97,12 +97,13 @@ def _check_kurrent(value: object) -> str:
     return str(value)
 
 
-def _check_allow_redaction(value: object) -> bool:
-    if not isinstance(value, bool):
-        raise InvalidConfig(
-            f"The setting allow_redaction must be true or false, not {value!r:.60}."
-        )
-    return value
+def _flag(name: str) -> Callable[[object], bool]:
+    def check(value: object) -> bool:
+        if not isinstance(value, bool):
+            raise InvalidConfig(f"The setting {name} must be true or false, not {value!r:.60}.")
+        return value
+
+    return check
 
 
 def _check_backup_to(value: object) -> str:
@@ -221,9 +222,16 @@ TABLE = (
     ),
     Setting(
         "allow_redaction",
-        _check_allow_redaction,
+        _flag("allow_redaction"),
         default=False,
         about="whether values inside stored events may be replaced",
+    ),
+    Setting(
+        "record_traceparent",
+        _flag("record_traceparent"),
+        default=False,
+        about="whether an append's span is added to its events' metadata, so that handlers "
+        "continue its trace",
     ),
     Setting("trash_keep", _check_trash_keep, 86_400.0, "how long a removed store can be recovered"),
     Setting("description", _check_description, "", "for people"),
@@ -234,7 +242,7 @@ TABLE = (
 CLUSTER_SINCE = {"replicas": 0, "raft_group": 4}
 """The settings of a store that only a cluster has, with the machine version that each needs."""
 
-SINCE = CLUSTER_SINCE | {"allow_redaction": 4}
+SINCE = CLUSTER_SINCE | {"allow_redaction": 4, "record_traceparent": 4}
 """The settings that a cluster accepts only from a machine version on."""
 
 PROCESS = (

@@ -22,6 +22,7 @@ from pyesdb.model.outcomes import Outcome
 from pyesdb.model.queries import Query, ReadAll, ReadStream, Sql
 from pyesdb.model.states import StreamVersion
 from pyesdb.runtime.concurrency.loops import Cancellable, Loop, on_thread
+from pyesdb.runtime.telemetry.tracing import traceparent
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnProgress
@@ -101,6 +102,8 @@ class AsyncEmbeddedStore:
         loop = self._database.loop.check()
         self.node.check_writable()
         limit = self.runtime.config.timeout if timeout_s is None else timeout_s
+        if self.runtime.config.record_traceparent:
+            command = self._store.with_trace(command, traceparent())
         if command.__class__ is AppendEvents or not isinstance(command, FREEING):
             return self.runtime.submit_async(command, limit, loop)
         return self._submit_freeing(command, limit, loop)

@@ -16,15 +16,17 @@ from pyesdb.engine.store.reading.read import AllRead, Source, StreamRead, read_o
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.pending import PostedCall
 from pyesdb.model.administration import Job, Redaction, Scavenge, Verify
-from pyesdb.model.commands import AppendEvents, Command, SetStreamMetadata
+from pyesdb.model.commands import TRACES_SINCE, AppendEvents, Command, SetStreamMetadata
 from pyesdb.model.errors import Corrupt, PyesdbError
 from pyesdb.model.events import Origin
 from pyesdb.model.outcomes import Outcome
 from pyesdb.model.queries import Poll, Query, ReadAll, ReadStream, Sql
 from pyesdb.model.results import RedactionResult, ScavengeResult, VerifyResult
 from pyesdb.model.sql import SqlResult
+from pyesdb.model.traceparents import is_traceparent
 from pyesdb.model.versions import Token
 from pyesdb.runtime.concurrency.changes import Changes
+from pyesdb.runtime.telemetry.tracing import traceparent
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnAnswer, OnProgress
@@ -87,6 +89,8 @@ class EmbeddedStore:
         if node.ended is not None or node.read_only:
             node.check_writable()
         limit = self.runtime.config.timeout if timeout_s is None else timeout_s
+        if self.runtime.config.record_traceparent:
+            command = self.with_trace(command, traceparent())
         if command.__class__ is AppendEvents or not isinstance(command, full_disk.FREEING):
             return self.runtime.submit(command, limit)
         with full_disk.using_reserve(self.node.layout):
@@ -99,6 +103,17 @@ class EmbeddedStore:
         """Called after a command that may give a stream a max_age."""
         if isinstance(command, SetStreamMetadata):
             self.runtime.has_max_age = True
+
+    def with_trace(self, command: Command, trace: str) -> Command:
+        """Add the caller's span to an append, if the store records it and all nodes can."""
+        if (
+            self.runtime.config.record_traceparent
+            and isinstance(command, AppendEvents)
+            and is_traceparent(trace)
+            and self.runtime.applier.next_machine >= TRACES_SINCE
+        ):
+            return replace(command, trace=trace)
+        return command
 
     def post(self, command: Command, on_answer: "OnAnswer") -> None:
         """Queue a command without waiting for its outcome."""

@@ -129,6 +129,8 @@ def _check_append(command: c.AppendEvents) -> None:
         size += part.size
     if not command.many and (len(parts) != 1 or command.begins):
         raise RequestError("An append to one stream must have one part, and no first version.")
+    if command.trace is not msgspec.UNSET:
+        raise RequestError("The trace of an append belongs in its call, not in its command.")
     if command.begins:
         _check_first_versions(parts, command.begins)
     if command.keys:

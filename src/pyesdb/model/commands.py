@@ -28,6 +28,8 @@ _encode = msgspec.msgpack.Encoder().encode
 _set = msgspec.structs.force_setattr
 KEYS_SINCE = 4
 """The first machine version with `EventKeys`."""
+TRACES_SINCE = 4
+"""The first machine version with `AppendEvents.trace`."""
 SHARED_LIST = -1
 """The `incarnation` under which `RecordLog` stores the list of shared streams."""
 AT_END = -1
@@ -80,6 +82,9 @@ class AppendEvents(Base, frozen=True, tag="append"):
 
     `begins`: streams whose first part gives its first event the version after `expected`, even if
     the stream has never had events.
+
+    `trace`: a traceparent for the events' metadata. The node sets it, and the digest omits it, so a
+    retry under another span is the same command.
     """
 
     appends: tuple[StreamAppend, ...]
@@ -88,6 +93,7 @@ class AppendEvents(Base, frozen=True, tag="append"):
     many: bool = False
     begins: tuple[str, ...] | UnsetType = UNSET
     keys: EventKeys | UnsetType = UNSET
+    trace: str | UnsetType = UNSET
 
 
 class DeleteStream(Base, frozen=True, tag="delete_stream"):
@@ -605,6 +611,8 @@ def weight(command: Command) -> tuple[int, int]:
             size += _NAME * len(command.begins)
         if command.keys is not UNSET:
             size += 50 + 37 * events
+        if command.trace is not UNSET:
+            size += 70
         return events, size
     if isinstance(command, (Claim, Settle)):
         return _claim_weight(command)

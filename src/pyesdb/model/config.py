@@ -28,6 +28,7 @@ class StoreSettings(TypedDict, total=False):
     dedup_window: float | timedelta
     indexed_payload: Sequence[str]
     allow_redaction: bool
+    record_traceparent: bool
     trash_keep: float | timedelta
     idle_close_after: float | timedelta
     description: str
@@ -95,6 +96,7 @@ class StoreConfig(msgspec.Struct, frozen=True):
     replicas: int = 1
     raft_group: Literal["auto", "own", "shared"] = "auto"
     allow_redaction: bool = False
+    record_traceparent: bool = False
 
     def origin(self, key: str) -> Origin:
         """The layer of a setting: default < server < template < store; raises InvalidConfig."""

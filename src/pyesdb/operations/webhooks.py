@@ -17,9 +17,12 @@ import msgspec
 
 from pyesdb.api.handler_outage import KnownOutage
 from pyesdb.model.errors import InvalidConfig
-from pyesdb.model.events import RecordedEvent, exact_cloudevent
+from pyesdb.model.events import RecordedEvent, exact_cloudevent, raw_metadata
+from pyesdb.model.traceparents import traceparent_in
 from pyesdb.operations.http_connection import ERRORS, HttpConnection, Response
 from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.spans import post_span
+from pyesdb.runtime.telemetry.tracing import traceparent
 
 SECRET_BYTES_MIN = 24
 """The scheme's lower bound."""
@@ -113,7 +116,8 @@ class Endpoint:
         """Post an event. Raises EndpointDown or EventRefused unless the status is 2xx."""
         failures = self._failures.pop(message_id, 0)
         try:
-            self._post(event, message_id)
+            with post_span(*self._address):
+                self._post(event, message_id)
         except EndpointBusy:
             self._failures[message_id] = failures
             raise
@@ -127,6 +131,8 @@ class Endpoint:
         headers = signature_headers(self._keys, message_id, now_us() // 1_000_000, body)
         headers |= {"content-type": "application/cloudevents+json", "user-agent": "pyesdb"}
         headers |= {"host": self._host, "accept-encoding": "identity"}
+        if parent := traceparent() or traceparent_in(raw_metadata(event)):
+            headers["traceparent"] = parent
         backoff_s = self._backoff_s  # so that simultaneous requests double it only once
         try:
             response = self._send(headers, body, deadline)

@@ -23,6 +23,7 @@ from pyesdb.projections.readmodel import POSTGRES, ReadModel, is_retryable_confl
 from pyesdb.projections.selections import Absence, continue_with, find_absence
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.runtime.concurrency.blocking import run_inline
+from pyesdb.runtime.telemetry.spans import process_span
 
 log = logging.getLogger(__name__)
 
@@ -482,7 +483,7 @@ class Work(ModelAccess):
                     raise self._rebuild_stopped()
                 batch = await self._next_batch(feed, 0)
                 events = [event for event in batch.events if event.position <= head]
-                await self._do(self._handle(events))
+                await self._do(self._handle_replayed(events))
                 examined = batch.upto
                 _report(on_progress, min(examined, head), head)
                 if not batch.events and feed.caught_up:
@@ -503,7 +504,8 @@ class Work(ModelAccess):
     async def _transact(self, batch: ProjectionBatch) -> None:
         for retries_left in reversed(range(TRIES)):
             try:
-                await self._try_batch(batch)
+                with process_span(self._name, batch.events):
+                    await self._try_batch(batch)
             except Exception as error:
                 if not retries_left or self.stopped or not is_retryable_conflict(error):
                     raise
@@ -550,6 +552,10 @@ class Work(ModelAccess):
             raise self._setup_error from error  # without `setup`, the tables may be missing
         if self._setup_error is not None:
             await self._run_setup()
+
+    async def _handle_replayed(self, events: list[pyesdb.RecordedEvent]) -> None:
+        with process_span(self._name, events):
+            await self._handle(events)
 
     async def _handle(self, events: list[pyesdb.RecordedEvent]) -> None:
         model, declared, tx = self._model, self._declared, self._model.tx

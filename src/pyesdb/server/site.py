@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pyesdb.model.traceparents import is_traceparent
+from pyesdb.runtime.telemetry.tracing import relaying, traceparent
 from pyesdb.server.console.app import Console
 from pyesdb.server.gateway.cors import with_cors
 from pyesdb.server.http.application import Api
@@ -24,4 +26,13 @@ class Site:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
         is_api = scope["path"].removeprefix(scope.get("root_path", "")).startswith("/api/")
-        await (self._api if is_api else self._console)(scope, receive, send)
+        # If an instrumented application has mounted this one, its span continues the header's.
+        with relaying(traceparent() or _traceparent_of(scope)):
+            await (self._api if is_api else self._console)(scope, receive, send)
+
+
+def _traceparent_of(scope: Scope) -> str:
+    """Return the request's traceparent. W3C Trace Context says to ignore an invalid header."""
+    values = [value for name, value in scope["headers"] if name == b"traceparent"]
+    text = values[0].decode("latin-1").strip() if len(values) == 1 else ""
+    return text if is_traceparent(text) else ""

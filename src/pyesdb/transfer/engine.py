@@ -8,6 +8,7 @@ failed one, so the stored events are always a prefix. Grouping never changes the
 from collections.abc import Callable, Iterator
 
 import pyesdb
+from pyesdb.runtime.telemetry.tracing import untraced
 from pyesdb.transfer import export_format
 from pyesdb.transfer.errors import InvalidExport, SourceConflict
 from pyesdb.transfer.results import ImportResult
@@ -102,6 +103,7 @@ class Writer:
         self.recorded = batch.position
         self._head = result.position or self._head
 
+    @untraced()
     def _append(self, batch: ImportBatch) -> pyesdb.AppendManyResult:
         stream = pyesdb.select.stream(batch.first_stream)
         while True:  # it repeats only if another writer has appended to that stream

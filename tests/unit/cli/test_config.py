@@ -60,7 +60,6 @@ def test_every_setting_of_a_store_has_a_flag(form: str, shell: Shell) -> None:
         name: {"value": stored(name), "origin": "store"} for name in ANYWHERE
     } | {
         "replicas": {"value": 1, "origin": "default"},
-        "allow_redaction": {"value": False, "origin": "default"},
         "raft_group": {"value": "auto", "origin": "default"},
     }
     assert Path(document["data_dir"]) == shell.data.resolve() / "stores" / "acme"

@@ -17,6 +17,7 @@ from pyesdb.model.errors import RequestError
 from pyesdb.model.subscriptions import DeliveredEvent, check_share
 from pyesdb.runtime.concurrency.loops import Loop
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
+from pyesdb.runtime.telemetry.spans import NO_SPAN, process_span
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import AsyncStoreBackend
@@ -37,8 +38,11 @@ class AsyncHandling:
     def __init__(self, steps: ConsumerSteps, event: DeliveredEvent) -> None:
         self._steps = steps
         self._event = event
+        self._span = NO_SPAN
 
     async def __aenter__(self) -> DeliveredEvent:
+        self._span = process_span(self._steps.name, (self._event,))
+        self._span.__enter__()
         return self._event
 
     async def __aexit__(
@@ -47,6 +51,7 @@ class AsyncHandling:
         e: BaseException | None,
         tb: TracebackType | None,
     ) -> bool:
+        self._span.__exit__(t, e, tb)
         return settle_after_handler(self._steps, self._event, e)
 
 

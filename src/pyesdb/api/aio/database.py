@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from datetime import datetime
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, Unpack
+from typing import TYPE_CHECKING, Self, TypeVar, Unpack
 
 from pyesdb.api.aio.store import AsyncStore
 from pyesdb.api.typed import resolve_types
@@ -15,10 +15,13 @@ from pyesdb.model.events import RecordedEvent
 from pyesdb.model.names import check_store_id
 from pyesdb.model.results import BackupInfo, StoreInfo, StoreStats, StoreStatus, TrashedStore
 from pyesdb.model.selectors import Selector
+from pyesdb.runtime.telemetry.spans import call_span
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import AsyncDatabaseBackend
     from pyesdb.types.registry import EventTypes
+
+T = TypeVar("T")
 
 
 class AsyncDatabase:
@@ -32,6 +35,12 @@ class AsyncDatabase:
 
     def __repr__(self) -> str:
         return f"<AsyncDatabase {self._backend}>"
+
+    async def _administer(
+        self, request: a.Request[T], on_progress: Callable[[int, int], None] | None = None
+    ) -> T:
+        with call_span(request):
+            return await self._backend.administer(request, on_progress)
 
     def store(
         self, store_id: str | None = None, *, types: "EventTypes | None" = None
@@ -51,7 +60,7 @@ class AsyncDatabase:
     ) -> AsyncStore:
         """See `Database.create_store`."""
         check_bool(exist_ok, "exist_ok")
-        await self._backend.administer(a.CreateStore(store_id, settings, exist_ok, template))
+        await self._administer(a.CreateStore(store_id, settings, exist_ok, template))
         return self.store(store_id)
 
     async def remove_store(
@@ -60,19 +69,19 @@ class AsyncDatabase:
         """See `Database.remove_store`."""
         check_bool(missing_ok, "missing_ok")
         check_bool(purge, "purge")
-        await self._backend.administer(a.RemoveStore(store_id, missing_ok, purge))
+        await self._administer(a.RemoveStore(store_id, missing_ok, purge))
 
     async def recover_store(self, store_id: str, *, as_: str | None = None) -> AsyncStore:
         """See `Database.recover_store`."""
-        return self.store(await self._backend.administer(a.RecoverStore(store_id, as_)))
+        return self.store(await self._administer(a.RecoverStore(store_id, as_)))
 
     async def erase_from_trash(self, store_id: str, *, incarnation: int | None = None) -> None:
         """See `Database.erase_from_trash`."""
-        await self._backend.administer(a.EraseFromTrash(store_id, incarnation))
+        await self._administer(a.EraseFromTrash(store_id, incarnation))
 
     async def trash(self) -> list[TrashedStore]:
         """See `Database.trash`."""
-        return await self._backend.administer(a.ListTrash())
+        return await self._administer(a.ListTrash())
 
     async def list_stores(
         self,
@@ -82,39 +91,39 @@ class AsyncDatabase:
         system: bool = False,
     ) -> dict[str, StoreInfo]:
         """See `Database.list_stores`."""
-        return await self._backend.administer(a.ListStores(prefix, tags, system))
+        return await self._administer(a.ListStores(prefix, tags, system))
 
     async def get_store_status(self, store_id: str) -> StoreStatus:
         """See `Database.get_store_status`."""
-        return (await self._backend.administer(a.DescribeStore(store_id))).status
+        return (await self._administer(a.DescribeStore(store_id))).status
 
     async def get_store_config(self, store_id: str) -> StoreConfig:
         """See `Database.get_store_config`."""
-        return (await self._backend.administer(a.DescribeStore(store_id))).config
+        return (await self._administer(a.DescribeStore(store_id))).config
 
     async def update_store(self, store_id: str, **settings: Unpack[StoreChanges]) -> StoreConfig:
         """See `Database.update_store`."""
-        return await self._backend.administer(a.UpdateStore(store_id, settings))
+        return await self._administer(a.UpdateStore(store_id, settings))
 
     async def freeze_store(self, store_id: str) -> None:
         """See `Database.freeze_store`."""
-        await self._backend.administer(a.SetFrozen(store_id, frozen=True))
+        await self._administer(a.SetFrozen(store_id, frozen=True))
 
     async def thaw_store(self, store_id: str) -> None:
         """See `Database.thaw_store`."""
-        await self._backend.administer(a.SetFrozen(store_id, frozen=False))
+        await self._administer(a.SetFrozen(store_id, frozen=False))
 
     async def save_template(self, name: str, **settings: Unpack[StoreSettings]) -> None:
         """See `Database.save_template`."""
-        await self._backend.administer(a.SaveTemplate(name, settings))
+        await self._administer(a.SaveTemplate(name, settings))
 
     async def templates(self) -> dict[str, StoreSettings]:
         """See `Database.templates`."""
-        return await self._backend.administer(a.ListTemplates())
+        return await self._administer(a.ListTemplates())
 
     async def remove_template(self, name: str) -> None:
         """See `Database.remove_template`."""
-        await self._backend.administer(a.RemoveTemplate(name))
+        await self._administer(a.RemoveTemplate(name))
 
     async def backup_store(
         self,
@@ -127,7 +136,7 @@ class AsyncDatabase:
 
         Cancelling aborts the backup, and leaves no file.
         """
-        return await self._backend.administer(a.BackUpStore(store_id, path), on_progress)
+        return await self._administer(a.BackUpStore(store_id, path), on_progress)
 
     async def store_stats(self, store_id: str) -> StoreStats:
         """See `Database.store_stats`."""
@@ -145,7 +154,7 @@ class AsyncDatabase:
         Cancelling aborts the restore, unless the restore is too far along; the store is then still
         created.
         """
-        return self.store(await self._backend.administer(a.RestoreBackup(path, as_), on_progress))
+        return self.store(await self._administer(a.RestoreBackup(path, as_), on_progress))
 
     async def copy_store(
         self,
@@ -156,7 +165,7 @@ class AsyncDatabase:
         as_of: int | datetime | None = None,
     ) -> AsyncStore:
         """See `Database.copy_store`."""
-        await self._backend.administer(a.CopyStore(source, target, select, as_of))
+        await self._administer(a.CopyStore(source, target, select, as_of))
         return self.store(target)
 
     def audit(self, *, after: int = 0, store_id: str | None = None) -> AsyncIterator[RecordedEvent]:
@@ -165,12 +174,12 @@ class AsyncDatabase:
         return self._audit(after, None if store_id is None else check_store_id(store_id))
 
     async def _audit(self, after: int, store_id: str | None) -> AsyncIterator[RecordedEvent]:
-        page = await self._backend.administer(a.Audit(after, store_id))
+        page = await self._administer(a.Audit(after, store_id))
         end = page.head + 1
         for event in page.events:
             yield event
         while page.following is not None:
-            page = await self._backend.administer(a.Audit(page.following.low, store_id, end))
+            page = await self._administer(a.Audit(page.following.low, store_id, end))
             for event in page.events:
                 yield event
 

@@ -17,9 +17,11 @@ if TYPE_CHECKING:
 class AsyncEvents(AsyncIterator[RecordedEvent]):
     """The events of a read, fetched page by page. The read starts when entered or iterated."""
 
-    def __init__(self, find: "Callable[[], Awaitable[AsyncRead]]") -> None:
-        """`find` is called when the read starts, and returns the backend's read."""
-        self._find = find
+    def __init__(
+        self, begin: "Callable[[], Awaitable[tuple[AsyncRead, list[RecordedEvent]]]]"
+    ) -> None:
+        """`begin` starts the backend's read, and returns it with its first page."""
+        self._begin = begin
         self._read: AsyncRead | None = None
         self._page: list[RecordedEvent] = []
         self._next = 0
@@ -28,9 +30,7 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
 
     async def _start(self) -> None:
         if self._read is None and not self._closed:
-            read = await self._find()
-            self._page = await read.begin()
-            self._read = read
+            self._read, self._page = await self._begin()
 
     def _require_read(self) -> "AsyncRead":
         if self._read is None:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from datetime import datetime
+from sys import modules
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, Unpack
 from uuid import UUID
 
@@ -23,7 +24,7 @@ from pyesdb.model.appends import Append
 from pyesdb.model.checks import check_bool, check_progress, check_uuid
 from pyesdb.model.durations import Duration, timeout_s
 from pyesdb.model.errors import PyesdbError, StoreNotFound, SubscriptionNotFound
-from pyesdb.model.events import NewEvent
+from pyesdb.model.events import NewEvent, RecordedEvent
 from pyesdb.model.names import check_label, check_stream
 from pyesdb.model.outcomes import Done, Outcome
 from pyesdb.model.results import (
@@ -47,6 +48,8 @@ from pyesdb.model.subscriptions import (
     check_share,
 )
 from pyesdb.model.versions import Cursor, Token
+from pyesdb.runtime.telemetry.spans import call_span, has_provider, is_in_span
+from pyesdb.runtime.telemetry.tracing import OPENTELEMETRY
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import AsyncDatabaseBackend, AsyncRead, AsyncStoreBackend
@@ -75,6 +78,7 @@ class AsyncStoreCalls:
         self._place = database.identity, store_id
         """Identifies the database and the store, to detect events that are appended twice."""
         self._binding: Binding[AsyncStoreBackend] = Binding(store_id)
+        self._starts_traces = has_provider()
 
     def __repr__(self) -> str:
         return f"<AsyncStore {self.id!r}>"
@@ -95,6 +99,11 @@ class AsyncStoreCalls:
             raise translated from None
 
     async def _submit(self, command: "Command", timeout: object = None) -> Outcome:
+        if OPENTELEMETRY in modules and (self._starts_traces or is_in_span()):
+            with call_span(command, self.id):
+                self._database.check_writable()
+                limit = None if timeout is None else timeout_s(timeout)
+                return await (await self._store(timeout)).submit(command, limit)
         store = self._binding.store
         if store is None or store.ended is not None:
             self._database.check_writable()
@@ -102,7 +111,14 @@ class AsyncStoreCalls:
         return await store.submit(command, None if timeout is None else timeout_s(timeout))
 
     async def _ask(self, query: q.Query[T]) -> T:
+        if OPENTELEMETRY in modules and is_in_span():
+            with call_span(query, self.id):
+                return await (await self._store()).ask(query)
         return await (await self._store()).ask(query)
+
+    async def _run(self, job: a.Job[T], on_progress: Callable[[int, int], None] | None) -> T:
+        with call_span(job, self.id):
+            return await (await self._store()).run(job, on_progress)
 
     async def _timeout_s(self, timeout: object) -> float:
         store = await self._store(timeout)
@@ -379,11 +395,14 @@ class AsyncStore(AsyncSubscribing):
         self,
         wait_options: tuple[Any, Any, Any],
         query: Callable[[], q.ReadStream | q.ReadAll],
-    ) -> "AsyncRead":
-        """Create the backend's read. The arguments are validated only now, when the read starts."""
+    ) -> "tuple[AsyncRead, list[RecordedEvent]]":
+        """Validate a read's arguments and start it. Return the read and its first page."""
         if wait_options != _NO_WAIT:
             await self._wait(*wait_options)
-        return (await self._store()).read(query())
+        store, request = await self._store(), query()
+        with call_span(request, self.id):
+            read = store.read(request)
+            return read, await read.begin()
 
     async def version(self, stream: str) -> StreamVersion:
         """See `Store.version`."""
@@ -493,7 +512,7 @@ class AsyncStore(AsyncSubscribing):
         check_progress(on_progress)
         options = {"keep_snapshots": keep_snapshots, "dry_run": dry_run}
         job = redaction(target, data, metadata, whole_data, reason, **options)
-        return await (await self._store()).run(job, on_progress)
+        return await self._run(job, on_progress)
 
     async def scavenge(
         self,
@@ -505,7 +524,7 @@ class AsyncStore(AsyncSubscribing):
         self._database.check_writable()
         check_progress(on_progress)
         should_rewrite = None if rewrite is None else check_bool(rewrite, "rewrite")
-        return await (await self._store()).run(a.Scavenge(should_rewrite), on_progress)
+        return await self._run(a.Scavenge(should_rewrite), on_progress)
 
     async def record_snapshot(
         self,
@@ -620,7 +639,8 @@ class AsyncStore(AsyncSubscribing):
         query = q.Sql(*check_statement(sql, parameters))
         if consistency != "local" or at_least is not None:
             await self._wait(consistency, at_least, timeout)
-        return await (await self._store(timeout)).ask(query, await self._timeout_s(timeout))
+        with call_span(query, self.id):
+            return await (await self._store(timeout)).ask(query, await self._timeout_s(timeout))
 
     async def stats(self) -> StoreStats:
         """See `Store.stats`."""
@@ -631,14 +651,13 @@ class AsyncStore(AsyncSubscribing):
     ) -> VerifyResult:
         """See `Store.verify`. `on_progress` runs on another thread. Cancelling stops the job."""
         check_progress(on_progress)
-        return await (await self._store()).run(a.Verify(), on_progress)
+        return await self._run(a.Verify(), on_progress)
 
     async def info(self) -> StoreInfo:
         """See `Store.info`."""
         await self._store()
         try:
-            return self._binding.check_incarnation(
-                await self._database.administer(a.DescribeStore(self.id))
-            )
+            with call_span(request := a.DescribeStore(self.id)):
+                return self._binding.check_incarnation(await self._database.administer(request))
         except StoreNotFound as error:
             raise self._binding.error(error) from None

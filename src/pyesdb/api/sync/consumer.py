@@ -23,6 +23,7 @@ from pyesdb.model.errors import RequestError
 from pyesdb.model.subscriptions import DeliveredEvent, check_share
 from pyesdb.runtime.concurrency.signals import SyncWaiter
 from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.spans import NO_SPAN, process_span
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import StoreBackend
@@ -165,8 +166,11 @@ class Handling:
     def __init__(self, steps: ConsumerSteps, event: DeliveredEvent) -> None:
         self._steps = steps
         self._event = event
+        self._span = NO_SPAN
 
     def __enter__(self) -> DeliveredEvent:
+        self._span = process_span(self._steps.name, (self._event,))
+        self._span.__enter__()
         return self._event
 
     def __exit__(
@@ -175,6 +179,7 @@ class Handling:
         e: BaseException | None,
         tb: TracebackType | None,
     ) -> bool:
+        self._span.__exit__(t, e, tb)
         return settle_after_handler(self._steps, self._event, e)
 
 

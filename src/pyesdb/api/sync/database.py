@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, Unpack
+from typing import TYPE_CHECKING, Self, TypeVar, Unpack
 
 from pyesdb.api.sync.store import Store
 from pyesdb.api.typed import resolve_types
@@ -15,10 +15,13 @@ from pyesdb.model.events import RecordedEvent
 from pyesdb.model.names import check_store_id
 from pyesdb.model.results import BackupInfo, StoreInfo, StoreStats, StoreStatus, TrashedStore
 from pyesdb.model.selectors import Selector
+from pyesdb.runtime.telemetry.spans import call_span
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import DatabaseBackend
     from pyesdb.types.registry import EventTypes
+
+T = TypeVar("T")
 
 
 class Database:
@@ -29,6 +32,12 @@ class Database:
 
     def __repr__(self) -> str:
         return f"<Database {self._backend}>"
+
+    def _administer(
+        self, request: a.Request[T], on_progress: Callable[[int, int], None] | None = None
+    ) -> T:
+        with call_span(request):
+            return self._backend.administer(request, on_progress)
 
     def store(self, store_id: str | None = None, *, types: "EventTypes | None" = None) -> Store:
         """Return a handle to a store, or to the default store.
@@ -58,7 +67,7 @@ class Database:
         open(config=)).
         """
         check_bool(exist_ok, "exist_ok")
-        self._backend.administer(a.CreateStore(store_id, settings, exist_ok, template))
+        self._administer(a.CreateStore(store_id, settings, exist_ok, template))
         return self.store(store_id)
 
     def remove_store(self, store_id: str, *, missing_ok: bool = False, purge: bool = False) -> None:
@@ -71,7 +80,7 @@ class Database:
         """
         check_bool(missing_ok, "missing_ok")
         check_bool(purge, "purge")
-        self._backend.administer(a.RemoveStore(store_id, missing_ok, purge))
+        self._administer(a.RemoveStore(store_id, missing_ok, purge))
 
     def recover_store(self, store_id: str, *, as_: str | None = None) -> Store:
         """Recover a store from the trash, unchanged. `as_` recovers it under another id.
@@ -80,7 +89,7 @@ class Database:
         holds several stores with this id, the most recently removed store is recovered. Raises
         StoreNotFound, StoreAlreadyExists, LimitExceeded (`max_stores`).
         """
-        return self.store(self._backend.administer(a.RecoverStore(store_id, as_)))
+        return self.store(self._administer(a.RecoverStore(store_id, as_)))
 
     def erase_from_trash(self, store_id: str, *, incarnation: int | None = None) -> None:
         """Permanently erase the stores in the trash that had this id, or only one `incarnation`.
@@ -88,11 +97,11 @@ class Database:
         A live store with the same id is not affected. In a cluster, traces can remain: see
         `remove_store`. Raises StoreNotFound if the trash has no such store.
         """
-        self._backend.administer(a.EraseFromTrash(store_id, incarnation))
+        self._administer(a.EraseFromTrash(store_id, incarnation))
 
     def trash(self) -> list[TrashedStore]:
         """Return the stores that can be recovered, in order of removal."""
-        return self._backend.administer(a.ListTrash())
+        return self._administer(a.ListTrash())
 
     def list_stores(
         self,
@@ -102,15 +111,15 @@ class Database:
         system: bool = False,
     ) -> dict[str, StoreInfo]:
         """Return the stores, sorted by id. With `tags`, a store must have all of these tags."""
-        return self._backend.administer(a.ListStores(prefix, tags, system))
+        return self._administer(a.ListStores(prefix, tags, system))
 
     def get_store_status(self, store_id: str) -> StoreStatus:
         """Return a store's lifecycle state. Raises StoreNotFound."""
-        return self._backend.administer(a.DescribeStore(store_id)).status
+        return self._administer(a.DescribeStore(store_id)).status
 
     def get_store_config(self, store_id: str) -> StoreConfig:
         """Return a store's effective settings and the origin of each. Raises StoreNotFound."""
-        return self._backend.administer(a.DescribeStore(store_id)).config
+        return self._administer(a.DescribeStore(store_id)).config
 
     def update_store(self, store_id: str, **settings: Unpack[StoreChanges]) -> StoreConfig:
         """Change a store's settings, durably and in every process. Return all its settings.
@@ -119,18 +128,18 @@ class Database:
         `template` assigns another template, or no template if it is None; the store keeps its own
         settings. Raises StoreNotFound, InvalidConfig.
         """
-        return self._backend.administer(a.UpdateStore(store_id, settings))
+        return self._administer(a.UpdateStore(store_id, settings))
 
     def freeze_store(self, store_id: str) -> None:
         """Make a store read-only. Writes then raise StoreFrozen, in every process.
 
         Does nothing if the store is already frozen. Raises StoreNotFound.
         """
-        self._backend.administer(a.SetFrozen(store_id, frozen=True))
+        self._administer(a.SetFrozen(store_id, frozen=True))
 
     def thaw_store(self, store_id: str) -> None:
         """Make a frozen store writable again. Does nothing if it is not frozen."""
-        self._backend.administer(a.SetFrozen(store_id, frozen=False))
+        self._administer(a.SetFrozen(store_id, frozen=False))
 
     def save_template(self, name: str, **settings: Unpack[StoreSettings]) -> None:
         """Save settings under a name, for create_store(template=name).
@@ -139,18 +148,18 @@ class Database:
         precedence. Stores that are open in this process apply the change immediately. Other stores
         apply it before their next command. Raises InvalidConfig.
         """
-        self._backend.administer(a.SaveTemplate(name, settings))
+        self._administer(a.SaveTemplate(name, settings))
 
     def templates(self) -> dict[str, StoreSettings]:
         """Return the settings of each template, keyed by the template's name."""
-        return self._backend.administer(a.ListTemplates())
+        return self._administer(a.ListTemplates())
 
     def remove_template(self, name: str) -> None:
         """Remove a template. The stores that use it keep the values that it last supplied.
 
         Raises InvalidConfig if there is no such template.
         """
-        self._backend.administer(a.RemoveTemplate(name))
+        self._administer(a.RemoveTemplate(name))
 
     def backup_store(
         self,
@@ -166,7 +175,7 @@ class Database:
         `path`. Raises StoreNotFound, RequestError (the path exists), DiskFull, Corrupt (the store
         is damaged). In a cluster without a majority, the result is marked as `stale`.
         """
-        return self._backend.administer(a.BackUpStore(store_id, path), on_progress)
+        return self._administer(a.BackUpStore(store_id, path), on_progress)
 
     def store_stats(self, store_id: str) -> StoreStats:
         """Return a store's statistics, in constant time. Raises StoreNotFound."""
@@ -189,7 +198,7 @@ class Database:
 
         Raises RequestError, Corrupt, NewerFormat (the file), StoreAlreadyExists, LimitExceeded.
         """
-        return self.store(self._backend.administer(a.RestoreBackup(path, as_), on_progress))
+        return self.store(self._administer(a.RestoreBackup(path, as_), on_progress))
 
     def copy_store(
         self,
@@ -206,7 +215,7 @@ class Database:
         order, `created` and `time`, but get new versions and positions. You can combine both.
         Raises StoreNotFound, StoreAlreadyExists, LimitExceeded (`max_stores`), InvalidSelector.
         """
-        self._backend.administer(a.CopyStore(source, target, select, as_of))
+        self._administer(a.CopyStore(source, target, select, as_of))
         return self.store(target)
 
     def audit(self, *, after: int = 0, store_id: str | None = None) -> Iterator[RecordedEvent]:
@@ -219,11 +228,11 @@ class Database:
         return self._audit(after, store_id)
 
     def _audit(self, after: int, store_id: str | None) -> Iterator[RecordedEvent]:
-        page = self._backend.administer(a.Audit(after, store_id))
+        page = self._administer(a.Audit(after, store_id))
         end = page.head + 1
         yield from page.events
         while page.following is not None:
-            page = self._backend.administer(a.Audit(page.following.low, store_id, end))
+            page = self._administer(a.Audit(page.following.low, store_id, end))
             yield from page.events
 
     def close(self) -> None:

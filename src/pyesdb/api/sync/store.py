@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
+from sys import modules
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, Unpack
 from uuid import UUID
 
@@ -46,6 +47,8 @@ from pyesdb.model.subscriptions import (
 )
 from pyesdb.model.versions import Cursor, Token
 from pyesdb.runtime.concurrency.blocking import finish
+from pyesdb.runtime.telemetry.spans import call_span, has_provider, is_in_span
+from pyesdb.runtime.telemetry.tracing import OPENTELEMETRY
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import DatabaseBackend, StoreBackend
@@ -72,6 +75,7 @@ class StoreCalls:
         self._place = database.identity, store_id
         """Identifies the database and the store, to detect events that are appended twice."""
         self._binding: Binding[StoreBackend] = Binding(store_id)
+        self._starts_traces = has_provider()
 
     def __repr__(self) -> str:
         return f"<Store {self.id!r}>"
@@ -97,6 +101,11 @@ class StoreCalls:
 
     def _submit(self, command: "Command", timeout: object = None) -> Outcome:
         """Submit a command and return its outcome. Raises an error if the command is refused."""
+        if OPENTELEMETRY in modules and (self._starts_traces or is_in_span()):
+            with call_span(command, self.id):
+                self._database.check_writable()
+                limit = None if timeout is None else timeout_s(timeout)
+                return self._store(timeout).submit(command, limit)
         store = self._binding.store
         if store is None or store.ended is not None:
             self._database.check_writable()
@@ -104,7 +113,14 @@ class StoreCalls:
         return store.submit(command, None if timeout is None else timeout_s(timeout))
 
     def _ask(self, query: q.Query[T]) -> T:
+        if OPENTELEMETRY in modules and is_in_span():
+            with call_span(query, self.id):
+                return self._store().ask(query)
         return self._store().ask(query)
+
+    def _run(self, job: a.Job[T], on_progress: Callable[[int, int], None] | None) -> T:
+        with call_span(job, self.id):
+            return self._store().run(job, on_progress)
 
     def _timeout_s(self, timeout: object) -> float:
         """Return a call's timeout in seconds. If `timeout` is None, the store's setting applies."""
@@ -381,6 +397,9 @@ class Store(Subscribing):
             backwards=backwards,
             missing_ok=missing_ok,
         )
+        if OPENTELEMETRY in modules and is_in_span():
+            with call_span(query, self.id):
+                return Events(self._store().read(query), self._owner)
         return Events(self._store().read(query), self._owner)
 
     def read_all(
@@ -408,6 +427,9 @@ class Store(Subscribing):
         query = requests.read_all(
             after, before, as_of, select, limit, backwards=backwards, system=system, hidden=hidden
         )
+        if OPENTELEMETRY in modules and is_in_span():
+            with call_span(query, self.id):
+                return Events(self._store().read(query), self._owner)
         return Events(self._store().read(query), self._owner)
 
     def version(self, stream: str) -> StreamVersion:
@@ -548,7 +570,7 @@ class Store(Subscribing):
         check_progress(on_progress)
         options = {"keep_snapshots": keep_snapshots, "dry_run": dry_run}
         job = redaction(target, data, metadata, whole_data, reason, **options)
-        return self._store().run(job, on_progress)
+        return self._run(job, on_progress)
 
     def scavenge(
         self,
@@ -567,7 +589,7 @@ class Store(Subscribing):
         self._database.check_writable()
         check_progress(on_progress)
         should_rewrite = None if rewrite is None else check_bool(rewrite, "rewrite")
-        return self._store().run(a.Scavenge(should_rewrite), on_progress)
+        return self._run(a.Scavenge(should_rewrite), on_progress)
 
     # -- snapshots
 
@@ -718,7 +740,8 @@ class Store(Subscribing):
         query = q.Sql(*check_statement(sql, parameters))
         if consistency != "local" or at_least is not None:
             self._wait(consistency, at_least, timeout)
-        return self._store(timeout).ask(query, self._timeout_s(timeout))
+        with call_span(query, self.id):
+            return self._store(timeout).ask(query, self._timeout_s(timeout))
 
     def stats(self) -> StoreStats:
         """Return this store's statistics, in constant time."""
@@ -731,14 +754,13 @@ class Store(Subscribing):
         called with (steps done, steps total).
         """
         check_progress(on_progress)
-        return self._store().run(a.Verify(), on_progress)
+        return self._run(a.Verify(), on_progress)
 
     def info(self) -> StoreInfo:
         """Return this store's status, settings and incarnation."""
         self._store()
         try:
-            return self._binding.check_incarnation(
-                self._database.administer(a.DescribeStore(self.id))
-            )
+            with call_span(request := a.DescribeStore(self.id)):
+                return self._binding.check_incarnation(self._database.administer(request))
         except StoreNotFound as error:
             raise self._binding.error(error) from None

@@ -4,8 +4,10 @@ Most appends add one event to an active stream without retention. `append_one` i
 them, with the same results as `append`. A test compares the two.
 """
 
+from collections.abc import Sequence
 from hashlib import blake2b
 from struct import Struct as Layout
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -27,12 +29,13 @@ from pyesdb.engine.machine.state import (
     Stream,
 )
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.commands import AppendEvents, Condition, StreamAppend
+from pyesdb.model.commands import TRACES_SINCE, AppendEvents, Condition, StreamAppend, stream_append
 from pyesdb.model.encoding import decode_json, deeper_than, encode_tags, is_json, payload_value
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import Record, record_bytes
 from pyesdb.model.outcomes import Appended, Refused, encode_outcome
 from pyesdb.model.redaction import REDACTION_SINCE, is_original
+from pyesdb.model.traceparents import traceparent_in, with_traceparent
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
 _NESTED_MAX = 200
@@ -59,6 +62,7 @@ def append_one(tx: Tx, command: AppendEvents, known: RecordMap) -> tuple[Appende
         stream is None
         or len(part.events) != 1
         or len(appends) != 1
+        or command.trace
         or part.expected not in (ANY, stream.last)
         or stream.state != ACTIVE
         or stream.max_count is not None
@@ -149,7 +153,22 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
     _set_first_versions(tx, joined, begins)
     if command.tracking:
         tx.run("set_tracked", *command.tracking)
+    command = _add_trace(tx, command, command.trace) if command.trace else command
     return Appended(tuple([_write(tx, part) for part in command.appends]), command.many)
+
+
+def _add_trace(tx: Tx, command: AppendEvents, trace: str) -> AppendEvents:
+    """Add the traceparent to the events' metadata, unless the append would then exceed a limit."""
+    parts = tuple(
+        stream_append(part.stream, part.expected, [_traced(event, trace) for event in part.events])
+        for part in command.appends
+    )
+    traced = replace(command, appends=parts)
+    return command if _check_limits(tx, traced) or _check_quotas(tx, traced) else traced
+
+
+def _traced(event: Record, trace: str) -> Record:
+    return (*event[:5], with_traceparent(event[5], trace), event[6])
 
 
 def _check_limits(tx: Tx, command: AppendEvents) -> Refused | None:
@@ -266,12 +285,20 @@ def _find_duplicate(tx: Tx, part: StreamAppend, stream: Stream, start: int) -> l
     if [row[1] for row in rows] != [event[1] for event in part.events]:
         return None
     stored = tx.all("stored_content", stream.id, start, start + count - 1)
-    if any(
-        _content(tx, event, row[4], row[5]) != row[1:]
-        for event, row in zip(part.events, stored, strict=True)
+    if not all(
+        _is_stored_as(tx, event, row) for event, row in zip(part.events, stored, strict=True)
     ):
         return None
     return [(stream.id, count, rows[-1][0], rows[-1][2])]
+
+
+def _is_stored_as(tx: Tx, event: Record, row: Sequence[Any]) -> bool:
+    """True if a row of `stored_content` has the event, with or without an added traceparent."""
+    data, metadata = row[4:6]
+    if _content(tx, event, data, metadata) == row[1:]:
+        return True
+    traced = _traced(event, traceparent_in(metadata))  # "" matches a redacted traceparent
+    return tx.meta["machine"] >= TRACES_SINCE and _content(tx, traced, data, metadata) == row[1:]
 
 
 def _content(

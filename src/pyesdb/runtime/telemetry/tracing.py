@@ -1,18 +1,42 @@
-"""Traces of applications that use OpenTelemetry. This package does not depend on it.
-
-A client sends its current span with each call, and the server records a span for the call.
-"""
+"""Finds the trace that a call belongs to. This module never imports OpenTelemetry."""
 
 import sys
+from collections.abc import Generator
+from contextlib import contextmanager
+from contextvars import ContextVar
+
+OPENTELEMETRY = "opentelemetry.trace"
+"""Frequent calls look for this name in `sys.modules` before they do anything for tracing."""
+
+relayed: ContextVar[str | None] = ContextVar("relayed", default=None)
+"""The argument of the enclosing `relaying` block."""
 
 
 def traceparent() -> str:
     """The caller's span, in the form of W3C Trace Context; "" if there is none."""
-    trace = sys.modules.get("opentelemetry.trace")
-    get_span = getattr(trace, "get_current_span", None)
+    if (parent := relayed.get()) is not None:
+        return parent
+    get_span = getattr(sys.modules.get(OPENTELEMETRY), "get_current_span", None)
     if get_span is None:  # the application does not use it, or another thread is importing it
         return ""
     context = get_span().get_span_context()
     if not context.is_valid:
         return ""
     return f"00-{context.trace_id:032x}-{context.span_id:016x}-{context.trace_flags:02x}"
+
+
+@contextmanager
+def relaying(parent: str) -> Generator[None]:
+    """Make calls for another program: they carry its traceparent, and have no client spans."""
+    token = relayed.set(parent)
+    try:
+        yield
+    finally:
+        relayed.reset(token)
+
+
+@contextmanager
+def untraced() -> Generator[None]:
+    """Make calls outside any trace, so that appended events keep their metadata."""
+    with relaying(""):
+        yield

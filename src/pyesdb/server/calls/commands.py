@@ -139,6 +139,8 @@ class ClientCommands:
         if call.cancelled:
             raise deadline_error()
         client, queue = self._client, store.runtime.queue
+        if call.message.trace:
+            command = store.with_trace(command, call.message.trace)
         call.pending = queued = _Queued(call, store, command, self._on_settled)
         remaining_s = min(call.message.left_ms / 1000, limits.TIMEOUT_MAX_S)
         client.deadlines.add(call, client.loop.time() + remaining_s)
@@ -198,6 +200,7 @@ def _check_command(call: ClientCall, command: Command) -> Command:
 def _submit(call: ClientCall, command: Command) -> None:
     """On a thread: run a command whose store must be looked up, or that may need disk space."""
     store = call.store()
+    command = store.with_trace(command, call.message.trace)
     call.client.post(_answer, call, store, store.submit(command, call.message.left_ms / 1000))
 
 

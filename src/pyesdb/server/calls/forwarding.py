@@ -424,6 +424,7 @@ class ForwardedCall:
             _id_of(call),
             call.applied,
             mark=call.mark,
+            trace=call.trace,
         )
         self._is_repeat = call.again
         """True if a node may have run the call, but its answer was lost."""

@@ -8,6 +8,7 @@ from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING
 
+from pyesdb.runtime.telemetry.tracing import untraced
 from pyesdb.server.kurrent import appending, deleting, discovery, multi_stream, reading
 from pyesdb.server.kurrent.connection import Http2Connection
 from pyesdb.server.kurrent.groups import Groups
@@ -77,7 +78,8 @@ class KurrentService:
 
     async def _dispatch(self, path: str, call: Call) -> None:
         if method := self._methods.get(path):
-            await method(await authenticate(self._handles, call))
+            with untraced():  # these clients expect their metadata back byte for byte
+                await method(await authenticate(self._handles, call))
             return
         call.admit_without_token()
         if path == _GOSSIP:

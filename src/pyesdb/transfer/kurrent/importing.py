@@ -14,6 +14,7 @@ from typing import Any
 
 import pyesdb
 from pyesdb.model.kurrent_events import new_event
+from pyesdb.runtime.telemetry.tracing import untraced
 from pyesdb.transfer import engine
 from pyesdb.transfer.errors import SourceConflict, SourceUnavailable
 from pyesdb.transfer.kurrent import positions
@@ -299,6 +300,7 @@ class _Import:
         self._streams_by_warning[_GAP_WARNING].add(stream)
         return state
 
+    @untraced()
     def _store_batch(self) -> None:
         """Store the batch, and track the position up to which everything was already copied."""
         batch, position = self._batch, self._copied_position

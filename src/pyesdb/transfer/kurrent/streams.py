@@ -9,6 +9,7 @@ import msgspec
 
 import pyesdb
 from pyesdb.model.kurrent_events import DELETED
+from pyesdb.runtime.telemetry.tracing import untraced
 from pyesdb.transfer.engine import BATCH
 from pyesdb.transfer.errors import TargetChanged
 from pyesdb.transfer.kurrent.positions import old_position_of, tag_of
@@ -51,6 +52,7 @@ class TargetStreams:
         if next_revision < revision or (info and info.first_version < revision):
             self._store.truncate_stream(stream, before_version=revision)
 
+    @untraced()
     def fill(self, stream: str, start: int, end: int, old_position: int) -> None:
         """Append placeholders for the revisions from `start` up to, but not including, `end`."""
         tags = [tag_of(self._source, old_position)]

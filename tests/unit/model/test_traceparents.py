@@ -1,0 +1,24 @@
+"""Adding a traceparent keeps the bytes of the other metadata, however a client encoded it."""
+
+import json
+
+import pytest
+
+from pyesdb.model.traceparents import traceparent_in, with_traceparent
+
+PARENT = f"00-{'ab' * 16}-{'cd' * 8}-01"
+
+
+@pytest.mark.parametrize("metadata", [b"", b"{}", b" {\n} ", b'{"a":{}}', b'{ "a": 1.10 }\n'])
+def test_a_traceparent_is_added_to_any_object(metadata: bytes) -> None:
+    traced = with_traceparent(metadata, PARENT)
+    assert json.loads(traced) == json.loads(metadata or b"{}") | {"traceparent": PARENT}
+    assert traced.endswith(metadata.partition(b"{")[2])
+    assert traceparent_in(traced) == PARENT
+
+
+@pytest.mark.parametrize("value", [PARENT, None, 3, "other", PARENT.replace("cd", "00")])
+def test_the_writers_value_stays_and_counts_if_it_is_valid(value: object) -> None:
+    metadata = json.dumps({"cloudevent": {"traceparent": value}}).encode()
+    assert with_traceparent(metadata, PARENT) == metadata
+    assert traceparent_in(metadata) == (PARENT if value == PARENT else "")
