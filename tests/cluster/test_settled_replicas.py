@@ -69,6 +69,16 @@ def test_a_settled_replica_has_no_runtime_until_its_next_entry(nodes: Nodes, nod
     assert are_equal(nodes, "shop")
 
 
+def test_the_reconciler_leaves_no_backlog_to_the_write_pool(
+    nodes: Nodes, node: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a restart, clients' calls would wait there behind the files of all late replicas."""
+    drop_runtime(node)
+    monkeypatch.setattr(node.leaders, "run", lambda _: True)
+    write(nodes, "shop")
+    assert are_equal(nodes, "shop")
+
+
 def test_a_restart_creates_no_runtime(
     nodes: Nodes, node: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -93,7 +103,7 @@ def test_a_rotation_closes_the_files_of_idle_stores_only(nodes: Nodes, node: Any
     connection, (key,) = busy.applier._connection, records.listed.streams
     records.retire([key], lambda _: None)
     soon(lambda: not records.stores_in(key))
-    soon(lambda: node.reconciler._kept.keys().isdisjoint(["shop", "busy"]))
+    soon(lambda: node.reconciler._unsettled.keys().isdisjoint(["shop", "busy"]))
     soon(lambda: node.running("shop") not in node.open_stores)
     node.open_stores.close_idle()
     write(nodes, "busy")
@@ -122,4 +132,4 @@ def test_a_replica_that_is_ahead_of_its_stream_gets_a_runtime(
     drop_runtime(node)
     monkeypatch.setattr(node.replication, "last_entry", lambda _: 0)
     monkeypatch.setattr(node.replication, "indexed_since", lambda _: 1.0)  # as after an election
-    soon(lambda: "shop" in node.reconciler._kept)
+    soon(lambda: "shop" in node.reconciler._unsettled)

@@ -140,7 +140,7 @@ def test_the_stores_idle_longest_sleep_and_lose_their_runtimes(upgraded: Nodes) 
     assert [record(upgraded, store_id).last for store_id in "bc"] == [None, None]
     for database in upgraded.databases:
         node: Any = node_of(database)
-        until(lambda kept=node.reconciler._kept: kept.keys() == {"b", "c"})
+        until(lambda kept=node.reconciler._unsettled: kept.keys() == {"b", "c"})
     stores = {one.store_id: one for one in overview(upgraded).describe("?").stores}
     assert [(one.asleep, one.problem) for one in stores.values()] == [
         (True, ""),

@@ -45,7 +45,7 @@ def test_an_error_of_one_store_does_not_end_the_thread(
 
     monkeypatch.setattr(Node, "runtime", runtime)
     database.create_store("shop").append("s", NewEvent("E"))
-    until(lambda: bool(raised) and "shop" in node.reconciler._kept)
+    until(lambda: bool(raised) and "shop" in node.reconciler._unsettled)
 
 
 def test_a_creation_that_was_cut_short_makes_the_log(

@@ -239,10 +239,10 @@ class StoreRuntime:
         """
         self.queue.submit(self.queue.barrier(), self.config.timeout)
 
-    def follow(self) -> None:
+    def follow(self, *, blocking: bool = False) -> None:
         """Apply what other nodes commit, from now on."""
         if isinstance(self.queue, Proposer):
-            self.queue.follow()
+            self.queue.follow(blocking=blocking)
 
     @property
     def problem(self) -> PyesdbError | None:

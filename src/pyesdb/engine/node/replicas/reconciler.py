@@ -326,6 +326,8 @@ class Reconciler:
                 replica_files.renew(node, record, time.monotonic() + replica_files.STEP_S)
                 runtime = node.runtime(record.store_id, replica_files.STEP_S)
             self._unsettled[record.store_id] = runtime
+            # Otherwise thousands of files would wait for the pool, and clients' calls after them.
+            runtime.follow(blocking=True)
             return
         self._unsettled.pop(record.store_id, None)
         self._settled.pop(record.incarnation, None)

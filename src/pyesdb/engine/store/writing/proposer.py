@@ -228,9 +228,9 @@ class Proposer(WaitingCalls):
             shared = self._barrier = self._barrier or super().barrier()
             return shared
 
-    def follow(self) -> None:
-        """Start following the log, even if no call is queued."""
-        self._send_nowait()
+    def follow(self, *, blocking: bool = False) -> None:
+        """Start following the log, even if no call is queued. `blocking` opens the file here."""
+        (self._send if blocking else self._send_nowait)()
 
     def _enqueue(self, call: PendingCall, deadline: float | None = None) -> None:
         """Queue a call. With a deadline it waits for space."""
