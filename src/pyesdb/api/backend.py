@@ -254,6 +254,11 @@ class WatchedDatabase(Protocol):
     """What a worker needs of a database backend. Asynchronous backends return awaitables."""
 
     @property
+    def is_connected(self) -> bool:
+        """False while a client has no connection to its server. Always True for a directory."""
+        ...
+
+    @property
     def stores_changed(self) -> Signal:
         """Notified when `ChangedStores` may have a new answer, or the database has ended."""
         ...

@@ -28,6 +28,14 @@ class KnownOutage(ConnectionError):
     """How often in a row the event has failed this way, including attempts that did not count."""
 
 
+def stray_cancellation() -> RuntimeError:
+    """Return the failure of a handler that raised CancelledError while its caller continues."""
+    return RuntimeError(
+        "The handler raised CancelledError. If it awaits a task that was cancelled, catch that "
+        "error."
+    )
+
+
 def is_outage(error: BaseException | None) -> bool:
     """Return True if the error, or an error in its chain of causes, indicates an outage."""
     is_down = False

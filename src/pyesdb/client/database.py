@@ -94,6 +94,11 @@ class RemoteDatabase:
         self.check()
         self.connection.check_writable()
 
+    @property
+    def is_connected(self) -> bool:
+        """See `api.backend.WatchedDatabase`."""
+        return self.connection.link.connected
+
     def close_files(self, store_id: str) -> None:
         """Do nothing, because the server closes the files of idle stores."""
 

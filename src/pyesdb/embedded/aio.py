@@ -154,6 +154,7 @@ class AsyncEmbeddedDatabase:
         self.check = database.check
         self.check_writable = database.check_writable
         self.warn_if_open = database.warn_if_open
+        self.is_connected = True
         self.stores_changed = database.stores_changed
 
     def __str__(self) -> str:

@@ -62,6 +62,7 @@ class EmbeddedDatabase:
         self._max_stores = opened.max_stores
         self.default = default
         self.identity = opened.node.database
+        self.is_connected = True
         self.stores_changed = opened.node.watch.changed
         self.samples = StoreSampler()
         self.handlers = {handler.kind: handler for handler in (*HANDLERS, *self.samples.handlers())}

@@ -36,6 +36,10 @@ class Resolved:
         codec = self._by_name.get(event.type)
         return event if codec is None else codec.body(event)
 
+    def names_of(self, cls: type) -> list[str]:
+        """Return the event types that are read as this class."""
+        return [name for name, codec in self._by_name.items() if codec.cls is cls]
+
     def shapes(self, *, code: bool) -> dict[str, str]:
         """Return a digest of each type. With `code`, it also covers the code of the upcasters."""
         if code not in self._shapes:

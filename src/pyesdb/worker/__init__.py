@@ -15,8 +15,8 @@
 """
 
 from pyesdb.worker.aio import AsyncWorker
-from pyesdb.worker.declaration import Defer
+from pyesdb.worker.declaration import Defer, TypedEvent
 from pyesdb.worker.status import Failure, Turn, WorkerStatus
 from pyesdb.worker.sync import Worker
 
-__all__ = ["AsyncWorker", "Defer", "Failure", "Turn", "Worker", "WorkerStatus"]
+__all__ = ["AsyncWorker", "Defer", "Failure", "Turn", "TypedEvent", "Worker", "WorkerStatus"]

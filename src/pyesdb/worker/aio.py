@@ -14,6 +14,7 @@ from pyesdb.projections.target import Target
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
 from pyesdb.worker.base import BaseWorker
 from pyesdb.worker.deploys import OnProgress, rebuild_stores
+from pyesdb.worker.lag import total_lag
 
 T = TypeVar("T")
 Source = pyesdb.AsyncDatabase | str | PathLike[str] | None
@@ -64,6 +65,11 @@ class AsyncWorker(BaseWorker):
         """See `Worker.rebuild`."""
         async with self._open_database(database) as db:
             return await rebuild_stores(self, name, db, store_id, on_progress)
+
+    async def lag(self, name: str, database: Source = None) -> int:
+        """See `Worker.lag`."""
+        async with self._open_database(database) as db:
+            return await total_lag(self, name, db)
 
     def _open_database(self, database: Source) -> AbstractAsyncContextManager[pyesdb.AsyncDatabase]:
         kind = pyesdb.AsyncDatabase

@@ -1,6 +1,5 @@
 """The methods that `Worker` and `AsyncWorker` share."""
 
-import time
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, nullcontext
 from os import PathLike
@@ -9,6 +8,7 @@ from typing import Any, TypeVar, cast
 
 from pyesdb.model.errors import RequestError
 from pyesdb.worker.declaration import Declaration
+from pyesdb.worker.metrics import Meter
 from pyesdb.worker.running import Run, Waiter, stop_on_signal
 from pyesdb.worker.status import WorkerStatus
 
@@ -24,7 +24,12 @@ class BaseWorker(Declaration):
     def status(self) -> WorkerStatus:
         """Return how many stores this worker serves, and which fail or are busy. Thread-safe."""
         run = self._run
-        return WorkerStatus() if run is None else run.schedule.status(time.monotonic())
+        return WorkerStatus() if run is None else run.status()
+
+    def metrics(self) -> str:
+        """Return the metrics of the current run in Prometheus's text format. Thread-safe."""
+        run = self._run
+        return Meter(self.plans).to_text(WorkerStatus(), {}) if run is None else run.metrics()
 
     def stop(self) -> None:
         """End the current run after its events in flight, or the next run if there is none.

@@ -1,10 +1,11 @@
 """What an application declares: the stores, the consumers and the projections. It runs nothing."""
 
 import inspect
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, Literal, TypeVar, Unpack
+from pathlib import PurePath
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast, overload
 
 import pyesdb
 from pyesdb.api import requests
@@ -17,7 +18,9 @@ from pyesdb.model.subscriptions import check_replaces, int_setting
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.target import Target, read_model
 
-H = TypeVar("H", bound=Callable[[Any, pyesdb.DeliveredEvent], Any])
+if TYPE_CHECKING:
+    from pyesdb.types.resolved import Resolved
+
 CONCURRENCY_MAX = 1_000
 
 
@@ -27,6 +30,24 @@ class Defer:
 
     until: datetime | timedelta
     """A datetime with a time zone, or a timedelta from now."""
+
+
+B = TypeVar("B")
+B_co = TypeVar("B_co", covariant=True)
+
+
+class TypedEvent(pyesdb.DeliveredEvent, Generic[B_co], frozen=True, gc=False, eq=False):
+    """For annotations only: a DeliveredEvent whose `body` has the given class."""
+
+    @property
+    def body(self) -> B_co:
+        """See `RecordedEvent.body`."""
+        return super().body
+
+
+Result = Defer | Awaitable[Defer | None] | None
+H = TypeVar("H", bound=Callable[[Any, pyesdb.DeliveredEvent], Result])
+TypedHandler = Callable[[Any, TypedEvent[B]], Result]
 
 
 @dataclass(frozen=True)
@@ -40,6 +61,7 @@ class ConsumerPlan:
     settings: pyesdb.SubscriptionSettings
     handler: Callable[[Any, pyesdb.DeliveredEvent], Any]
     delay: timedelta | None
+    timeout_s: float | None
 
 
 @dataclass(frozen=True)
@@ -49,6 +71,8 @@ class ProjectionPlan:
     name: str
     projection: Any
     into: Callable[[str], Target]
+    group: Hashable
+    """Equal for the projections that were declared with the same `into`."""
 
 
 Plan = ConsumerPlan | ProjectionPlan
@@ -82,6 +106,7 @@ class Declaration:
     def __repr__(self) -> str:
         return f"<{type(self).__name__} of {', '.join(self.plans) or 'nothing'}>"
 
+    @overload
     def consumer(
         self,
         name: str,
@@ -90,9 +115,38 @@ class Declaration:
         replaces: str | Sequence[str] | None = None,
         after: Literal[0, "end"] = 0,
         delay: pyesdb.Duration | None = None,
+        timeout: pyesdb.Duration | None = None,
         **settings: Unpack[pyesdb.SubscriptionSettings],
-    ) -> Callable[[H], H]:
+    ) -> Callable[[H], H]: ...
+
+    @overload
+    def consumer(
+        self,
+        name: str,
+        select: type[B] | tuple[type[B], ...],
+        *,
+        replaces: str | Sequence[str] | None = None,
+        after: Literal[0, "end"] = 0,
+        delay: pyesdb.Duration | None = None,
+        timeout: pyesdb.Duration | None = None,
+        **settings: Unpack[pyesdb.SubscriptionSettings],
+    ) -> Callable[[TypedHandler[B]], Callable[[Any, pyesdb.DeliveredEvent], Any]]: ...
+
+    def consumer(
+        self,
+        name: str,
+        select: pyesdb.Selector | type | tuple[type, ...],
+        *,
+        replaces: str | Sequence[str] | None = None,
+        after: Literal[0, "end"] = 0,
+        delay: pyesdb.Duration | None = None,
+        timeout: pyesdb.Duration | None = None,
+        **settings: Unpack[pyesdb.SubscriptionSettings],
+    ) -> Callable[[Any], Any]:
         """Register `handler(store, event)` for the selected events of every store.
+
+        `select` is a selector, an event class of the worker's `types`, or a tuple of such classes.
+        With classes, annotate the event as `TypedEvent[TheClass]`.
 
         The worker creates the persistent subscription `name` in each store, and applies `settings`
         to an existing one. A new subscription starts at the store's first event, or with
@@ -105,8 +159,12 @@ class Declaration:
 
         If the handler returns, the event is acknowledged. If it returns `Defer(until)`, the event
         is delivered again then. If it raises, the event is retried and finally parked, as in
-        `Consumer.handling`.
+        `Consumer.handling`. After `timeout`, the attempt fails in the same way. A coroutine is then
+        cancelled. A thread cannot be stopped, so `status` lists it until it returns.
         """
+        if isinstance(select, (type, tuple)):
+            select = self._select_classes(select if isinstance(select, tuple) else (select,))
+        timeout_s = None if timeout is None else seconds(timeout, "timeout")
         requests.save_subscription(name, select, after, exist_ok=True, settings=settings)  # checks
         previous_names = check_replaces(name, replaces)
         if after not in (0, "end"):
@@ -119,10 +177,25 @@ class Declaration:
             check_run(handler, 1)
             if is_any(handler, inspect.iscoroutinefunction) and not self.is_async:
                 raise RequestError("An asynchronous handler needs AsyncWorker.")
-            self._add(ConsumerPlan(name, previous_names, select, after, settings, handler, wait))
+            self._add(
+                ConsumerPlan(
+                    name, previous_names, select, after, settings, handler, wait, timeout_s
+                )
+            )
             return handler
 
         return register
+
+    def _select_classes(self, classes: tuple[type, ...]) -> pyesdb.Selector:
+        types, names = cast("Resolved | None", resolve_types(self.types)), list[str]()
+        for cls in classes:
+            if types is None or not types.names_of(cls):
+                raise RequestError(
+                    f"{cls!r:.80} is not an event class of this worker. Add the class to the "
+                    "worker's types first, or pass a selector."
+                )
+            names += types.names_of(cls)
+        return pyesdb.select.event_type(*names)
 
     def _add_projection(self, projection: object, into: Target) -> None:
         if not isinstance(projection, BaseProjection) or projection.is_async != self.is_async:
@@ -136,7 +209,8 @@ class Declaration:
         if not callable(into):
             read_model(into, is_async=self.is_async)  # checks the target, and opens nothing
         target_of: Callable[[str], Target] = into if callable(into) else lambda _: into
-        self._add(ProjectionPlan(projection.name, projection, target_of))
+        group = str(into) if isinstance(into, (str, PurePath)) else id(into)
+        self._add(ProjectionPlan(projection.name, projection, target_of, group))
 
     def _add(self, plan: Plan) -> None:
         if plan.name in self.plans:

@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import contextmanager
+from dataclasses import replace
 from math import inf
 from typing import Any
 
@@ -33,8 +34,10 @@ from pyesdb.runtime.concurrency.signals import AsyncWaiter, SyncWaiter
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.worker.declaration import ConsumerPlan, Declaration
 from pyesdb.worker.deploys import is_superseded
+from pyesdb.worker.detaching import ActiveTurn, Detacher
 from pyesdb.worker.schedule import Job, Schedule, Tenant
-from pyesdb.worker.turns import Misuse, Turns, record_failure
+from pyesdb.worker.status import WorkerStatus
+from pyesdb.worker.turns import Misuse, Turns
 
 PAUSE_S, PAUSE_MAX_S = 0.1, 30.0
 """The pause after a job's first failed turn, and the maximum. It doubles with each failure."""
@@ -42,6 +45,8 @@ OUTAGE_PAUSE_S = 1.0
 """The longest pause while the database or the store is unavailable."""
 REPORT_S = 0.01
 """The shortest time between two reports, so that one report covers many commits."""
+UNANSWERED_S = 5.0
+"""A connected database counts as unreachable if it sends no requested report for this long."""
 
 Waiter = SyncWaiter | AsyncWaiter
 _OUTAGES = Unavailable, OutcomeUnknown
@@ -74,8 +79,14 @@ class Run:
         self._backend: WatchedDatabase = database._backend
         self._new_waiter = new_waiter
         self._timeout_s = timeout_s
-        self.schedule = Schedule(declaration.plans.values())
-        self._turns = Turns(declaration, database, strict=timeout_s is not None)
+        self.schedule = Schedule(declaration.plans.values(), declaration.concurrency)
+        strict = timeout_s is not None
+        detached_max = 0 if strict else declaration.concurrency // 2
+        detacher = Detacher(self.schedule, detached_max, self._wake_one)
+        self._turns = Turns(declaration, database, detacher, strict=strict)
+        self._has_report = False
+        self._requested_at = inf
+        """When the first unanswered request for a report was sent."""
         self._report_waiter, self._stop_waiter = new_waiter(), new_waiter()
         self._idle: dict[Waiter, None] = {}
         """The waiters of the loops that have no turn to run."""
@@ -112,13 +123,30 @@ class Run:
         for waiter in (self._report_waiter, self._stop_waiter, *list(self._idle)):
             waiter.wake()
 
+    def status(self) -> WorkerStatus:
+        """See `Worker.status`."""
+        now = time.monotonic()
+        unreachable = not self._backend.is_connected or now >= self._requested_at + UNANSWERED_S
+        return replace(
+            self.schedule.status(now),
+            ready=self._has_report and not self._stopped and not unreachable,
+            unreachable=unreachable,
+            abandoned=self._turns.calls.abandoned(now),
+        )
+
+    def metrics(self) -> str:
+        """See `Worker.metrics`."""
+        return self._turns.meter.to_text(self.status(), self.schedule.lags(time.monotonic()))
+
     # -- reports
 
     async def _report(self, cursor: bytes) -> bytes:
         """Pass the stores that changed after the cursor to the schedule. Return the next cursor."""
         request = ChangedStores(self._declaration.prefix, self._declaration.tags, cursor)
+        self._requested_at = min(self._requested_at, time.monotonic())
         report: StoreReport = await resolve(self._backend.administer(request))
-        self.schedule.update(report)
+        self.schedule.update(report, time.monotonic())
+        self._has_report, self._requested_at = True, inf
         self._wake_one()
         return report.cursor
 
@@ -126,9 +154,8 @@ class Run:
         changed, cursor = self._backend.stores_changed, b""
         try:
             while not self._stopped:
-                changed.add(
-                    self._report_waiter
-                )  # first, so that no change after the report is missed
+                # register first, so that no change after the report is missed
+                changed.add(self._report_waiter)
                 try:
                     cursor = await self._report(cursor)
                 except _OUTAGES as error:
@@ -194,9 +221,9 @@ class Run:
                 await self._turn(work)
 
     async def _turn(self, job: Job) -> None:
-        due, paused = inf, False
+        turn, due, paused = ActiveTurn(job), inf, False
         try:
-            due = await self._turns.run(job)
+            due = await self._turns.run(turn)
         except (DatabaseClosed, Forked):
             raise
         except Exception as error:
@@ -204,15 +231,19 @@ class Run:
                 self._record_superseded(job, error)
                 paused = isinstance(job.plan, ConsumerPlan)  # each attempt would commit a refusal
             elif self._timeout_s is None:
-                due, paused = time.monotonic() + _pause_after(job, error), True
+                due, paused = time.monotonic() + _pause_after(self._turns, job, error), True
             elif not await self._is_store_gone(job):
                 raise
         finally:
-            self.schedule.end_turn(job, time.monotonic(), due, paused=paused)
+            if turn.detached:
+                self.schedule.end_detached(job, turn.position)
+            else:
+                blocked = self._turns.is_blocked(job)
+                self.schedule.end_turn(job, time.monotonic(), due, paused=paused, blocked=blocked)
 
     def _record_superseded(self, job: Job, error: Exception) -> None:
         """Record that a later release has taken over a job, and log it once for all stores."""
-        record_failure(job, error)
+        self._turns.record_failure(job, error)
         if job.plan.name not in self._superseded:
             self._superseded.add(job.plan.name)
             logger.warning("This worker leaves %r to a later release: %s", job.plan.name, error)
@@ -225,10 +256,10 @@ class Run:
         return job.tenant.incarnation not in running
 
 
-def _pause_after(job: Job, error: Exception) -> float:
+def _pause_after(turns: Turns, job: Job, error: Exception) -> float:
     """Record and log the error of a turn, and return the pause before the next turn."""
     previous = job.failure
-    failure = record_failure(job, error)
+    failure = turns.record_failure(job, error)
     is_outage = isinstance(error, _OUTAGES)
     if not isinstance(error, _TRANSIENT) and (previous is None or previous.error != failure.error):
         logger.warning(

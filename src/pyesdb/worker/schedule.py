@@ -3,7 +3,7 @@
 The schedule is thread-safe, performs no I/O, and gets the time (monotonic) from its caller.
 
 Invariants:
-- A job has at most one turn at a time.
+- A job has at most one turn at a time. A detached call of its handler is not a turn.
 - After a store is reported as changed, each of its jobs begins another turn.
 - A job that has failed gets no turn before its pause has ended.
 """
@@ -19,7 +19,8 @@ from typing import Any
 
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.results import StoreReport, WatchedStore
-from pyesdb.worker.declaration import Plan
+from pyesdb.worker.declaration import Plan, ProjectionPlan
+from pyesdb.worker.queues import CONSUMERS, Queue, Shares
 from pyesdb.worker.status import Failure, Turn, WorkerStatus
 
 OPEN_MAX, OPEN_S = 32, 2.0
@@ -62,6 +63,8 @@ class Job:
     """The number of consecutive turns in which the replica lacked the tenant's `entry`."""
     prepared: bool = False
     """Whether the subscription is known to exist, or the projection's `setup` has run."""
+    lags_since: float = inf
+    """When the earliest change was reported that the job has not caught up with."""
 
 
 class Schedule:
@@ -71,12 +74,19 @@ class Schedule:
     and all jobs after a start or a reconnect.
     """
 
-    def __init__(self, plans: Iterable[Plan]) -> None:
+    def __init__(self, plans: Iterable[Plan], threads: int) -> None:
         self._plans = list(plans)
         self._mutex = new_lock()
         self._tenants: dict[str, Tenant] = {}
-        self._fresh: OrderedDict[Job, None] = OrderedDict()
-        self._backlog: OrderedDict[Job, None] = OrderedDict()
+        groups = {
+            plan.name: plan.group if isinstance(plan, ProjectionPlan) else CONSUMERS
+            for plan in self._plans
+        }
+        self._shares = Shares(groups, threads)
+        self._fresh = Queue[Job](list(groups), self._shares)
+        self._backlog = Queue[Job](list(groups), self._shares)
+        self.detached: dict[tuple[Job, int], float] = {}
+        """The calls that outlast their turn, by job and event position, and when the turn began."""
         self._running: dict[Job, float] = {}
         """The jobs that have a turn, and when it began, the earliest first."""
         self._timers: list[tuple[float, int, Job]] = []
@@ -86,16 +96,16 @@ class Schedule:
         self._open: OrderedDict[Tenant, float] = OrderedDict()
         """The open stores with no turn in progress, and when their last turn ended."""
 
-    def update(self, report: StoreReport) -> None:
+    def update(self, report: StoreReport, now: float) -> None:
         """Add, remove and queue tenants as the database reports them."""
         with self._mutex:
             if report.complete:
                 for store_id in self._tenants.keys() - {store.store_id for store in report.stores}:
                     self._remove(store_id)
             for reported in report.stores:
-                self._update(reported, complete=report.complete)
+                self._update(reported, now, complete=report.complete)
 
-    def _update(self, reported: WatchedStore, *, complete: bool) -> None:
+    def _update(self, reported: WatchedStore, now: float, *, complete: bool) -> None:
         store_id = reported.store_id
         tenant = self._tenants.get(store_id)
         if tenant and (reported.state != "running" or reported.incarnation != tenant.incarnation):
@@ -108,6 +118,7 @@ class Schedule:
             tenant.jobs = [Job(tenant, plan) for plan in self._plans]
         tenant.entry = reported.entry
         for job in tenant.jobs:
+            job.lags_since = min(job.lags_since, now)
             if complete:  # the server may have an older copy of the store now
                 job.seen, job.paused = None, False
             if job.running:
@@ -115,7 +126,7 @@ class Schedule:
             elif not job.paused:
                 self._queue(job, self._backlog if complete else self._fresh)
                 if is_new and not complete:
-                    self._fresh.move_to_end(job, last=False)
+                    self._fresh.lines[job.plan.name].move_to_end(job, last=False)
 
     def _remove(self, store_id: str) -> None:
         """Drop a tenant. Each job gets a last turn, in which it closes its consumer."""
@@ -126,11 +137,12 @@ class Schedule:
             if not job.running:
                 self._queue(job, self._fresh)
 
-    def _queue(self, job: Job, queue: OrderedDict[Job, None]) -> None:
-        if job not in self._fresh:
+    def _queue(self, job: Job, queue: Queue[Job]) -> None:
+        name = job.plan.name
+        if job not in self._fresh.lines[name]:
             if queue is self._fresh:
-                self._backlog.pop(job, None)
-            queue[job] = None
+                self._backlog.lines[name].pop(job, None)
+            queue.lines[name][job] = None
 
     def take(self, now: float) -> Job | Tenant | None:
         """Return a job whose turn begins, a tenant whose store must be closed, or None."""
@@ -144,19 +156,27 @@ class Schedule:
             queues = self._fresh, self._backlog
             self._turns += 1
             for queue in queues if self._turns % BACKLOG_EVERY else reversed(queues):
-                if queue:
-                    job, _ = queue.popitem(last=False)
+                if (job := queue.pop()) is not None:
+                    self._shares.add(job.plan.name, 1)
                     job.running, job.changed = True, False
                     self._running[job] = now
                     self._open.pop(job.tenant, None)
                     return job
             return None
 
-    def end_turn(self, job: Job, now: float, due: float, *, paused: bool = False) -> None:
-        """End a turn. The job gets the next one at `due`, or when its store changes."""
+    def end_turn(
+        self, job: Job, now: float, due: float, *, paused: bool = False, blocked: bool = False
+    ) -> None:
+        """End a turn. The job gets the next one at `due`, or when its store changes.
+
+        `paused`: the turn has failed. `blocked`: a lock or a failed event has left work undone.
+        """
         with self._mutex:
             job.running, job.paused = False, paused
-            self._running.pop(job, None)
+            start = self._running.pop(job)
+            self._shares.add(job.plan.name, -1)
+            if due > now and not (paused or blocked):
+                job.lags_since = start if job.changed else inf
             if due <= now:
                 self._queue(job, self._backlog)
             elif job.changed and (job.tenant.is_removed or not paused):
@@ -166,6 +186,22 @@ class Schedule:
                 self._set_timer(job)
             if not any(other.running for other in job.tenant.jobs):
                 self._open[job.tenant] = now
+
+    def detach(self, job: Job, position: int) -> None:
+        """End a turn whose handler keeps the thread, and queue the job for another thread."""
+        with self._mutex:
+            self.detached[job, position] = self._running.pop(job)
+            job.running, job.seen = False, None
+            self._queue(job, self._fresh)
+
+    def end_detached(self, job: Job, position: int) -> None:
+        """Record that a detached call has released its thread, and no longer blocks its stream."""
+        with self._mutex:
+            del self.detached[job, position]
+            self._shares.add(job.plan.name, -1)
+            job.changed = True
+            if not (job.running or job.paused):
+                self._queue(job, self._fresh)
 
     def _set_timer(self, job: Job) -> None:
         heapq.heappush(self._timers, (job.due, next(self._numbers), job))
@@ -179,7 +215,7 @@ class Schedule:
     def next_time(self) -> float:
         """The time at which `take` will next return work, unless a store changes earlier."""
         with self._mutex:
-            if self._fresh or self._backlog or len(self._open) > OPEN_MAX:
+            if self._fresh.next_name() or self._backlog.next_name() or len(self._open) > OPEN_MAX:
                 return 0.0
             return min(self._timers[0][0] if self._timers else inf, self._next_close())
 
@@ -189,12 +225,27 @@ class Schedule:
             waiting = (due == job.due for due, _, job in self._timers)
             return not (self._fresh or self._backlog or self._running or any(waiting))
 
+    def _in_progress(self) -> list[tuple[Job, float]]:
+        detached = [(job, start) for (job, _), start in self.detached.items()]
+        return sorted([*detached, *self._running.items()], key=lambda turn: turn[1])
+
+    def lags(self, now: float) -> dict[str, list[float]]:
+        """Return, for each plan, the seconds for which each of its lagging stores has lagged."""
+        with self._mutex:
+            jobs = [job for tenant in self._tenants.values() for job in tenant.jobs]
+            starts = dict(reversed(self._in_progress()))
+        lags = {plan.name: list[float]() for plan in self._plans}
+        for job in jobs:
+            if (since := min(job.lags_since, starts.get(job, inf))) < inf:
+                lags[job.plan.name].append(max(0, now - since))
+        return lags
+
     def status(self, now: float) -> WorkerStatus:
         """Count the tenants, and list the failures and the turns."""
         with self._mutex:
             jobs = [job for tenant in self._tenants.values() for job in tenant.jobs]
-            busy = {job.tenant for job in (*self._fresh, *self._backlog, *self._running)}
-            stores, running = len(self._tenants), list(self._running.items())
+            stores, running = len(self._tenants), self._in_progress()
+            busy = {job.tenant for job in (*self._fresh, *self._backlog, *dict(running))}
         turns = tuple(
             Turn(job.tenant.store_id, job.plan.name, timedelta(seconds=max(0, now - start)))
             for job, start in running

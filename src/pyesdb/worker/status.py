@@ -38,9 +38,15 @@ class WorkerStatus:
     `stores`: how many stores it serves. `busy`: how many of them have a turn or wait for one.
     `failures`: the failing consumers and projections, the oldest failure first.
     `turns`: the turns in progress, the longest first.
+    `ready`: whether the worker is running, is not stopping, and gets answers from its database.
+    `unreachable`: whether the connection to the server is lost, or the database does not answer.
+    `abandoned`: the handlers that still run after their `timeout`, because they cannot be stopped.
     """
 
     stores: int = 0
     busy: int = 0
     failures: tuple[Failure, ...] = ()
     turns: tuple[Turn, ...] = ()
+    ready: bool = False
+    unreachable: bool = False
+    abandoned: tuple[Turn, ...] = ()

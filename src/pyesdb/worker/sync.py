@@ -14,6 +14,7 @@ from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.runtime.concurrency.signals import SyncWaiter
 from pyesdb.worker.base import BaseWorker
 from pyesdb.worker.deploys import OnProgress, rebuild_stores
+from pyesdb.worker.lag import total_lag
 
 Source = pyesdb.Database | str | PathLike[str] | None
 
@@ -82,6 +83,16 @@ class Worker(BaseWorker):
         """
         with self._open_database(database) as db:
             return finish(rebuild_stores(self, name, db, store_id, on_progress))
+
+    def lag(self, name: str, database: Source = None) -> int:
+        """Return how many events the consumer or projection `name` has left, in all stores.
+
+        Events count until they are examined, even if they are not selected. Deferred events, parked
+        events and frozen stores do not count. This reads every store, so the worker may run in
+        another process. Raises what `Projection.status` raises.
+        """
+        with self._open_database(database) as db:
+            return finish(total_lag(self, name, db))
 
     def _open_database(self, database: Source) -> AbstractContextManager[pyesdb.Database]:
         source = (

@@ -4,24 +4,34 @@ Written once as coroutines. With a synchronous database they block instead of wa
 `concurrency.blocking`.
 """
 
+import asyncio
 import inspect
 import time
-from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import datetime, timedelta
 from functools import partial
 from math import inf
 from typing import Any
 
+from pyesdb.api.aio.consumer import is_cancelling
+from pyesdb.api.handler_outage import stray_cancellation
+from pyesdb.api.sync.consumer import retry_after_s
 from pyesdb.model import queries as q
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import (
+    DeadlineExceeded,
     ProjectionBusy,
     RequestError,
 )
 from pyesdb.model.subscriptions import DeliveredEvent, SubscriptionInfo
 from pyesdb.runtime.concurrency.blocking import enter_context, exit_context, resolve
 from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
+from pyesdb.worker.calls import Calls, Overdue
 from pyesdb.worker.declaration import ConsumerPlan, Declaration, Defer, ProjectionPlan
 from pyesdb.worker.deploys import ensure_subscription
+from pyesdb.worker.detaching import ActiveTurn, Detacher
+from pyesdb.worker.metrics import Meter
 from pyesdb.worker.schedule import Job, Tenant
 from pyesdb.worker.status import Failure
 
@@ -31,6 +41,8 @@ KEEP_S = 1.0
 """A consumer stays open if its next turn is due within this time."""
 BUSY_S = 0.25
 """The pause while another process runs a projection. That process may die before it finishes."""
+CHECK_S, STALLED_S = 2.0, 10.0
+"""How often a blocked projection reads its checkpoint, and when it fails for lack of progress."""
 LATE_S, LATE_MAX_S = 0.02, 1.0
 """The pause while a replica lacks a log entry that was reported. It grows with each turn."""
 WAIT_MAX_S = 3600.0
@@ -44,13 +56,13 @@ class Misuse(BaseException):
         self.error = error
 
 
-def record_failure(job: Job, error: BaseException) -> Failure:
-    """Record an error for the worker's status."""
-    previous = job.failure
-    since, count = (previous.since, previous.count) if previous else (to_datetime(now_us()), 0)
-    text = f"{type(error).__name__}: {error}"
-    job.failure = Failure(job.tenant.store_id, job.plan.name, text, since, count + 1)
-    return job.failure
+@dataclass(slots=True)
+class _Blocked:
+    """A projection that waits for a lock. Its checkpoint has been at `position` since `since`."""
+
+    since: float
+    checked: float
+    position: int | None = None
 
 
 class Turns:
@@ -59,11 +71,20 @@ class Turns:
     With `strict`, a handler's error is raised, and only events that are due count as work.
     """
 
-    def __init__(self, declaration: Declaration, database: Any, *, strict: bool) -> None:
+    def __init__(
+        self, declaration: Declaration, database: Any, detacher: Detacher, *, strict: bool
+    ) -> None:
         self._declaration = declaration
         self._database = database
         self._strict = strict
+        self._detacher = detacher
+        self.calls = Calls(is_async=declaration.is_async)
+        self.meter = Meter(declaration.plans)
+        self._blocked: dict[Job, _Blocked] = {}
+        self._warned: set[str] = set()
+        """The consumers whose handler has returned a time instead of `Defer`."""
         self._consumers: dict[Job, Any] = {}
+        """The consumers whose next turn is near. During a turn, only the turn has the consumer."""
         self._unfinished: dict[Job, Any] = {}
         """The consumers whose turn ran out of time. They may hold events and unsent acks."""
         self._projectors: set[Any] = set()
@@ -78,15 +99,30 @@ class Turns:
         for projector in list(self._projectors):
             projector.stop()
 
-    async def run(self, job: Job) -> float:
+    def record_failure(self, job: Job, error: BaseException) -> Failure:
+        """Record an error for the worker's status and metrics."""
+        previous = job.failure
+        since, count = (previous.since, previous.count) if previous else (to_datetime(now_us()), 0)
+        text = f"{type(error).__name__}: {error}"
+        job.failure = failure = Failure(job.tenant.store_id, job.plan.name, text, since, count + 1)
+        self.meter.count_failure(job.plan.name)
+        return failure
+
+    def is_blocked(self, job: Job) -> bool:
+        """Whether a lock or a failed event keeps the job from catching up."""
+        return job in self._handlers_failed or job in self._blocked
+
+    async def run(self, turn: ActiveTurn) -> float:
         """Run a turn, and return when the next one is due (monotonic).
 
         The worker is also notified of its own commits, so a turn begins with one small query and
         ends if the store has not advanced. An error drops the store's handle, which may belong to a
         history that the server no longer has.
         """
+        job = turn.job
         tenant, plan = job.tenant, job.plan
         if tenant.is_removed:
+            self._blocked.pop(job, None)
             self._handlers_failed.discard(job)
             await self._close(job)
             return inf
@@ -102,15 +138,20 @@ class Turns:
             else:
                 job.seen = mark
                 if isinstance(plan, ConsumerPlan):
-                    wait_s = await self._consume(job, plan, store)
+                    wait_s = await self._consume(turn, plan, store)
                 else:
                     wait_s = await self._project(job, plan, store)
                 due = time.monotonic() + wait_s
         except BaseException as error:
-            job.seen, job.prepared, tenant.store = None, False, None
-            await self._close(job, error)
+            if turn.consumer is not None:
+                await exit_context(turn.consumer, error)
+            if not turn.detached:
+                job.seen, job.prepared, tenant.store = None, False, None
+                await self._close(job, error)
             raise
-        if job not in self._handlers_failed:
+        if turn.detached:
+            return inf
+        if not self.is_blocked(job):
             job.failure = None
         job.lagging_turns = job.lagging_turns + 1 if progress.applied < entry else 0
         return (
@@ -121,8 +162,9 @@ class Turns:
 
     # -- consumers
 
-    async def _consume(self, job: Job, plan: ConsumerPlan, store: Any) -> float:
-        consumer = self._unfinished.pop(job, None) or self._consumers.get(job)
+    async def _consume(self, turn: ActiveTurn, plan: ConsumerPlan, store: Any) -> float:
+        job = turn.job
+        consumer = self._unfinished.pop(job, None) or self._consumers.pop(job, None)
         if consumer is None:
             if not job.prepared:
                 await ensure_subscription(plan, store)
@@ -130,24 +172,26 @@ class Turns:
             # a linearizable read commits, which would cause another turn
             with q.from_any_replica():
                 consumer = await enter_context(store.consume(plan.name))
-        self._consumers[job] = consumer
+        turn.consumer = consumer
         end, claimed = time.monotonic() + TURN_S, False
         while not self._stopped:
             event_or_wait: DeliveredEvent | float = await resolve(
                 consumer._poll(job, eager=self._strict)
             )
             if isinstance(event_or_wait, DeliveredEvent):
-                await self._handle(
-                    job, consumer, event_or_wait, partial(_call_or_defer, plan, store)
-                )
+                await self._handle(turn, plan, store, event_or_wait)
+                if turn.detached:
+                    await exit_context(consumer)
+                    return inf
             elif event_or_wait > 0:
+                self._consumers[job] = consumer
                 return await self._end_idle_turn(job, store, event_or_wait)
             elif not claimed:  # a turn that only claims would make no progress
                 claimed = True
                 continue
             if time.monotonic() >= end:
                 break
-        self._unfinished[job] = self._consumers.pop(job)
+        self._unfinished[job] = consumer
         return 0.0
 
     async def _end_idle_turn(self, job: Job, store: Any, wait_s: float) -> float:
@@ -165,32 +209,65 @@ class Turns:
         return wait_s if wait_s == inf else min(wait_s, WAIT_MAX_S)
 
     async def _handle(
-        self,
-        job: Job,
-        consumer: Any,
-        event: DeliveredEvent,
-        handler: Callable[[DeliveredEvent], Any],
+        self, turn: ActiveTurn, plan: ConsumerPlan, store: Any, event: DeliveredEvent
     ) -> None:
         self.worked = True
+        job, consumer = turn.job, turn.consumer
         handling = consumer.handling(event)
         try:
-            result = handler(event)
-            if inspect.isawaitable(result):
-                if not self._declaration.is_async:
-                    raise _awaitable_error(job, result)
-                result = await result
+            result = _delay_of(plan, event) or await self._call(turn, plan, store, event)
             if isinstance(result, Defer):
                 consumer.defer(event, until=result.until)
-        except Exception as error:
-            if self._strict:
-                error.add_note(f"In consumer {job.plan.name!r} of store {event.store!r}: {event!r}")
-                raise
-            record_failure(job, error)
-            self._handlers_failed.add(job)
+            elif result is not None:
+                self._check_result(job, result)
+        except Exception as error:  # noqa: BLE001  (the event is retried)
+            self._fail(job, event, error)
             await exit_context(handling, error)
+            return
+        if isinstance(result, Overdue):
+            reason = self._fail(job, event, result.error).error
+            logger.warning("Consumer %r failed to handle %r: %s", plan.name, event, result.error)
+            consumer.nack(event, reason=reason, delay=retry_after_s(event.attempt))
         else:
             self._handlers_failed.discard(job)
             await exit_context(handling)
+
+    async def _call(
+        self, turn: ActiveTurn, plan: ConsumerPlan, store: Any, event: DeliveredEvent
+    ) -> Any:
+        """Call the handler, unless a detached call has outlasted its lease of the same event.
+
+        That call may still succeed: a late ack counts, even for a parked event.
+        """
+        if self._detacher.is_running(turn.job, event.position):
+            return Overdue(DeadlineExceeded("The handler is still running after ack_timeout."))
+        handler, start = partial(plan.handler, store, event), time.monotonic()
+        self._detacher.begin_call(turn, event.position, start)
+        try:
+            return await self.calls.call(turn.job, handler, plan.timeout_s)
+        finally:
+            self._detacher.end_call(turn)
+            self.meter.count_call(plan.name, time.monotonic() - start)
+
+    def _check_result(self, job: Job, result: object) -> None:
+        name = job.plan.name
+        if inspect.isawaitable(result) and not self._declaration.is_async:
+            raise _awaitable_error(job, result)
+        if isinstance(result, (timedelta, datetime)) and name not in self._warned:
+            self._warned.add(name)
+            logger.warning(
+                "The handler of consumer %r returned a %s, which acknowledges the event. To get "
+                "the event again later, return Defer(until).",
+                name,
+                type(result).__name__,
+            )
+
+    def _fail(self, job: Job, event: DeliveredEvent, error: Exception) -> Failure:
+        if self._strict:
+            error.add_note(f"In consumer {job.plan.name!r} of store {event.store!r}: {event!r}")
+            raise error
+        self._handlers_failed.add(job)
+        return self.record_failure(job, error)
 
     async def _close(self, job: Job, cause: BaseException | None = None) -> None:
         consumer = self._unfinished.pop(job, None) or self._consumers.pop(job, None)
@@ -212,6 +289,7 @@ class Turns:
 
         Several threads or tasks may call this, once their turns have ended.
         """
+        self.calls.close()
         for job in [*list(self._consumers), *list(self._unfinished)]:
             if not job.running:
                 await self._close(job, cause)
@@ -221,9 +299,13 @@ class Turns:
     async def _project(self, job: Job, plan: ProjectionPlan, store: Any) -> float:
         projection = plan.projection.resuming() if job.prepared else plan.projection
         projector = projection.projector(store, plan.into(store.id))
-        end = time.monotonic() + TURN_S
+        batch_start = time.monotonic()
+        end = batch_start + TURN_S
 
         def after_batch(_done: int, _total: int) -> None:
+            nonlocal batch_start
+            self.meter.count_call(plan.name, time.monotonic() - batch_start)
+            batch_start = time.monotonic()
             if time.monotonic() >= end:
                 projector.stop()
 
@@ -233,15 +315,48 @@ class Turns:
                 return 0.0
             status = await resolve(projector.catch_up(on_progress=after_batch))
         except ProjectionBusy:
-            return BUSY_S
+            return await self._end_blocked_turn(job, projector)
+        except asyncio.CancelledError as error:
+            if self._declaration.is_async and is_cancelling():
+                raise
+            raise stray_cancellation() from error
         finally:
             self._projectors.discard(projector)
         job.prepared = True
+        self._blocked.pop(job, None)
         return 0.0 if status.lag else inf
 
+    async def _end_blocked_turn(self, job: Job, projector: Any) -> float:
+        """Report a lock whose holder makes no progress. Return the time until the next turn.
 
-def _call_or_defer(plan: ConsumerPlan, store: Any, event: DeliveredEvent) -> Any:
-    """Call the handler, or defer an event whose delay has not passed.
+        There is no back-off, so that the job takes over as soon as the lock is free.
+        """
+        now = time.monotonic()
+        blocked = self._blocked.setdefault(job, _Blocked(now, now))
+        if now < blocked.checked + CHECK_S:
+            return BUSY_S
+        blocked.checked = now
+        with q.from_any_replica():
+            status = await resolve(projector.status())
+        if not status.lag or blocked.position not in (None, status.position):
+            blocked.since, job.failure = now, None
+        elif now >= blocked.since + STALLED_S:
+            error = ProjectionBusy(
+                f"Projection {job.plan.name!r} of store {status.store!r} is locked, and has stayed "
+                f"at position {status.position} of {status.head}. Check for a long transaction in "
+                f"the read model, and check the last projector ({status.owner or 'none'})."
+            )
+            if self.record_failure(job, error).count == 1:
+                logger.warning("%s", error)
+        blocked.position = status.position
+        if status.lag:
+            return BUSY_S
+        del self._blocked[job]
+        return inf
+
+
+def _delay_of(plan: ConsumerPlan, event: DeliveredEvent) -> Defer | None:
+    """Return `Defer` for an event whose delay has not passed.
 
     The store's clock decides when a deferred event is due. If this process's clock is slower,
     deferring the event again would return it at once, in a loop.
@@ -250,7 +365,7 @@ def _call_or_defer(plan: ConsumerPlan, store: Any, event: DeliveredEvent) -> Any
         due = event.created + plan.delay
         if to_datetime(now_us()) < due:
             return Defer(due)
-    return plan.handler(store, event)
+    return None
 
 
 def _awaitable_error(job: Job, result: object) -> Misuse:

@@ -21,7 +21,7 @@ from tests.support.cli.fixtures import run_here
 from tests.support.cluster.ports import free_ports
 from tests.support.server.serve_command import COMMAND, served
 from tests.support.waiting import until
-from tests.support.worker.harness import counted
+from tests.support.worker.harness import counted, probe
 
 ROOT = Path(__file__).parents[3]
 APPLICATION = "tests.support.worker.application"
@@ -151,3 +151,12 @@ def test_workers_are_killed_in_turn_while_the_server_restarts(
             assert counted(path, store.id) == (len(positions), sum(positions))
             assert store.subscription_info("notes").parked == 0
         assert workers["threads"].poll() is None
+
+
+def test_listen_serves_health_and_metrics(start: Start, data_dir: Path) -> None:
+    [port] = free_ports(1)
+    worker = start("tasks", "--data", data_dir, "--listen", f"127.0.0.1:{port}")
+    until(lambda: worker.poll() is not None or probe(port, "/health/ready")[0] == 200)
+    assert 'pyesdb_worker_failures_total{name="notes"} 0' in probe(port, "/metrics")[1]
+    worker.terminate()
+    assert worker.wait() == 0

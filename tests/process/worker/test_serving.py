@@ -45,7 +45,7 @@ def test_old_and_new_stores_are_served(rig: Harness) -> None:
 
 def test_stores_are_let_go_and_come_back(rig: Harness) -> None:
     db, worker = rig.db, rig.worker(tags=["paid"])
-    worker.consumer("notes", E)(rig.note)
+    worker.consumer("notes", E, ack_timeout=1)(rig.note)  # a removal may precede the last ack
     db.save_template("plan", tags=["paid"])
     store = db.create_store("t-1", template="plan")
     changes = [

@@ -8,6 +8,7 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -53,6 +54,17 @@ def counted(path: Path, store_id: str) -> tuple[int, int]:
             return 0, 0
         rows = connection.execute("SELECT n, sum FROM counts WHERE store = ?", (store_id,))
         return rows.fetchone() or (0, 0)
+
+
+def probe(port: int, path: str) -> tuple[int, str]:
+    """The status and the text of a worker's HTTP answer. Status 0: it does not listen yet."""
+    with closing(HTTPConnection("127.0.0.1", port)) as connection:
+        try:
+            connection.request("GET", path)
+        except ConnectionRefusedError:
+            return 0, ""
+        response = connection.getresponse()
+        return response.status, response.read().decode()
 
 
 class Harness:

@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 from math import inf
+from types import SimpleNamespace
 from typing import Any
 
 from pyesdb.model.results import StoreReport, WatchedStore
 from pyesdb.worker.schedule import BACKLOG_EVERY, OPEN_MAX, OPEN_S, Job, Schedule, Tenant
 
-PLAN: Any = object()
+PLAN: Any = SimpleNamespace(name="notes")
 
 
 def report(schedule: Schedule, *store_ids: str, complete: bool = False) -> None:
     stores = [WatchedStore(store_id, 1, "running") for store_id in store_ids]
-    schedule.update(StoreReport(b"", complete, stores))
+    schedule.update(StoreReport(b"", complete, stores), 0)
 
 
 def started(*store_ids: str) -> Schedule:
-    schedule = Schedule([PLAN])
+    schedule = Schedule([PLAN], 8)
     report(schedule, *store_ids, complete=True)
     return schedule
 

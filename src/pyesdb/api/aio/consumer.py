@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 from pyesdb.api.consuming.claims import Ask, Step, Submit
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.consuming.in_flight import Owner
+from pyesdb.api.handler_outage import stray_cancellation
 from pyesdb.api.sync.consumer import Handler, check_run, settle_after_handler, warn_if_unclosed
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import RequestError
@@ -30,6 +31,12 @@ def has_task_ended(owner: Owner) -> bool:
     `wait_for` does.
     """
     return not isinstance(owner, asyncio.Task) or owner.done()
+
+
+def is_cancelling() -> bool:
+    """Return True if the current task itself was cancelled, and not only a task that it awaits."""
+    task = asyncio.current_task()
+    return task is None or task.cancelling() > 0
 
 
 class AsyncHandling:
@@ -208,9 +215,14 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
     async def _run_worker(self, handler: Handler) -> None:
         async for event in self:
             async with self.handling(event):
-                result = handler(event)
-                if isawaitable(result):
-                    await result
+                try:
+                    result = handler(event)
+                    if isawaitable(result):
+                        await result
+                except asyncio.CancelledError as error:
+                    if is_cancelling():
+                        raise
+                    raise stray_cancellation() from error
 
     async def _run_workers(self, handler: Handler, count: int) -> None:
         try:

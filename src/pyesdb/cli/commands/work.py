@@ -3,8 +3,11 @@
 import importlib
 import logging
 import os
+import re
 import signal
 import sys
+from collections.abc import Generator
+from contextlib import contextmanager, nullcontext
 from typing import TYPE_CHECKING
 
 import click
@@ -20,9 +23,14 @@ if TYPE_CHECKING:
 @click.argument("name", metavar="MODULE:NAME")
 @click.option("--rebuild", metavar="PROJECTION", help="Rebuild it for all stores, then exit.")
 @click.option("--store", "store_id", metavar="ID", help="With --rebuild: only this store.")
+@click.option(
+    "--listen",
+    metavar="[HOST:]PORT",
+    help="Serve /health/live, /health/ready and /metrics. The default host is 127.0.0.1.",
+)
 @data_option
 @url_option
-def work(name: str, rebuild: str | None, store_id: str | None) -> None:
+def work(name: str, rebuild: str | None, store_id: str | None, listen: str | None) -> None:
     """Run consumers and projections for all stores.
 
     MODULE:NAME is a Worker or an AsyncWorker, such as booking.worker:worker. The module is looked
@@ -35,13 +43,16 @@ def work(name: str, rebuild: str | None, store_id: str | None) -> None:
 
     if store_id is not None and rebuild is None:
         raise click.UsageError("--store needs --rebuild. A running worker serves all its stores.")
+    if listen is not None and rebuild is not None:
+        raise click.UsageError("--listen cannot be combined with --rebuild.")
     raise_descriptor_limit()  # first: the application may open a database when it is imported
     worker, settings = _import_worker(name), current()
     target = settings.url or settings.data
     # this has no effect if the application has configured logging
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     if rebuild is None:
-        with stop_on_signal(signal.SIGINT, worker.stop):
+        probes = nullcontext() if listen is None else _listening(worker, listen)
+        with probes, stop_on_signal(signal.SIGINT, worker.stop):
             run_in_loop(worker.run(target))
         return
     with progress(f"rebuilding {rebuild}") as bar:
@@ -53,6 +64,19 @@ def work(name: str, rebuild: str | None, store_id: str | None) -> None:
             "Projection.forget() deletes their rows.",
             err=True,
         )
+
+
+@contextmanager
+def _listening(worker: "Worker | AsyncWorker", address: str) -> Generator[None]:
+    from pyesdb.worker.probes import serving
+
+    parts = re.fullmatch(r"(?:([\w.-]+|\[[\w:.%]+\]):)?(\d{1,5})", address, re.ASCII)
+    if parts is None or int(parts[2]) > 65535:
+        raise click.UsageError(f"--listen needs [HOST:]PORT, such as 9100, not {address!r}.")
+    host = parts[1] or "127.0.0.1"
+    with serving(worker, host.strip("[]"), int(parts[2])) as port:
+        click.echo(f"Serving health checks and metrics at http://{host}:{port}", err=True)
+        yield
 
 
 def _import_worker(name: str) -> "Worker | AsyncWorker":

@@ -1,0 +1,141 @@
+"""Calls a consumer's handler so that its cancellation or its timeout fails only that call.
+
+A coroutine runs in its own task. A function with a timeout runs on another thread, which is
+abandoned if it does not return, because Python cannot stop a thread.
+"""
+
+import asyncio
+import contextvars
+import inspect
+import threading
+import time
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future, wait
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import partial
+from queue import SimpleQueue
+from typing import Any
+
+from pyesdb.api.handler_outage import stray_cancellation
+from pyesdb.model.errors import DeadlineExceeded
+from pyesdb.runtime.telemetry.log import logger
+from pyesdb.worker.schedule import Job
+from pyesdb.worker.status import Turn
+
+ABANDONED_MAX = 100
+"""With this many abandoned calls, a turn waits for its handler, so that threads stay bounded."""
+CANCEL_S = 1.0
+"""How long a cancelled handler may clean up before it is abandoned."""
+
+_Requests = SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None]
+
+
+@dataclass(frozen=True)
+class Overdue:
+    """The result of a call that has taken too long.
+
+    It is not raised, because a handler's own TimeoutError may count as an outage, whose attempts
+    are unlimited.
+    """
+
+    error: DeadlineExceeded
+
+
+class Calls:
+    """The calls of all handlers during one run of a worker."""
+
+    def __init__(self, *, is_async: bool) -> None:
+        self._is_async = is_async
+        self._idle_threads: list[_Requests] = []
+        """Threads are reused, because handlers may keep a connection for each thread."""
+        self._abandoned: dict[object, tuple[Job, float]] = {}
+
+    async def call(self, job: Job, handler: Callable[[], Any], timeout_s: float | None) -> Any:
+        """Return the handler's result or `Overdue`, or raise the handler's error."""
+        try:
+            if timeout_s is not None and not self._is_async:
+                return self._call_on_thread(job, handler, timeout_s)
+            result = handler()
+        except asyncio.CancelledError as error:
+            raise stray_cancellation() from error
+        if self._is_async and inspect.isawaitable(result):
+            return await self._await_in_task(job, result, timeout_s)
+        return result
+
+    def _call_on_thread(self, job: Job, handler: Callable[[], Any], timeout_s: float) -> Any:
+        try:
+            requests = self._idle_threads.pop()
+        except IndexError:
+            requests = _Requests()
+            serve = partial(_serve, requests)
+            threading.Thread(target=serve, name="pyesdb-handler", daemon=True).start()
+        future, start = Future[Any](), time.monotonic()
+        requests.put((partial(contextvars.copy_context().run, handler), future))
+        while not wait([future], min(timeout_s, threading.TIMEOUT_MAX)).done:
+            if self._abandon(future, job, start):
+                requests.put(None)
+                return _timed_out(timeout_s)
+        self._idle_threads.append(requests)
+        return future.result()
+
+    async def _await_in_task(self, job: Job, call: Awaitable[Any], timeout_s: float | None) -> Any:
+        task, start = asyncio.ensure_future(call), time.monotonic()
+        try:
+            await asyncio.wait([task], timeout=timeout_s)
+            if timeout_s is not None and not task.done():
+                task.cancel()
+                await asyncio.wait([task], timeout=CANCEL_S)
+                while not (task.done() or self._abandon(task, job, start)):
+                    await asyncio.wait([task], timeout=CANCEL_S)
+                return _timed_out(timeout_s)
+        except asyncio.CancelledError:  # the worker itself is cancelled
+            task.cancel()
+            await asyncio.wait([task], timeout=None if timeout_s is None else CANCEL_S)
+            raise
+        try:
+            return task.result()
+        except asyncio.CancelledError as error:
+            raise stray_cancellation() from error
+
+    def _abandon(self, call: Future[Any] | asyncio.Future[Any], job: Job, start: float) -> bool:
+        """Report a call until it ends. Return False if too many calls are abandoned already."""
+        if len(self._abandoned) >= ABANDONED_MAX:
+            return False
+        self._abandoned[call] = job, start
+        call.add_done_callback(self._abandoned.pop)
+        logger.warning(
+            "The handler of consumer %r in store %r cannot be stopped, and is still running. "
+            "Its result will be ignored.",
+            job.plan.name,
+            job.tenant.store_id,
+        )
+        return True
+
+    def abandoned(self, now: float) -> tuple[Turn, ...]:
+        """Return the calls that still run after their timeout."""
+        return tuple(
+            Turn(job.tenant.store_id, job.plan.name, timedelta(seconds=now - start))
+            for job, start in self._abandoned.copy().values()
+        )
+
+    def close(self) -> None:
+        """End the idle threads. Several threads may call this."""
+        while True:
+            try:
+                self._idle_threads.pop().put(None)
+            except IndexError:
+                return
+
+
+def _serve(requests: _Requests) -> None:
+    while (request := requests.get()) is not None:
+        handler, future = request
+        try:
+            future.set_result(handler())
+        except BaseException as error:  # noqa: BLE001  (the turn raises it)
+            future.set_exception(error)
+
+
+def _timed_out(timeout_s: float) -> Overdue:
+    return Overdue(DeadlineExceeded(f"The handler did not return within {timeout_s:g} s."))

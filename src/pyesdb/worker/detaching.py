@@ -1,0 +1,77 @@
+"""Detaches a slow call of a handler from its turn, so that the store's other streams continue.
+
+The call keeps its thread, its consumer and its event. The job's next turn opens another consumer,
+so the subscription orders their events as it does for two processes.
+"""
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from pyesdb.model.mutexes import new_lock
+from pyesdb.runtime.concurrency.timer import timer
+from pyesdb.worker.schedule import Job, Schedule
+
+SLOW_S = 1.0
+"""A call is detached after this time."""
+
+
+@dataclass(eq=False, slots=True)
+class ActiveTurn:
+    """A turn in progress. Once `detached`, it must not change its job, which has other turns."""
+
+    job: Job
+    consumer: Any = None
+    position: int = 0
+    """The position of the event that the handler was last called for."""
+    detached: bool = False
+
+
+class Detacher:
+    """Watches the calls in progress from the process's timer. At most `limit` are detached at once.
+
+    `on_detach()` is called when a job has been queued.
+    """
+
+    def __init__(self, schedule: Schedule, limit: int, on_detach: Callable[[], None]) -> None:
+        self._schedule = schedule
+        self._limit = limit
+        self._on_detach = on_detach
+        self._mutex = new_lock()
+        self._calls: dict[ActiveTurn, float] = {}
+        """The attached calls, and when each began, the earliest first."""
+        self._is_armed = False
+
+    def begin_call(self, turn: ActiveTurn, position: int, now: float) -> None:
+        """Record that a turn calls its handler."""
+        turn.position = position
+        with self._mutex:
+            self._calls[turn] = now
+            if self._limit and not self._is_armed:
+                self._is_armed = timer().at(now + SLOW_S, self._detach_slow_calls)
+
+    def end_call(self, turn: ActiveTurn) -> None:
+        """Record that the call has ended. `turn.detached` does not change after this."""
+        with self._mutex:
+            self._calls.pop(turn, None)
+
+    def is_running(self, job: Job, position: int) -> bool:
+        """Whether a detached call is handling this event."""
+        return (job, position) in self._schedule.detached
+
+    def _detach_slow_calls(self) -> float | None:
+        now = time.monotonic()
+        with self._mutex:
+            for turn, start in list(self._calls.items()):
+                if now < start + SLOW_S:
+                    return start + SLOW_S
+                if len(self._schedule.detached) >= self._limit:
+                    return now + SLOW_S / 4
+                del self._calls[turn]
+                turn.detached = True
+                turn.consumer.set_window(1)  # this returns the other events that it has claimed
+                self._schedule.detach(turn.job, turn.position)
+                self._on_detach()
+            self._is_armed = False
+            return None
