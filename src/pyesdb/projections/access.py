@@ -83,7 +83,7 @@ class ModelAccess:
         """Delete the store's rows and its checkpoint. Returns False if it has no checkpoint."""
         store_id = self._store_id
         if not isinstance(store_id, str) or not store_id or not store_id.isprintable():  # pyright: ignore[reportUnnecessaryIsInstance]
-            raise pyesdb.InvalidStoreId(f"forget needs the id of a store, not {store_id!r:.60}.")
+            raise pyesdb.InvalidStoreId(f"forget takes the id of a store, not {store_id!r:.60}.")
         self._declared.reset_hook()  # raises RequestError if there is none
         if await self._do(self._read_mark()) is None:  # so that no file or table is created
             return False
@@ -184,8 +184,8 @@ class ModelAccess:
         reset, takes_store = self._declared.reset_hook()
         if not takes_store and await self._checkpoint.count() > 1:
             raise pyesdb.RequestError(
-                f"several stores feed projection {self._name!r}: its `reset` must take the "
-                "store's id, and remove only the rows of that store"
+                f"Several stores feed projection {self._name!r}: its `reset` must take the "
+                "store's id, and remove only the rows of that store."
             )
         await self._run_hook(reset, "reset", *([self._store_id] if takes_store else []))
 
@@ -203,17 +203,17 @@ class ModelAccess:
     async def _await_result(self, result: Any, what: str) -> None:
         """Await a handler's result. It must be awaitable exactly if the connection is async."""
         if inspect.isgenerator(result) or inspect.isasyncgen(result):
-            raise pyesdb.RequestError(f"a {what} {GENERATOR}")
+            raise pyesdb.RequestError(f"A {what} {GENERATOR}")
         is_awaitable = hasattr(result, "__await__")
         if is_awaitable and self._model.blocking:
             if inspect.iscoroutine(result):
                 result.close()
             raise pyesdb.RequestError(
-                f"a {what} for this read model must be a plain `def`: its connection is synchronous"
+                f"A {what} of this read model must be a plain `def`: its connection is synchronous."
             )
         if is_awaitable:
             await result
         elif not self._model.blocking:
             raise pyesdb.RequestError(
-                f"a {what} for this read model must be `async def`: its connection is asynchronous"
+                f"A {what} of this read model must be `async def`: its connection is asynchronous."
             )

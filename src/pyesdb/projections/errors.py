@@ -34,7 +34,7 @@ def handler_failed(
 ) -> HandlerFailed:
     """Build the error for an event whose handler raised `error`."""
     where = f"event {event.position} ({event.type}, {event.stream!r} version {event.version})"
-    cause = f"{type(error).__name__}: {error}".rstrip(".").rstrip(".").rstrip(".").rstrip(".").rstrip(".")
+    cause = f"{type(error).__name__}: {error}".rstrip(".")
     return HandlerFailed(
         f"Projection {projection!r} failed at {where} of store {event.store!r}: {cause}"
         f"{f' ({hint})' if hint else ''}; its transaction was rolled back and the checkpoint is "

@@ -76,7 +76,7 @@ async def rebuild_stores(
         except (StoreNotFound, StoreRemoved):
             pass  # it was removed after the list was made
         except Exception as error:
-            error.add_note(f"in store {store_id!r}; the stores before it are rebuilt")
+            error.add_note(f"In store {store_id!r}; the stores before it are rebuilt")
             raise
         await resolve(database._backend.close_files(store_id))
         report(done, len(store_ids))

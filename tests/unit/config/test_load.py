@@ -94,7 +94,7 @@ def test_what_is_no_duration(text: str) -> None:
 
 
 BAD_FILES: list[tuple[str, str]] = [
-    ("max_event = 1", "unknown setting 'max_event': did you mean 'max_events'"),
+    ("max_event = 1", "Unknown setting 'max_event': did you mean 'max_events'"),
     ("max_events = 'many'", "max_events must be an int"),
     ("max_events = 1.5", "max_events must be an int"),
     ("max_events = true", "max_events must be an int"),

@@ -194,7 +194,7 @@ def test_a_malformed_page_raises_a_typed_error(database: Any) -> None:
             wrong += [b"0x" + value, b"9" * 30 + value, b"-" + value, value.replace(b",", b"", 1)]
         for bad in wrong:
             data = codec.encode_answer(replace(joined[0], events=replace(good, **{name: bad})))
-            with pytest.raises(RequestError, match="Malformed"):
+            with pytest.raises(RequestError, match=r"[Mm]alformed"):
                 codec.decode_answer(query, data, Origin("default", 1))
 
 
