@@ -318,7 +318,7 @@ replicated: $(VENV)/.test
 	$(BIN)/python $(TESTS) -q --replicated --kind=default $(ON_REPLICATED)
 
 cluster-appends:
-	$(MAKE) contract-cluster CONTRACT="tests/contract/test_append.py tests/contract/test_idempotence.py"
+	$(MAKE) contract-cluster CONTRACT="tests/contract/test_append.py tests/contract/test_idempotence.py tests/contract/test_tracing.py"
 
 shared-appends:
 	$(MAKE) contract-shared CONTRACT="tests/contract/test_store_removal.py tests/contract/test_idempotence.py"

@@ -463,6 +463,8 @@ def needs_version_4(command: Command) -> str:
         return "redact events"
     if isinstance(command, SaveSubscription):
         return "" if command.replaces is UNSET else "replace a subscription"
+    if isinstance(command, AppendEvents) and command.trace is not UNSET:
+        return "record traces"
     has_keys = isinstance(command, AppendEvents) and command.keys is not UNSET
     return "recognize single events" if has_keys else ""
 

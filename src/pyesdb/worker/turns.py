@@ -27,6 +27,7 @@ from pyesdb.model.subscriptions import DeliveredEvent, SubscriptionInfo
 from pyesdb.runtime.concurrency.blocking import enter_context, exit_context, resolve
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.spans import fail_current_span, process_span
 from pyesdb.worker.calls import Calls, Overdue
 from pyesdb.worker.declaration import ConsumerPlan, Declaration, Defer, ProjectionPlan
 from pyesdb.worker.deploys import ensure_subscription
@@ -244,7 +245,11 @@ class Turns:
         handler, start = partial(plan.handler, store, event), time.monotonic()
         self._detacher.begin_call(turn, event.position, start)
         try:
-            return await self.calls.call(turn.job, handler, plan.timeout_s)
+            with process_span(plan.name, (event,)):
+                result = await self.calls.call(turn.job, handler, plan.timeout_s)
+                if isinstance(result, Overdue):
+                    fail_current_span(result.error)
+                return result
         finally:
             self._detacher.end_call(turn)
             self.meter.count_call(plan.name, time.monotonic() - start)

@@ -21,6 +21,7 @@ from pyesdb.operations.webhooks import Endpoint
 from pyesdb.projections import Projection
 from pyesdb.runtime.telemetry import spans
 from pyesdb.server.access.rights import Identity
+from pyesdb.worker import Worker
 from tests.support.server.tools import serving
 from tests.support.tracing import PARENT, Traces, header_of
 
@@ -103,6 +104,22 @@ def test_a_batch_appears_in_each_recent_trace(
     assert {link.context.span_id for link in batch.links} == appends
     assert {span.parent.span_id for span in joined} == (set() if is_old else appends)
     assert all(span.links[-1].context == batch.context for span in joined)
+
+
+def test_a_handler_that_times_out_has_a_failed_span(
+    database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    traces, worker, released = Traces(monkeypatch), Worker(database), threading.Event()
+
+    @worker.consumer("mail", select.stream("s"), timeout=0.01)
+    def hang(store: pyesdb.Store, event: pyesdb.DeliveredEvent) -> None:
+        released.wait()
+
+    database.store().append("s", NewEvent("E"))
+    with pytest.raises(pyesdb.DeadlineExceeded):
+        worker.run_until_idle()
+    released.set()
+    assert traces.named("process mail")[0].attributes["error.type"] == "deadline_exceeded"
 
 
 def test_copied_events_keep_their_metadata(

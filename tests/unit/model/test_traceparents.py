@@ -3,7 +3,11 @@
 import json
 
 import pytest
+from msgspec.structs import replace
 
+from pyesdb import RequestError
+from pyesdb.model.admission import admit
+from pyesdb.model.commands import append_events, needs_version_4
 from pyesdb.model.traceparents import traceparent_in, with_traceparent
 
 PARENT = f"00-{'ab' * 16}-{'cd' * 8}-01"
@@ -22,3 +26,11 @@ def test_the_writers_value_stays_and_counts_if_it_is_valid(value: object) -> Non
     metadata = json.dumps({"cloudevent": {"traceparent": value}}).encode()
     assert with_traceparent(metadata, PARENT) == metadata
     assert traceparent_in(metadata) == (PARENT if value == PARENT else "")
+
+
+def test_the_trace_of_a_command_is_checked_and_needs_version_4() -> None:
+    command = replace(append_events(bytes(16), [], many=True), trace=PARENT)
+    admit(command)
+    assert needs_version_4(command)
+    with pytest.raises(RequestError):
+        admit(replace(command, trace='"'))

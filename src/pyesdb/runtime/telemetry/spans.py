@@ -56,14 +56,28 @@ def _entered(span: Span, *, is_current: bool = True) -> Generator[None]:
     try:
         yield
     except BaseException as error:
-        kind = error.code if isinstance(error, PyesdbError) else type(error).__qualname__
-        span.set_attribute("error.type", kind)
-        span.set_status(trace.StatusCode.ERROR)
+        _fail(span, error)
         raise
     finally:
         if token is not None:
             context.detach(token)
         span.end()
+
+
+def _fail(span: Span, error: BaseException) -> None:
+    from opentelemetry import trace
+
+    kind = error.code if isinstance(error, PyesdbError) else type(error).__qualname__
+    span.set_attribute("error.type", kind)
+    span.set_status(trace.StatusCode.ERROR)
+
+
+def fail_current_span(error: BaseException) -> None:
+    """Record an error that is not raised through the span's block."""
+    if has_provider():
+        from opentelemetry import trace
+
+        _fail(trace.get_current_span(), error)
 
 
 def has_provider() -> bool:
