@@ -34,7 +34,7 @@ STAGE    = $(TESTS) -q -m '$(MARKS)' $(REPLAY:%=--replay=%)
 BOTH_HALVES = --target=sync --target=async
 QUICK    = tests/unit tests/contract tests/repo
 # `make test` leaves these folders to CI.
-NOT_QUICK = $(addprefix tests/unit/,cli crash encryption eventsourcing lessons operations projections sql tenants transfer verify) \
+NOT_QUICK = $(addprefix tests/unit/,cli crash encryption eventsourcing lessons operations projections shipping sql tenants transfer verify) \
         tests/repo/benchmarks tests/repo/runners
 OTHERS   = $(PYTHONS:%=.venv-%/.made)
 EDITABLE = -m pip --disable-pip-version-check install --quiet --no-deps --no-build-isolation --editable .

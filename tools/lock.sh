@@ -25,7 +25,7 @@ lock demo --no-deps requirements/demo.in
 lock generator --no-deps requirements/generator.in
 lock lock requirements/lock.in
 lock lowest --resolution lowest-direct pyproject.toml --extra rich --extra eventsourcing \
-    --extra postgres --extra sqlalchemy --extra zstd --extra client --extra server \
+    --extra postgres --extra sqlalchemy --extra zstd --extra backup --extra client --extra server \
     --extra cluster --extra mcp --extra kurrent --extra kurrent-import requirements/lowest.in
 npm install --silent --prefix requirements --package-lock-only --omit-lockfile-registry-resolved
 echo "requirements/package-lock.json"

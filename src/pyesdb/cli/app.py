@@ -15,6 +15,7 @@ from pyesdb.cli import exits, failures
 from pyesdb.cli.commands.access import access
 from pyesdb.cli.commands.append import append
 from pyesdb.cli.commands.audit import audit
+from pyesdb.cli.commands.backup import backup
 from pyesdb.cli.commands.bench import bench
 from pyesdb.cli.commands.cluster import cluster
 from pyesdb.cli.commands.completion import completion
@@ -157,6 +158,6 @@ sub.add_command(push)
 for _command in (
     demo, store, append, read, tail, streams, stream, sub, snapshot, export, import_, audit, config,
     doctor, bench, key, schema, completion, serve, console, cluster, access, top, work, sql, mcp,
-    kurrent_position,
+    kurrent_position, backup,
 ):  # fmt: skip
     main.add_command(_command)

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from pyesdb.config.mistyped_addresses import looks_like_an_address
 from pyesdb.model import limits
 from pyesdb.model.config import Origin, StoreConfig
+from pyesdb.model.continuous_backup import ROUND_S, WINDOW_S, is_bucket_url, parse_bucket_url
 from pyesdb.model.durations import seconds, timeout_s
 from pyesdb.model.error_text import A_STR, message_of
 from pyesdb.model.errors import InvalidConfig, PyesdbError
@@ -85,6 +86,14 @@ def _check_backup_every(value: object) -> float:
     return seconds(value, "backup_every")
 
 
+def _check_backup_round(value: object) -> float:
+    return seconds(value, "backup_round")
+
+
+def _check_backup_window(value: object) -> float:
+    return seconds(value, "backup_window")
+
+
 def _check_scavenge_every(value: object) -> float:
     return seconds(value, "scavenge_every")
 
@@ -109,8 +118,13 @@ def _flag(name: str) -> Callable[[object], bool]:
 def _check_backup_to(value: object) -> str:
     if not isinstance(value, str) or not value or "\0" in value:
         raise InvalidConfig(f"backup_to must be the path of a directory, not {value!r:.60}.")
-    if looks_like_an_address(value):
-        raise InvalidConfig("backup_to must be the path of a directory, not an address.")
+    if is_bucket_url(value):
+        parse_bucket_url(value)
+    elif looks_like_an_address(value):
+        raise InvalidConfig(
+            "backup_to must be the path of a directory, not an address. For continuous backup, use "
+            "a URL with s3://, gs://, az:// or file://."
+        )
     return value
 
 
@@ -287,12 +301,25 @@ SERVER = (
         "backup_to",
         _check_backup_to,
         None,
-        "directory for backups of all stores; without it, there are no scheduled backups",
+        "a directory for scheduled backups of all stores, or the URL of a bucket (s3://, gs://, "
+        "az://, file://) for continuous backup",
     ),
     Setting(
         "backup_every", _check_backup_every, 86400.0, "how old the newest backup of a store may get"
     ),
     Setting("backup_keep", _number("backup_keep", 1, 10_000), 7, "backups of each store to keep"),
+    Setting(
+        "backup_round",
+        _check_backup_round,
+        ROUND_S,
+        "continuous backup: how often changes are shipped",
+    ),
+    Setting(
+        "backup_window",
+        _check_backup_window,
+        WINDOW_S,
+        "continuous backup: how far back a store can be restored",
+    ),
     Setting(
         "scavenge_every",
         _check_scavenge_every,

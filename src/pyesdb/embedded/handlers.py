@@ -9,6 +9,7 @@ from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.recovery.system_store import verify_system
 from pyesdb.engine.node.replicas.abandoning import abandon_shared_stream, abandon_stream
 from pyesdb.engine.node.replicas.files import list_copies
+from pyesdb.engine.shipping import handlers as shipping
 from pyesdb.model import administration as a
 from pyesdb.model import monitoring as m
 from pyesdb.model.durations import to_datetime
@@ -58,7 +59,7 @@ def _abandon_shared_stream(
     return abandon_shared_stream(context.node, request)
 
 
-_MODULES = stores, settings, listing, tokens, summary, backup, copy, restore
+_MODULES = stores, settings, listing, tokens, summary, backup, copy, restore, shipping
 _SAMPLED: tuple[Any, ...] = m.ListStoreRows, m.SumUpStores, m.ListSubscriptionRows, m.MeasureServer
 HANDLERS: tuple[Handler[Any], ...] = (
     *(handler for module in _MODULES for handler in module.HANDLERS),

@@ -19,6 +19,7 @@ from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
 from pyesdb.model.checks import check_int
 from pyesdb.model.commands import encoded_size
 from pyesdb.model.config import StoreConfig, StoreSettings
+from pyesdb.model.continuous_backup import BackupStatus, BackupWindow, RestoredStore
 from pyesdb.model.errors import RequestError
 from pyesdb.model.names import SYSTEM, check_label, check_store_id, check_tags, check_template_name
 from pyesdb.model.queries import Page
@@ -258,6 +259,67 @@ class RestoreBackup(Request[str], frozen=True):
 
     path: str | PathLike[str]
     as_: str | None
+
+
+class DescribeBackup(Request[BackupStatus], frozen=True):
+    """The state of continuous backup on this node."""
+
+    CHANGES = False
+
+
+class StopBackup(Request[None], frozen=True):
+    """Switch continuous backup off."""
+
+    LONG = True
+
+
+class ListBackupWindows(Request[list[BackupWindow]], frozen=True):
+    """The times to which continuous backup can restore each store, or the stores of one id."""
+
+    CHANGES = False
+    LONG = True  # it waits for the bucket
+
+    store_id: StoreId | None
+
+    def needs(self) -> list[Need]:
+        """Only an administrator may list all stores."""
+        return [("admin", SYSTEM) if self.store_id is None else ("manage", self.store_id)]
+
+
+class RestoreToTime(Request[RestoredStore], frozen=True):
+    """Create a store from the continuous backup, as it was at a time; None is the latest time."""
+
+    LONG = True
+
+    store_id: StoreId
+    at: datetime | None
+    as_: StoreId | None
+
+    def needs(self) -> list[Need]:
+        """It can bring back deleted events, so the right to read is not enough."""
+        return [("manage", self.store_id), ("manage", self.as_ or self.store_id)]
+
+
+class EraseBackups(Request[None], frozen=True):
+    """Record that the continuous backup must drop the past of all stores with an id."""
+
+    RIGHT = "manage"
+
+    store_id: StoreId
+
+
+class FinishBackupErasure(Request[bool], frozen=True):
+    """Wait briefly until the bucket has no purged or erased data of an id. True if it has none."""
+
+    CHANGES = False
+    LONG = True
+    RIGHT = "manage"
+
+    store_id: StoreId
+
+    def needs_newest_catalog(self) -> bool:
+        """The erasure may have come through another node."""
+        return True
 
 
 class CopyStore(Request[None], frozen=True):

@@ -59,6 +59,8 @@ class ServerSettings(StoreSettings, total=False):
     file_system: Literal["local", "any"]
     backup_to: str
     backup_every: float | timedelta
+    backup_round: float | timedelta
+    backup_window: float | timedelta
     backup_keep: int
     scavenge_every: float | timedelta
     max_transfer_bytes: int

@@ -117,6 +117,8 @@ class ScavengeResult(msgspec.Struct, frozen=True):
     held_by: tuple[str, ...] = ()
     erased: bool = True
     kept_by_cluster: bool = False
+    kept_by_backup: bool = False
+    """True with continuous backup: its bucket keeps the past until `operations.erase_backups`."""
 
 
 class RedactionPreview(msgspec.Struct, frozen=True):

@@ -5,6 +5,7 @@ Built on the public interface (`import pyesdb`), like a user's program; synchron
 use `await asyncio.to_thread(back_up, db, directory)`.
 """
 
+from pyesdb.model.continuous_backup import BackupStatus, BackupWindow, RestoredStore
 from pyesdb.operations.access import (
     AccessToken,
     add_token,
@@ -17,6 +18,19 @@ from pyesdb.operations.backups import BackedUp, back_up, newest_backups
 from pyesdb.operations.catalog import Rebuilt, rebuild_catalog, verify_catalog
 from pyesdb.operations.cleanup import Cleaned, CleanUp, clean_up
 from pyesdb.operations.cluster import finish_erasure
+from pyesdb.operations.continuous_backup import (
+    RestoreReport,
+    backup_status,
+    backup_windows,
+    erase_backups,
+    finish_backup_erasure,
+    restore_database,
+    restore_store,
+    ship,
+    shipping,
+    stop_shipping,
+    verify_restore,
+)
 from pyesdb.operations.diagnosis import Diagnosis, Finding
 from pyesdb.operations.doctor import doctor
 from pyesdb.operations.schedule import every
@@ -24,22 +38,36 @@ from pyesdb.operations.schedule import every
 __all__ = [
     "AccessToken",
     "BackedUp",
+    "BackupStatus",
+    "BackupWindow",
     "CleanUp",
     "Cleaned",
     "Diagnosis",
     "Finding",
     "Rebuilt",
+    "RestoreReport",
+    "RestoredStore",
     "add_token",
     "back_up",
+    "backup_status",
+    "backup_windows",
     "backups_in",
     "clean_up",
     "doctor",
+    "erase_backups",
     "every",
+    "finish_backup_erasure",
     "finish_erasure",
     "newest_backups",
     "rebuild_catalog",
     "remove_token",
+    "restore_database",
+    "restore_store",
     "rotate_token",
+    "ship",
+    "shipping",
+    "stop_shipping",
     "tokens",
     "verify_catalog",
+    "verify_restore",
 ]

@@ -35,75 +35,20 @@ class Outcome:
     warnings: list[str] = field(default_factory=list[str])
 
 
-class Restore:
-    """One restore from a directory of backups: `begin`, `restore_store` for each, `finish`."""
+class CatalogRestore:
+    """Restores `record` around its stores: `begin`, `restore_store` for each, `finish`."""
 
-    def __init__(self, db: pyesdb.Database, directory: Path) -> None:
-        """Choose backups and record, and change nothing. Raises Corrupt for a damaged record."""
+    def __init__(self, db: pyesdb.Database) -> None:
         self._db = db
         self._backend = backend_of(db)
         self._target = catalog_record.summarize(db)
         self.outcome = Outcome()
-        self.backups: list[Path] = []
-        """The backups to restore."""
-        self._manifests: dict[Path, Manifest] = {}
+        self.record: CatalogRecord | None = None
         self._linkable: set[str] = set()
         """The templates that the target has with the recorded settings."""
-        for store_id in ids_in(directory):
-            self._choose(backups_in(directory, store_id))
-        self.record = self._newest_record(directory)
         # The first token ends the connection to a server that requires no token.
         is_open = self._target is not None and not self._target.guarded
         self._tokens_last = is_open and not isinstance(self._backend, EmbeddedDatabase)
-
-    def _choose(self, backups: list[Path]) -> None:
-        if not backups:
-            return
-        # A new server may have backed up its unused default store before this restore.
-        path = next((path for path in reversed(backups) if not self._is_unused(path)), backups[-1])
-        manifest = manifest_of(path)
-        if is_erased(path) or (manifest is not None and self._is_erased_here(manifest)):
-            self.outcome.warnings.append(
-                f"The store {path.parent.name} is left out, because it was erased. To bring it "
-                f"back, restore its file: pyesdb store restore {path}"
-            )
-            return
-        self.backups.append(path)
-        if manifest is not None:  # otherwise its restore reports the damage
-            self._manifests[path] = manifest
-
-    def _is_unused(self, path: Path) -> bool:
-        """True for a backup of the target's own default store without events."""
-        own = self._backend.identity, self._backend.default, 0
-        manifest = manifest_of(path)
-        return (
-            manifest is not None
-            and (manifest.database, manifest.store_id, manifest.position) == own
-        )
-
-    def _is_erased_here(self, manifest: Manifest) -> bool:
-        erased = self._target.erased.get(manifest.store_id, ()) if self._target else ()
-        return manifest.database == self._backend.identity and manifest.incarnation in erased
-
-    def _newest_record(self, directory: Path) -> CatalogRecord | None:
-        """The newest record of the databases whose stores are restored.
-
-        The target's own record, and one without content, count only if there is no other.
-        """
-        databases = sorted({manifest.database for manifest in self._manifests.values()})
-        records = [record for id_ in databases if (record := catalog_record.read(directory, id_))]
-        if not records:
-            return None
-
-        def rank(record: CatalogRecord) -> tuple[bool, bool, float]:
-            has_content = record.catalog.guarded or bool(record.catalog.templates)
-            is_other = record.database != self._backend.identity
-            return has_content, is_other, record.written.timestamp()
-
-        newest = max(records, key=rank)
-        guarded = any(record.catalog.guarded for record in records)
-        replace = msgspec.structs.replace
-        return replace(newest, catalog=replace(newest.catalog, guarded=guarded))
 
     def begin(self) -> None:
         """Restore the templates. Restore the tokens now if possible, so no store is unguarded."""
@@ -133,8 +78,7 @@ class Restore:
             reason = "The server is too old to restore them. Upgrade it, and repeat the restore."
         else:
             reason = "Repeat the restore with the token of an administrator."
-        if self.backups:
-            self.outcome.warnings.append(f"Templates and access tokens are not restored. {reason}")
+        self.outcome.warnings.append(f"Templates and access tokens are not restored. {reason}")
 
     def _restore_templates(self, summary: CatalogSummary) -> None:
         before = self._db.templates()
@@ -200,10 +144,12 @@ class Restore:
             f"The {kind} {name} is not restored, because this database has or had one of that name."
         )
 
-    def restore_store(self, path: Path, on_progress: Callable[[int, int], None]) -> pyesdb.Store:
-        """Restore one of `backups`, and give the store its template again."""
+    def restore_store(
+        self, path: Path, on_progress: Callable[[int, int], None] | None
+    ) -> pyesdb.Store:
+        """Restore a backup, and give the store its template again."""
         store = self._db.restore_backup(path, on_progress=on_progress)
-        saved = self._manifests.get(path)
+        saved = manifest_of(path)
         if saved is None or self.record is None or saved.database != self.record.database:
             return store
         if saved.template in self._linkable:
@@ -215,6 +161,73 @@ class Restore:
                     f"own settings: {error}"
                 )
         return store
+
+
+class Restore(CatalogRestore):
+    """One restore from a directory of backups."""
+
+    def __init__(self, db: pyesdb.Database, directory: Path) -> None:
+        """Choose backups and record, and change nothing. Raises Corrupt for a damaged record."""
+        super().__init__(db)
+        self.backups: list[Path] = []
+        """The backups to restore."""
+        self._manifests: dict[Path, Manifest] = {}
+        for store_id in ids_in(directory):
+            self._choose(backups_in(directory, store_id))
+        self.record = self._newest_record(directory)
+
+    def _choose(self, backups: list[Path]) -> None:
+        if not backups:
+            return
+        # A new server may have backed up its unused default store before this restore.
+        path = next((path for path in reversed(backups) if not self._is_unused(path)), backups[-1])
+        manifest = manifest_of(path)
+        if is_erased(path) or (manifest is not None and self._is_erased_here(manifest)):
+            self.outcome.warnings.append(
+                f"The store {path.parent.name} is left out, because it was erased. To bring it "
+                f"back, restore its file: pyesdb store restore {path}"
+            )
+            return
+        self.backups.append(path)
+        if manifest is not None:  # otherwise its restore reports the damage
+            self._manifests[path] = manifest
+
+    def _is_unused(self, path: Path) -> bool:
+        """True for a backup of the target's own default store without events."""
+        own = self._backend.identity, self._backend.default, 0
+        manifest = manifest_of(path)
+        return (
+            manifest is not None
+            and (manifest.database, manifest.store_id, manifest.position) == own
+        )
+
+    def _is_erased_here(self, manifest: Manifest) -> bool:
+        erased = self._target.erased.get(manifest.store_id, ()) if self._target else ()
+        return manifest.database == self._backend.identity and manifest.incarnation in erased
+
+    def _newest_record(self, directory: Path) -> CatalogRecord | None:
+        """The newest record of the databases whose stores are restored.
+
+        The target's own record, and one without content, count only if there is no other.
+        """
+        databases = sorted({manifest.database for manifest in self._manifests.values()})
+        records = [record for id_ in databases if (record := catalog_record.read(directory, id_))]
+        if not records:
+            return None
+
+        def rank(record: CatalogRecord) -> tuple[bool, bool, float]:
+            has_content = record.catalog.guarded or bool(record.catalog.templates)
+            is_other = record.database != self._backend.identity
+            return has_content, is_other, record.written.timestamp()
+
+        newest = max(records, key=rank)
+        guarded = any(record.catalog.guarded for record in records)
+        replace = msgspec.structs.replace
+        return replace(newest, catalog=replace(newest.catalog, guarded=guarded))
+
+    def _warn_catalog_skipped(self) -> None:
+        if self.backups:
+            super()._warn_catalog_skipped()
 
 
 def _has_same_effect(actual: dict[str, Any], recorded: dict[str, Any]) -> bool:

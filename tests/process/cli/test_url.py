@@ -100,6 +100,11 @@ LINES = (
     "cluster recover --json",
     "cluster status --json",
     "cluster verify --json",
+    "backup status --json",
+    "backup list --json",
+    "backup test --json",
+    "backup erase acme --json",
+    "backup stop --json",
     "audit --store acme --json",
     "access add billing --store acme --may read --json",
     "access list --json",
@@ -110,6 +115,7 @@ LINES = (
 """Run in this order, with the same result on both sides."""
 
 ELSEWHERE = {
+    "backup ship file:///nowhere": "the server's machine",
     "bench": "the server's machine",
     "cluster dev": "no database",
     "completion bash": "no database",

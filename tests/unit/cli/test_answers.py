@@ -31,6 +31,12 @@ LINES: dict[str, list[str]] = {
     "access rotate": ["access rotate billing"],
     "access remove": ["access remove billing"],
     "audit": ["audit", "audit --store a --after 1"],
+    "backup ship": ["backup ship BUCKET --once"],
+    "backup status": ["backup status"],
+    "backup list": ["backup list a", "backup list --from BUCKET"],
+    "backup test": ["backup test a"],
+    "backup erase": ["backup erase a"],
+    "backup stop": ["backup stop"],
     "bench": ["bench --seconds 0.005"],
     "config show": ["config show", "config show --store a"],
     "read": ["read s --store a", "read --all --store a --type Placed"],
@@ -124,7 +130,8 @@ def test_every_answer_is_what_its_schema_says(
     empty: list[str] = []
     for name, line in SESSION:
         stdin = '{"type": "Placed"}\n' if " - " in line else ""
-        documents = shell(*line.split(), "--json", stdin=stdin).documents
+        words = line.replace("BUCKET", (tmp_path / "bucket").as_uri()).split()
+        documents = shell(*words, "--json", stdin=stdin).documents
         if not documents:
             empty.append(line)
         for document in documents:

@@ -22,6 +22,8 @@ from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Serving
 from pyesdb.config.load import LoadedConfig, load
 from pyesdb.config.paths import expand_home
+from pyesdb.config.settings import SETTINGS
+from pyesdb.model.continuous_backup import is_bucket_url
 from pyesdb.opening import target_of
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.wire.local import is_loopback, local_token
@@ -67,6 +69,12 @@ if TYPE_CHECKING:
     help="Also serve the clients of KurrentDB (EventStoreDB) on the port. They expect port 2113.",
 )
 @click.option(
+    "--backup-to",
+    metavar="URL|DIRECTORY",
+    help="Back up continuously to a bucket (s3://, gs://, az://, file://), or on a schedule into a "
+    "directory. Default: the setting backup_to.",
+)
+@click.option(
     "--log",
     "form",
     type=click.Choice(["text", "json"]),
@@ -85,6 +93,7 @@ def serve(
     origins: tuple[str, ...],
     insecure: bool,
     kurrent: bool,
+    backup_to: str | None,
     form: "Form",
 ) -> int:
     """Serve a directory to other processes and machines.
@@ -108,6 +117,7 @@ def serve(
 
     settings = load(current().config, os.environ)
     kurrent = _wants_kurrent(settings, flag=kurrent)
+    backup_to = settings.process("backup_to") if backup_to is None else _check_target(backup_to)
     allowed_origins = checked_origins(origins)
     cluster = cluster_from_options(tls_cert, tls_key)
     host, port = _listen_address(cluster, host, port)
@@ -134,7 +144,9 @@ def serve(
             "names": _allowed_hosts(names, cluster) if names or on_loopback or unguarded else None,
             "origins": allowed_origins,
         }
-        schedule = _backup_schedule(db, settings)
+        schedule = _backup_schedule(db, settings, backup_to)
+        # before the server, so that the last round follows the last call
+        stack.enter_context(_shipping(db, settings, backup_to, joined))
         link = LoginLink() if local and _may_print_link(form) else None
         options = ServiceOptions(
             access=access | _access_of(cluster, insecure=insecure),
@@ -349,12 +361,37 @@ def _scavenging(
     return ScavengeSchedule(db, every_s, joined.is_first_host).running()
 
 
-def _backup_schedule(db: pyesdb.Database, settings: LoadedConfig) -> "BackupSchedule | None":
+def _check_target(backup_to: str) -> str:
+    return SETTINGS["backup_to"].check(backup_to)
+
+
+@contextmanager
+def _shipping(
+    db: pyesdb.Database, settings: LoadedConfig, url: str | None, joined: "Joined | None"
+) -> Generator[None]:
+    """Back up continuously for the duration of a block, if `url` names a bucket."""
+    if url is None or not is_bucket_url(url):
+        yield
+        return
+    from pyesdb.embedded.database import node_of
+    from pyesdb.engine.shipping.shipper import Shipper
+
+    round_s, window_s = settings.process("backup_round"), settings.process("backup_window")
+    create = partial(Shipper, node_of(db), url, round_s=round_s, window_s=window_s)
+    shipper = (
+        create(name=joined.placement.own, is_home=joined.is_first_host) if joined else create()
+    )
+    with closing(shipper), shipper.running():
+        yield
+
+
+def _backup_schedule(
+    db: pyesdb.Database, settings: LoadedConfig, directory: str | None
+) -> "BackupSchedule | None":
     """The schedule for backups of all stores, if the settings name a directory for that."""
     from pyesdb.operations.backup_schedule import BackupSchedule
 
-    directory = settings.process("backup_to")
-    if directory is None:
+    if directory is None or is_bucket_url(directory):
         return None
     every, keep = settings.process("backup_every"), settings.process("backup_keep")
     return BackupSchedule(db, expand_home(directory), every_s=every, keep=keep)

@@ -3,7 +3,7 @@
 import codecs
 import json
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, time
 from typing import TYPE_CHECKING, Any, Literal, cast
 
 import click
@@ -32,6 +32,25 @@ class AsOf(ParamType):
             moment = datetime.fromisoformat(str(value))
         except ValueError:
             self.fail(f"{value!r} is not a position or a time like 2013-01-31T12:00Z.", param, ctx)
+        return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
+
+
+class Moment(ParamType):
+    """A time, or a time of today. A time without a zone is UTC."""
+
+    name = "TIME"
+
+    def convert(self, value: Any, param: Any, ctx: Any) -> datetime:
+        """Return the time with its zone."""
+        text = str(value)
+        try:
+            if text[2:3] == ":":
+                clock = time.fromisoformat(text)
+                moment = datetime.combine(datetime.now(clock.tzinfo or UTC), clock)
+            else:
+                moment = datetime.fromisoformat(text)
+        except ValueError:
+            self.fail(f"{value!r} is not a time like 2013-01-31T14:02Z or 14:02.", param, ctx)
         return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
 
 

@@ -285,6 +285,7 @@ class Removed(Document):
     removed: Literal[True]
     purged: bool
     erased: bool
+    kept_by_backup: bool | UnsetType = UNSET
 
 
 class Recovered(Document):
@@ -390,6 +391,44 @@ class Restored(Document):
     status: Status
     events: int
     position: int
+    reached: datetime | UnsetType = UNSET
+
+
+class BackupState(Document):
+    """The state of continuous backup. `url` is empty if it is off, and `lag` is in seconds."""
+
+    url: str
+    running: bool
+    lag: float
+    waiting: int
+    error: str
+
+
+class BackupWindow(Document):
+    """The times to which a store can be restored. `until` is its last change in the bucket."""
+
+    store: str
+    incarnation: int
+    since: datetime | None
+    until: datetime | None
+    gaps: tuple[tuple[datetime, datetime], ...]
+    removed: datetime | None
+    encrypted: bool
+    problem: str
+
+
+class BackupTested(Document):
+    """A store that was rebuilt from a bucket, and verified."""
+
+    store: str
+    reached: datetime | None
+
+
+class BackupErased(Document):
+    """Whether the bucket has confirmed the erasure of a store's past."""
+
+    store: str
+    erased: bool
 
 
 class Copied(Document):
@@ -522,6 +561,7 @@ class Scavenged(Document):
     held_by: tuple[str, ...]
     erased: bool
     kept_by_cluster: bool
+    kept_by_backup: bool
 
 
 class Token(Document):

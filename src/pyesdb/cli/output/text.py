@@ -25,6 +25,8 @@ _STYLES = {
 }  # fmt: skip
 """The colours of table cells that consist of one of these words."""
 
+STILL_IN_BUCKET = "The bucket has the data until the shipper erases it. See `pyesdb backup status`."
+
 
 def not_erased(store_id: str) -> str:
     """The end of the sentence about a purge that not all nodes of a cluster have confirmed."""

@@ -24,6 +24,7 @@ from pyesdb.cluster.upkeep.unused_streams import unused_streams
 from pyesdb.engine.log.periods import Period
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.backups.journals import erase_journal
 from pyesdb.engine.node.periods.periods import log_of
 from pyesdb.engine.node.recovery import drafts
 from pyesdb.engine.node.recovery.redacting import clean_catalog_copy
@@ -256,7 +257,8 @@ class Erasure:
         if not replica_files.is_here(node, record):
             return True
         runtime = node.runtime(record.store_id, WAIT_S)
-        return runtime.peek(progress.applied) >= request.last and clean_copy(node, runtime)
+        is_current = runtime.peek(progress.applied) >= request.last
+        return is_current and clean_copy(node, runtime) and erase_journal(node, runtime)
 
     def _is_gone(self, store_id: str, purged: Collection[int]) -> bool:
         """Whether the id's path holds no purged store. A new store may have taken the id."""

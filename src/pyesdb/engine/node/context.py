@@ -6,7 +6,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
@@ -23,10 +23,25 @@ from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.applier import Control
 from pyesdb.model.config import Origin, StoreConfig
+from pyesdb.model.continuous_backup import BackupWindow
 from pyesdb.model.errors import PyesdbError, StoreRemoved
 from pyesdb.model.mutexes import new_rlock
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
 from pyesdb.runtime.concurrency.weak import live_values
+
+
+class Shipper(Protocol):
+    """The continuous backup that runs in this process. `engine.shipping` implements it."""
+
+    url: str
+
+    def flush(self, incarnation: int, timeout_s: float) -> None:
+        """Ship a store's journal now. Returns without success if the bucket does not answer."""
+        ...
+
+    def windows(self, store_id: str | None) -> list[BackupWindow]:
+        """The windows of all stores, or of an id."""
+        ...
 
 
 class Context(ABC):
@@ -49,6 +64,7 @@ class Context(ABC):
         """None if the stores are not replicated."""
         self.periods: Periods | None = None
         """Set with `replication`, once the catalog is open."""
+        self.shipper: Shipper | None = None
         self.file_states = FileStates(base)
         self.on_missing_file: Callable[[Record], None] = lambda _: None
         """Called for a store whose file is not here. A cluster node then fetches its replica."""

@@ -262,6 +262,8 @@ class Node(Context):
             database=self.database,
             log=PeriodLog(source) if source else log,
         )
+        if store_id != SYSTEM:
+            runtime.applier.journals = self.catalog.shipping.journals
         if source and self.periods:
             self.periods.attach(source, runtime)
             runtime.on_failure = self.pending_replicas.add

@@ -345,7 +345,8 @@ def _seal(
     store = node.database, record.incarnation
     command = catalog_command(Seal, store, revision, removal is not None, revision)
     durability = node.config_of(record).durability
-    commit.commit_into(path, [command], keys, durability=durability)
+    journals = node.catalog.shipping.journals
+    commit.commit_into(path, [command], keys, durability=durability, journals=journals)
 
 
 def _from_trash(node: Context, record: c.Record) -> None:

@@ -15,6 +15,7 @@ from functools import partial
 from weakref import WeakKeyDictionary
 
 from pyesdb.engine.node.backups.backup import check_identity
+from pyesdb.engine.node.backups.journals import erase_journal
 from pyesdb.engine.node.full_disk import retry_with_room, using_reserve
 from pyesdb.engine.node.locking import run_without_writers
 from pyesdb.engine.node.node import Node
@@ -76,7 +77,8 @@ def scavenge(
     is_kept = is_done and node.replication is not None
     if is_kept and node.erasure is not None:
         is_kept = not node.erasure.finish_scavenge(runtime, is_scheduled=is_scheduled)
-    return ScavengeResult(events, freed_bytes, held_by, is_done and not is_kept, is_kept)
+    is_erased, has_bucket = is_done and not is_kept, runtime.applier.journals.is_on
+    return ScavengeResult(events, freed_bytes, held_by, is_erased, is_kept, has_bucket)
 
 
 def is_worthwhile(runtime: StoreRuntime) -> bool:
@@ -182,6 +184,8 @@ class _FileCleaner:
             while not rewritten and self._run_exclusively(file.release_free_pages):
                 self._check_cancelled()
             emptied = self._empty_log(file)
+        if emptied and (is_clean or rewritten):
+            emptied = erase_journal(self._node, runtime)
         if rewritten and emptied:
             if cleaned is None:
                 cleaned = self._removed

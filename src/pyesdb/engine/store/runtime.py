@@ -599,9 +599,9 @@ class StoreRuntime:
         """The store's descriptors: file and log per connection, the log's index, and locks."""
         reader_descriptors = self.readers.peak + self.readers.open
         has_lock = self._lock is not None and (self.sizes is LARGE or self._lock.is_open)
-        return (
-            3 + max(2, 2 * self.applier.open + reader_descriptors) + has_lock + 3 * self._must_close
-        )
+        has_journal = self.applier.journals.is_on and self.sizes is LARGE
+        connections = max(2, 2 * self.applier.open + reader_descriptors)
+        return 3 + connections + has_lock + has_journal + 3 * self._must_close
 
     @property
     def memory(self) -> int:

@@ -17,6 +17,8 @@ from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Protocol
 
 from pyesdb.engine.node.periods.census import Census, take_census
+from pyesdb.engine.shipping import control
+from pyesdb.model.continuous_backup import BackupStatus
 from pyesdb.model.monitoring import OperationFigures
 from pyesdb.model.results import CertificateState, ClientFigures, StoreFigures, StoreStatus
 from pyesdb.server.monitoring.spans import record, tracer
@@ -155,15 +157,16 @@ def answer(
     from prometheus_client.exposition import choose_encoder
 
     stores = database.figures(identity.sees)
-    clients = census = budget = None
+    clients = census = budget = backup = None
     if identity.sees_all:
         meter.forget({store.store_id for store in stores})
         clients = len(meter.connected)
         census = take_census(database.node.periods, database.node.catalog)
         budget = database.node.open_stores.budget
+        backup = control.status(database.node)
     encode, content_type = choose_encoder(accept)
     metrics: Any = Metrics(
-        meter, stores, str(database), clients=clients, census=census, budget=budget
+        meter, stores, str(database), clients=clients, census=census, budget=budget, backup=backup
     )
     return encode(metrics), content_type
 
@@ -180,6 +183,7 @@ class Metrics:
         clients: int | None,
         census: Census | None = None,
         budget: Budget | None = None,
+        backup: BackupStatus | None = None,
     ) -> None:
         """`clients` is the number of connections, or None to omit the server's own metrics.
 
@@ -187,6 +191,7 @@ class Metrics:
         """
         self._census = census
         self._budget = budget
+        self._backup = backup
         self._meter = meter
         self._figures = list(figures)
         self._base = base
@@ -198,6 +203,8 @@ class Metrics:
         yield from _store_metrics(stores)
         if self._meter.backups is not None:
             yield _backup_metric(stores, self._meter.backups)
+        if self._backup is not None and self._backup.url:
+            yield from _shipping_metrics(self._backup)
         yield from _call_metrics(stores, self._meter)
         yield from _subscription_metrics(stores)
         if self._clients is not None:
@@ -263,6 +270,19 @@ def _backup_metric(stores: list[StoreFigures], backups: Mapping[str, float]) -> 
     for store in stores:
         newest.add_metric([store.store_id], backups.get(store.store_id, 0.0))
     return newest
+
+
+def _shipping_metrics(status: BackupStatus) -> Iterator[Metric]:
+    from prometheus_client.core import GaugeMetricFamily
+
+    yield GaugeMetricFamily(
+        "pyesdb_backup_lag_seconds",
+        "The age of the oldest change that a round of continuous backup has not shipped.",
+        status.lag,
+    )
+    yield GaugeMetricFamily(
+        "pyesdb_backup_failing", "1 if continuous backup has an error.", int(bool(status.error))
+    )
 
 
 def _call_metrics(stores: list[StoreFigures], meter: Meter) -> Iterator[Metric]:

@@ -5,12 +5,14 @@ from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
+from msgspec import UNSET
 
 import pyesdb
 from pyesdb.cli import exits
+from pyesdb.cli.commands.backup import at_option, database_id_option, reached_text, report_problems
 from pyesdb.cli.failures import Failures, report_warning
 from pyesdb.cli.options.completing import store_ids
 from pyesdb.cli.options.selection import selection, selection_options
@@ -26,10 +28,11 @@ from pyesdb.cli.output import show
 from pyesdb.cli.output import text as people
 from pyesdb.cli.output.documents import Backup, Copied, Restored
 from pyesdb.cli.output.progress import progress
+from pyesdb.model.continuous_backup import RestoredStore, is_bucket_url
 
 if TYPE_CHECKING:
     from pyesdb.operations import BackedUp
-    from pyesdb.operations.restoring import Restore
+    from pyesdb.operations.restoring import Outcome
 
 KEEP = 7
 _PATH = click.Path(dir_okay=False)
@@ -160,24 +163,53 @@ def _print_row(row: "BackedUp") -> None:
     )
 
 
+class _Source(click.Path):
+    """A directory, or the URL of a bucket."""
+
+    def convert(self, value: Any, param: Any, ctx: Any) -> Any:
+        return value if is_bucket_url(str(value)) else super().convert(value, param, ctx)
+
+
 @click.command(cls=show.JsonCommand, prints=Restored)
 @click.argument("path", required=False, type=click.Path(exists=True, dir_okay=False))
 @click.option("--as", "as_", metavar="ID", help="Restore under this id. Default: the original id.")
 @click.option(
     "--from",
     "directory",
-    type=click.Path(exists=True, file_okay=False),
-    help="Instead of PATH: the newest backup of each store in this directory.",
+    type=_Source(exists=True, file_okay=False),
+    metavar="DIRECTORY|URL",
+    help="Instead of PATH: a directory of backups, or the bucket of a continuous backup.",
 )
+@click.option("--store", "store_id", metavar="ID", help="Restore only this store from the bucket.")
+@at_option
+@database_id_option
 @database_options
-def restore(path: str | None, as_: str | None, directory: str | None) -> int:
+def restore(
+    path: str | None,
+    as_: str | None,
+    directory: str | None,
+    store_id: str | None,
+    at: datetime | None,
+    database_id: str | None,
+) -> int:
     """Create a store from a backup, after verifying it. Nothing is overwritten.
 
     With --from DIRECTORY: every store that `store backup --all` or `serve` has backed up there,
     except erased ones, and the templates and access tokens.
+
+    With --from URL: the same from a continuous backup, or one store with --store. --store without
+    --from uses the database's own bucket.
     """
     from pyesdb.operations.backups import check_backup
 
+    is_bucket = store_id is not None if directory is None else is_bucket_url(directory)
+    if is_bucket and path is None:
+        return _restore_from_bucket(directory, store_id, as_, at, database_id)
+    if (store_id, at, database_id) != (None, None, None):
+        raise click.UsageError(
+            "--store, --at and --database need a continuous backup. Specify --from URL or --store "
+            "ID, without PATH."
+        )
     if (path is None) == (directory is None) or (directory is not None and as_ is not None):
         raise click.UsageError("Specify PATH, or --from DIRECTORY without --as.")
     if directory is None:
@@ -188,6 +220,39 @@ def restore(path: str | None, as_: str | None, directory: str | None) -> int:
             _print_restored(store)
         return exits.OK
     return _restore_everything(Path(directory))
+
+
+def _restore_from_bucket(
+    url: str | None, store_id: str | None, as_: str | None, at: datetime | None, source: str | None
+) -> int:
+    from pyesdb import operations
+    from pyesdb.engine.shipping.replay import choose_database, list_databases
+
+    if store_id is None:
+        if url is None or as_ is not None:
+            raise click.UsageError("--as needs --store.")
+        source = choose_database(url, source)  # first, so that a wrong URL creates no directory
+        with database(create=True) as db, progress("restoring") as bar:
+
+            def on_store(restored: RestoredStore) -> None:
+                _print_restored(db.store(restored.store_id), restored)
+
+            report = operations.restore_database(
+                db, url, at=at, database=source, on_progress=bar.at, on_store=on_store
+            )
+        _print_catalog(report.catalog, report.written)
+        return report_problems(report)
+    if url is not None:
+        list_databases(url)
+    with database(create=url is not None) as db:
+        with progress("restoring") as bar:
+            restored = operations.restore_store(
+                db, store_id, at=at, as_=as_, url=url, database=source, on_progress=bar.at
+            )
+        _print_restored(db.store(restored.store_id), restored)
+    for warning in restored.warnings:
+        report_warning(warning, RuntimeWarning, as_json=current().json)
+    return exits.OK
 
 
 def _restore_everything(directory: Path) -> int:
@@ -213,14 +278,13 @@ def _restore_everything(directory: Path) -> int:
                     failures.add(error)
             work.finish()
         finally:  # even after an error, the operator must see which tokens are valid again
-            _print_catalog(work)
+            _print_catalog(work.outcome, work.record and work.record.written)
     return failures.code
 
 
-def _print_catalog(work: "Restore") -> None:
+def _print_catalog(outcome: "Outcome", time: datetime | None) -> None:
     """List templates and tokens. Under --json they go to stderr: stdout has only stores."""
-    outcome, as_json = work.outcome, current().json
-    written = work.record.written.isoformat(timespec="seconds") if work.record else ""
+    as_json, written = current().json, time.isoformat(timespec="seconds") if time else ""
 
     def say(message: str, **fields: object) -> None:
         if as_json:
@@ -238,12 +302,18 @@ def _print_catalog(work: "Restore") -> None:
         report_warning(warning, RuntimeWarning, as_json=as_json)
 
 
-def _print_restored(store: pyesdb.Store) -> None:
+def _print_restored(store: pyesdb.Store, rebuilt: RestoredStore | None = None) -> None:
     info, stats = store.info(), store.stats()
     show.print_result(
         f"{info.store_id} is {info.status}: {people.plural(stats.events, 'event')} up to position "
-        f"{stats.position:,}",
-        Restored.of(stats, store=info.store_id, incarnation=info.incarnation, status=info.status),
+        f"{stats.position:,}{reached_text(rebuilt) if rebuilt else ''}",
+        Restored.of(
+            stats,
+            store=info.store_id,
+            incarnation=info.incarnation,
+            status=info.status,
+            reached=(rebuilt and rebuilt.reached) or UNSET,
+        ),
     )
 
 

@@ -7,6 +7,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal
 
 import click
+from msgspec import UNSET
 
 from pyesdb import StoreNotFound, StoreStatus
 from pyesdb.cli import exits
@@ -62,6 +63,7 @@ def recover(store_id: str, as_: str | None) -> None:
 @database_options
 def erase(store_id: str, incarnation: int | None, missing_ok: bool, yes: bool) -> None:
     """Erase a removed store from the trash. A live store with the same id is not affected."""
+    from pyesdb.operations import finish_backup_erasure
     from pyesdb.operations.cluster import finish_erasure
 
     what = store_id if incarnation is None else f"incarnation {incarnation} of {store_id}"
@@ -70,10 +72,22 @@ def erase(store_id: str, incarnation: int | None, missing_ok: bool, yes: bool) -
         with suppress(*([StoreNotFound] if missing_ok else [])):
             db.erase_from_trash(store_id, incarnation=incarnation)
         erased = finish_erasure(db, store_id)
+        is_in_bucket = not finish_backup_erasure(db, store_id)
     summary = f"{what} is erased from the trash"
     if not erased:
         summary = f"{what} is removed from the trash, but {text.not_erased(store_id)}"
-    show.print_result(summary, Removed(store=store_id, removed=True, purged=True, erased=erased))
+    if is_in_bucket:
+        summary += f". {text.STILL_IN_BUCKET}"
+    show.print_result(
+        summary,
+        Removed(
+            store=store_id,
+            removed=True,
+            purged=True,
+            erased=erased,
+            kept_by_backup=is_in_bucket or UNSET,
+        ),
+    )
 
 
 @click.command(cls=show.JsonCommand, prints=Trashed)

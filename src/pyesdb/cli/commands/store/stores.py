@@ -75,6 +75,7 @@ def create(store_id: str, exist_ok: bool, template: str | None) -> None:
 @database_options
 def remove(store_id: str, missing_ok: bool, purge: bool, yes: bool) -> None:
     """Remove an event store. Its data goes to the trash, or is erased."""
+    from pyesdb.operations import finish_backup_erasure
     from pyesdb.operations.cluster import finish_erasure
 
     if purge:
@@ -82,10 +83,22 @@ def remove(store_id: str, missing_ok: bool, purge: bool, yes: bool) -> None:
     with database() as db:
         db.remove_store(store_id, missing_ok=missing_ok, purge=purge)
         erased = purge and finish_erasure(db, store_id)
+        is_in_bucket = purge and not finish_backup_erasure(db, store_id)
     summary = f"{store_id} is {'erased' if erased else 'in the trash'}"
     if purge and not erased:
         summary = f"{store_id} is removed permanently, but {text.not_erased(store_id)}"
-    show.print_result(summary, Removed(store=store_id, removed=True, purged=purge, erased=erased))
+    if is_in_bucket:
+        summary += f". {text.STILL_IN_BUCKET}"
+    show.print_result(
+        summary,
+        Removed(
+            store=store_id,
+            removed=True,
+            purged=purge,
+            erased=erased,
+            kept_by_backup=is_in_bucket or UNSET,
+        ),
+    )
 
 
 @store.command("list", cls=show.JsonCommand, prints=Store)
@@ -191,6 +204,8 @@ def _scavenge(db: pyesdb.Database, store_id: str, rewrite: bool | None) -> None:
             "; traces of removed events are left in the store's files: run it again with "
             "--rewrite, while no backup or long read is running"
         )
+    if result.kept_by_backup:
+        summary += f". To erase its past in the bucket, too: pyesdb backup erase {store_id}"
     show.print_result(
         summary,
         Scavenged.of(result, store=store_id),

@@ -18,7 +18,7 @@ from pyesdb.engine.machine.control import previous_incarnations
 from pyesdb.engine.machine.forgetting import CLEAN, FORGOTTEN
 from pyesdb.engine.machine.state import newest_state
 from pyesdb.engine.node import reconcile
-from pyesdb.engine.node.catalog.catalog import READY, Record
+from pyesdb.engine.node.catalog.catalog import READY, Record, Template
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.recovery import purging
@@ -290,15 +290,6 @@ def _manifest(
     state = newest_state(snapshot.all)
     from importlib.metadata import version
 
-    layers = {
-        "settings": dict(record.settings),
-        "server": dict(record.server),
-        "template_settings": dict(template.settings) if template else {},
-    }
-    cluster_settings: dict[str, Any] = {
-        setting: {name: layer.pop(setting) for name, layer in layers.items() if setting in layer}
-        for setting in CLUSTER_SINCE
-    }
     return archive.Manifest(
         format=archive.MANIFEST_FORMAT,
         store_id=store_id,
@@ -313,14 +304,24 @@ def _manifest(
         pyesdb=version("pyesdb"),
         encrypted=encrypted,
         frozen=bool(snapshot.identity.get("frozen", 0)),
-        settings=layers["settings"],
-        server=layers["server"],
-        template=record.template,
-        template_settings=layers["template_settings"],
         key=cipher.new_check(snapshot.key) if snapshot.key else None,
         lives=previous_incarnations(snapshot.identity),
-        **cluster_settings,
+        **settings_of(record, template),
     )
+
+
+def settings_of(record: Record, template: Template | None) -> dict[str, Any]:
+    """The fields of a manifest that hold a store's settings."""
+    layers = {
+        "settings": dict(record.settings),
+        "server": dict(record.server),
+        "template_settings": dict(template.settings) if template else {},
+    }
+    cluster_settings: dict[str, Any] = {
+        setting: {name: layer.pop(setting) for name, layer in layers.items() if setting in layer}
+        for setting in CLUSTER_SINCE
+    }
+    return {"template": record.template, **layers, **cluster_settings}
 
 
 HANDLERS = Handler(BackUpStore, backup_store), Handler(CompareBackup, is_current)

@@ -13,7 +13,7 @@ settings.
 
 Streams `$token-<name>` have the access tokens of a server (`tokens`), `$node-<name>` the nodes of
 a cluster that are drained, and `$zone-<name>` their zones (`nodes`). `model.console_records`
-describes the streams `$action-<id>` and `$session-<name>`.
+describes the streams `$action-<id>` and `$session-<name>`, and `shipping` the stream `$backup`.
 """
 
 from collections.abc import Callable, Collection, Generator, Iterable, Sequence
@@ -24,7 +24,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from pyesdb.engine.node.catalog import first_event
+from pyesdb.engine.node.catalog import first_event, shipping
 from pyesdb.engine.node.catalog.actor import actor
 from pyesdb.engine.node.catalog.nodes import PREFIX as NODE_PREFIX
 from pyesdb.engine.node.catalog.nodes import ZONE_PREFIX, NodeRecord, ZoneRecord
@@ -187,6 +187,7 @@ class Fold:
         self.templates: dict[str, Template] = {}
         self.tokens: dict[str, TokenRecord] = {}
         self.logouts = Logouts()
+        self.shipping = shipping.Shipping()
         self.guarded = False
         """True if the database has ever had an access token."""
         self.nodes: dict[str, NodeRecord] = {}
@@ -253,6 +254,8 @@ class Fold:
                 self.tokens[name] = token
         elif event.stream == ACCESS_STREAM:
             self.guarded = True
+        elif event.stream == shipping.STREAM:
+            self.shipping.add(event)
         elif event.stream.startswith(NODE_PREFIX):
             self.nodes[event.stream.removeprefix(NODE_PREFIX)] = following_node(event)
         elif event.stream.startswith(ZONE_PREFIX):
@@ -500,6 +503,7 @@ class Catalog:
         self._seen = 0
         self.streamless: Collection[int] = self._fold.streamless
         """See `Fold`. It is complete for every record that was returned."""
+        self.shipping = self._fold.shipping
         self.logouts = self._fold.logouts
         """The console's ended sessions, as far as the catalog was read."""
 
@@ -533,6 +537,10 @@ class Catalog:
         if record.trashed_as:  # a rebuilt catalog has only this
             ids.add(record.trashed_as)
         return sorted(ids)
+
+    def incarnations_of(self, store_id: str) -> list[int]:
+        """The incarnations whose newest id this is, including removed and erased ones."""
+        return self._read(lambda fold: [key for key, id_ in fold.ids.items() if id_ == store_id])
 
     def is_ready(self, incarnation: int) -> bool:
         """Whether an incarnation is a running store, as far as the catalog was read."""

@@ -15,13 +15,19 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.checking.repair import run_with_repair
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.writing.applier import Applier, end_in
+from pyesdb.engine.store.writing.journal import Switch
 from pyesdb.model.commands import Command
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.outcomes import Outcome, Refused
 
 
 def commit_into(
-    path: Path, commands: list[Command], keys: Keys | None, *, durability: str = "fsync"
+    path: Path,
+    commands: list[Command],
+    keys: Keys | None,
+    *,
+    durability: str = "fsync",
+    journals: Switch | None = None,
 ) -> None:
     """Commit one entry durably into a file that is not open.
 
@@ -29,6 +35,7 @@ def commit_into(
     """
     applier = Applier(path, "fsync", keys=keys)
     applier.synced = durability == "fsync"
+    applier.journals = journals or Switch()
     try:
         applier.commit(commands)
     finally:

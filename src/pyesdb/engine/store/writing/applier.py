@@ -34,6 +34,7 @@ from pyesdb.engine.store.cache_sizes import (
     CacheSizes,
 )
 from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.writing.journal import Journal, Switch
 from pyesdb.model.commands import (
     Barrier,
     Command,
@@ -122,6 +123,8 @@ class Applier:
         self._durability_in_effect = durability
         self._connection: files.Connection | None = None
         self._tx: Tx | None = None
+        self.journals = Switch()
+        self._journal: Journal | None = None
         self._last_meta: dict[str, Any] = {}
         self._last_state = State()
         """The table `meta` and the state when the file was last closed."""
@@ -498,7 +501,9 @@ class Applier:
         if connection is None or tx is None:
             raise Internal("An entry was applied outside a transaction.")
         try:
-            outcomes = apply(tx, entry)
+            outcomes = (
+                self._apply_with_journal(tx, entry) if self.journals.is_on else apply(tx, entry)
+            )
         except FAILURES as error:
             translated = translate(error, self._path, system_errno(connection))
             self.rollback()
@@ -508,6 +513,14 @@ class Applier:
             raise
         if self._log_grows:
             self._write_zeros(connection.status(tail.PAGES_WRITTEN)[0])
+        return outcomes
+
+    def _apply_with_journal(self, tx: Tx, entry: Entry) -> list[Outcome]:
+        before = tx.state.chain
+        outcomes = apply(tx, entry)
+        if self._journal is None:
+            self._journal = Journal(self._path, self._keys)
+        self._journal.add(entry, before, tx.state, keep_open=self.sizes is LARGE)
         return outcomes
 
     def complete(self, entry: Entry) -> None:
@@ -693,6 +706,9 @@ class Applier:
         if (tx := self._tx) is not None:
             self._last_meta, self._last_state = tx.meta, tx.state
         self._tx = None  # first, because it must not outlive its connection
+        journal, self._journal = self._journal, None  # the next file may have another key
+        if journal is not None:
+            journal.close()
         connection = self._connection
         if connection is not None:
             connection.before_close()

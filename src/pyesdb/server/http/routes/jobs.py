@@ -147,6 +147,7 @@ class Scavenged(msgspec.Struct):
     held_by: Annotated[list[str], doc("The subscriptions that still need hidden events.")]
     erased: Annotated[bool, doc("True if the files have no trace of hidden events.")]
     kept_by_cluster: Annotated[bool, doc("True if it is done, but a node may have traces.")]
+    kept_by_backup: Annotated[bool, doc("True if a continuous backup keeps the store's past.")]
 
 
 @routes.add(

@@ -1,0 +1,91 @@
+"""Writes a base, which is an ordinary backup, into the bucket."""
+
+from collections.abc import Callable
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import NamedTuple
+
+from pyesdb.engine.node.backups.backup import CATCH_UP_S, write_backup
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.recovery import drafts
+from pyesdb.engine.shipping import objects
+from pyesdb.engine.shipping.bucket import CHUNK_BYTES, Bucket
+from pyesdb.engine.shipping.history import Base, Change, Point, Span
+from pyesdb.engine.shipping.local_stores import LocalStore
+from pyesdb.engine.sqlite import archive
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.store.reading import progress
+from pyesdb.model.errors import StoreRemoved
+from pyesdb.runtime.telemetry.clock import now_us
+
+EVERY_US = 7 * 86_400_000_000
+"""A changed store gets a new base when its newest base has this age, or the window's."""
+ENTRIES_MIN_BYTES = 16 << 20
+"""Fewer entries replay in seconds, so their size alone causes no new base."""
+
+
+class BaseOrder(NamedTuple):
+    """A base to write for the span `span`, or for a new span if that is ""."""
+
+    store: LocalStore
+    span: str
+    erasure: int
+    after: int
+    """The time of the previous base. The new base is later, even if the clock was set back."""
+
+
+def is_due(span: Span, now: int, window_us: int) -> bool:
+    """Whether a span's entries have outgrown its newest base, or that base is too old."""
+    base = span.bases[-1]
+    is_old = now - base.point.time >= min(EVERY_US, window_us)
+    is_outgrown = span.size > max(base.size, ENTRIES_MIN_BYTES)
+    return span.end.seq > base.point.seq and (is_old or is_outgrown)
+
+
+def write_base(
+    node: Node, bucket: Bucket, order: BaseOrder, session: str, check_running: Callable[[], None]
+) -> tuple[Base, Change]:
+    """Upload a base. It counts only after a pack has recorded the returned change."""
+    record, key = order.store.record, order.store.read_key()
+    with drafts.new_draft(node) as draft, typed_errors(draft.folder):
+        time = max(_back_up(node, order, draft.file, check_running), order.after + 1)
+        size = draft.file.stat().st_size
+        manifest = archive.read_manifest(draft.file)
+        if manifest.incarnation != record.incarnation or key != order.store.read_key():
+            raise StoreRemoved(f"Store {record.store_id!r} was replaced during its backup.")
+        span = order.span or objects.span_id(order.erasure, time, session)
+        name = objects.base_name(record.incarnation, span, manifest.seq, time)
+        _upload(bucket, name, draft.file, check_running)
+    point = Point(manifest.seq, bytes.fromhex(manifest.chain), time)
+    base = Base(name, point, size)
+    if order.span:
+        return base, Change(record.incarnation, span=span, base=base)
+    new_span = Span(span, key, [base], point)
+    return base, Change(record.incarnation, erasure=order.erasure, new_span=new_span)
+
+
+def _back_up(node: Node, order: BaseOrder, path: Path, check_running: Callable[[], None]) -> int:
+    """Write a backup. Returns a time just after its snapshot, and so after all its entries."""
+    store_id, times = order.store.record.store_id, list[int]()
+
+    def on_progress(_: int, __: int) -> None:
+        check_running()
+        if not times:
+            times.append(max(now_us(), runtime.peek(progress.state).clock))
+
+    with node.open_stores.visit(store_id, keep_if_used=False):
+        runtime = node.runtime(store_id)
+        if not order.span:  # a stale replica must not begin the newest span
+            runtime.catch_up(CATCH_UP_S)
+        write_backup(node, store_id, path, on_progress)
+    return times[0]
+
+
+def _upload(bucket: Bucket, name: str, path: Path, check_running: Callable[[], None]) -> None:
+    with TemporaryFile(dir=path.parent) as compressed:
+        with path.open("rb") as source:
+            while chunk := source.read(CHUNK_BYTES):
+                check_running()
+                compressed.write(objects.to_frame(chunk))
+        path.unlink()
+        bucket.upload(name, compressed)

@@ -1,0 +1,106 @@
+"""A fold: sorts the packs' entries by store, writes the next index, and deletes what it replaces.
+
+Invariant: nothing is deleted before an index that does not need it is stored. Of concurrent folds,
+only one creates that index.
+"""
+
+from collections.abc import Callable, Iterable
+from io import BytesIO
+from pathlib import Path
+from tempfile import TemporaryFile
+
+from pyesdb.engine.shipping import objects
+from pyesdb.engine.shipping.bucket import Bucket
+from pyesdb.engine.shipping.objects import Index, StoreObject
+from pyesdb.engine.shipping.view import Spool, View
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
+
+ORPHAN_US = 2 * 86_400_000_000
+"""An object that no index names is deleted at this age. Until then, a pack may still name it."""
+_SWEEP_EVERY = 24
+"""Every nth fold lists all objects, to find the uploads of crashed shippers."""
+
+
+def fold(bucket: Bucket, scratch: Path, window_us: int, check_running: Callable[[], None]) -> None:
+    """Fold all packs, and expire what is older than the window."""
+    began = now_us()
+    with TemporaryFile(dir=scratch) as file:
+        spool = Spool(file)
+        view = View(bucket, spool).refresh()
+        index = view.index
+        for (incarnation, span_id), after in spool.after.items():
+            check_running()
+            if span := index.stores[incarnation].find(span_id):
+                with TemporaryFile(dir=scratch) as entries:
+                    entries.writelines(spool.frames(incarnation, span_id))
+                    name = objects.entries_name(incarnation, span_id, after, span.end.seq)
+                    bucket.upload(name, entries)
+    for name in view.lost:
+        logger.error("The backup object %s is missing or damaged. Its stores get new bases.", name)
+    expired = {key for key, history in index.stores.items() if history.expire(began - window_us)}
+    index.to_sweep = view.erased | expired | (index.to_sweep if is_interrupted(view) else set())
+    index.number += 1
+    name, content = objects.index_name(index.number), objects.encode(index)
+    if not bucket.create(name, content):
+        # The other fold may have erased a store before this fold uploaded its entries.
+        newer = View(bucket).refresh().index
+        erased = {key for key, history in newer.stores.items() if history.erasure}
+        _sweep(bucket, newer, erased.intersection(key for key, _ in spool.after), began)
+        return
+    _sweep(bucket, index, None if index.number % _SWEEP_EVERY == 0 else index.to_sweep, began)
+    bucket.upload(name + objects.COPY, BytesIO(content))
+    # Last, because these objects show that a fold is unfinished.
+    bucket.delete(
+        sorted(name for name in view.names if _is_replaced(name, index.number, index.packs))
+    )
+
+
+def is_interrupted(view: View) -> bool:
+    """Whether the last fold has not finished its deletions."""
+    return any(_is_replaced(name, view.index.number, view.folded) for name in view.names)
+
+
+def _is_replaced(name: str, index: int, packs: dict[str, int]) -> bool:
+    """Whether an index replaces a pack, an earlier index, or an unfinished upload of either."""
+    if match := objects.PACK_NAME.match(name):
+        return int(match[2]) <= packs.get(match[1], 0)
+    match = objects.INDEX_NAME.match(name)
+    return match is not None and int(match[1]) < index
+
+
+def _sweep(bucket: Bucket, index: Index, incarnations: Iterable[int] | None, now: int) -> None:
+    """Delete the unneeded objects of some stores, or of all stores."""
+    folders = [f"{objects.STORES}/{incarnation}" for incarnation in incarnations or ()]
+    for folder in [objects.STORES] if incarnations is None else folders:
+        stored = objects.store_objects(bucket.names(folder))
+        if names := [item.name for item in stored if _is_unneeded(item, index, now)]:
+            bucket.delete(names)
+
+
+def _is_unneeded(item: StoreObject, index: Index, now: int) -> bool:
+    history, is_old = index.stores.get(item.incarnation), item.time < now - ORPHAN_US
+    if history is None or item.erasure > history.erasure:
+        return is_old
+    if item.erasure < history.erasure:
+        return True
+    span = history.find(item.span)
+    if span is None:
+        return is_old or (bool(history.spans) and item.span < history.spans[0].id)
+    if any(base.name == item.name for base in span.bases):
+        return False
+    return item.last <= span.bases[0].point.seq or (item.is_base and is_old)
+
+
+def has_erased(view: View, erasures: dict[int, int]) -> bool:
+    """Whether no object has data from before these erasures, which are given by incarnation."""
+    bucket = view.bucket
+    if view.erased.intersection(erasures) or is_interrupted(view):
+        return False
+    for incarnation, erasure in erasures.items():
+        if view.erasure_of(incarnation) < erasure:
+            return False
+        stored = objects.store_objects(bucket.names(f"{objects.STORES}/{incarnation}"))
+        if late := [item.name for item in stored if item.erasure < erasure]:
+            bucket.delete(late)  # a shipper has crashed after an upload that overlapped the fold
+    return True

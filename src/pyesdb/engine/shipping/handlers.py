@@ -1,0 +1,36 @@
+"""The handlers of the requests about continuous backup. They load the rest only when needed."""
+
+from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
+from pyesdb.engine.shipping import control
+from pyesdb.model import administration as a
+from pyesdb.model.continuous_backup import RestoredStore
+
+_BucketRequest = a.ListBackupWindows | a.RestoreToTime | a.EraseBackups | a.FinishBackupErasure
+
+
+def _run(context: RequestContext, request: _BucketRequest) -> object:
+    from pyesdb.engine.shipping import requests
+
+    match request:
+        case a.ListBackupWindows():
+            return requests.list_windows(context.node, request.store_id)
+        case a.RestoreToTime():
+            return requests.restore_to_time(context, request)
+        case a.EraseBackups():
+            return requests.request_erasure(context.node, request.store_id)
+        case a.FinishBackupErasure():
+            return requests.finish_erasure(context, request.store_id)
+
+
+HANDLERS = (
+    Handler(a.DescribeBackup, lambda context, _: control.status(context.node)),
+    Handler(a.StopBackup, lambda context, _: control.switch_off(context.node)),
+    Handler(a.ListBackupWindows, _run),
+    Handler(a.RestoreToTime, _run, lambda _, __, event: RestoredStore(event.store_id, None)),
+    Handler(a.EraseBackups, _run),
+    Handler(
+        a.FinishBackupErasure,
+        _run,
+        skips_barrier=lambda context, _: not control.url_of(context.node),
+    ),
+)

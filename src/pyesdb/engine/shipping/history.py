@@ -1,0 +1,193 @@
+"""What a bucket knows about a store, and how packs change that. These structs are stored data.
+
+Times are microseconds since 1970.
+"""
+
+from itertools import pairwise
+from typing import Any
+
+import msgspec
+
+from pyesdb.model.continuous_backup import BackupWindow
+from pyesdb.model.durations import to_datetime
+
+PURGED = 2**63 - 1
+"""The erasure number of a purged store. No base can follow it."""
+
+
+class Point(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The state of a store after entry `seq`, and a time at which the store had that state."""
+
+    seq: int
+    chain: bytes
+    time: int
+
+
+class Base(msgspec.Struct, frozen=True):
+    """An ordinary backup in the bucket. `size` is its size before compression."""
+
+    name: str
+    point: Point
+    size: int
+
+
+class Span(msgspec.Struct, omit_defaults=True):
+    """An unbroken sequence of entries from the first of `bases` to `end`."""
+
+    id: str
+    key: str
+    """Identifies the key of an encrypted store; "" for a plain store."""
+    bases: list[Base]
+    end: Point
+    size: int = 0
+    """The bytes of entries that were shipped since the newest base."""
+    has_gap: bool = False
+    """Whether the store has changes after `end` that its journal lacks."""
+    lost: str = ""
+    """The name of a missing or damaged pack that may have continued the span."""
+
+    @property
+    def since(self) -> int:
+        """The earliest time that it can restore."""
+        return self.bases[0].point.time
+
+    @property
+    def until(self) -> int:
+        """The latest time that it is known to cover."""
+        return max(self.since, self.end.time)
+
+
+class Description(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A store's record since the catalog's event at `position`, which happened at `time`."""
+
+    position: int
+    time: int
+    store_id: str
+    created: int
+    settings: dict[str, Any]
+    """The fields of a backup's manifest that hold settings."""
+    removed: int = 0
+
+
+class Part(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The entries of a span after number `after`, up to `end`. It may be empty."""
+
+    incarnation: int
+    span: str
+    after: int
+    end: Point
+    size: int = 0
+    """The bytes of its records before compression."""
+    stored: int = 0
+    """The bytes of its frame in the pack."""
+    redacted: int = 0
+    """The time of its last redaction."""
+
+
+class Change(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Everything else that a pack can record about a store."""
+
+    incarnation: int
+    description: Description | None = None
+    erasure: int = 0
+    new_span: Span | None = None
+    span: str = ""
+    """The span that `base` and `has_gap` concern."""
+    base: Base | None = None
+    has_gap: bool = False
+
+
+class History(msgspec.Struct, omit_defaults=True):
+    """The backups of one incarnation. Its lists have the oldest element first."""
+
+    descriptions: list[Description] = []
+    spans: list[Span] = []
+    erasure: int = 0
+    """The catalog position of its last erasure. Spans from before that erasure are dropped."""
+    redacted: int = 0
+
+    def find(self, span_id: str) -> Span | None:
+        """The span with an id, unless it has expired or was erased."""
+        return next((span for span in reversed(self.spans) if span.id == span_id), None)
+
+    def apply(self, change: Change) -> None:
+        """Apply a change. Several nodes may report the same change."""
+        if change.erasure > self.erasure:
+            self.erasure, self.spans = change.erasure, []
+            self.descriptions = self.descriptions[-1:] if change.new_span else []
+        if self.erasure == PURGED:
+            return
+        if (new := change.description) and (
+            not self.descriptions or new.position > self.descriptions[-1].position
+        ):
+            self.descriptions.append(new)
+        if (span := change.new_span) and change.erasure == self.erasure and not self.find(span.id):
+            self.spans = sorted([*self.spans, span], key=lambda span: span.id)
+        if span := self.find(change.span):
+            span.has_gap |= change.has_gap
+            if change.base and span.bases[-1].point.seq < change.base.point.seq <= span.end.seq:
+                span.bases.append(change.base)
+                span.size = 0
+
+    def extend(self, part: Part) -> bool:
+        """Apply a part. Returns whether it has added entries."""
+        self.redacted = max(self.redacted, part.redacted)
+        span = self.find(part.span)
+        if span is None or not part.after <= span.end.seq <= part.end.seq:
+            return False
+        span.has_gap, span.lost = False, ""
+        if part.end.seq == span.end.seq:
+            return False
+        span.end, span.size = part.end, span.size + part.size
+        return True
+
+    def has_expired(self, cutoff: int) -> bool:
+        """Whether it has a base that no restore to `cutoff` or later needs."""
+        return sum(base.point.time <= cutoff for span in self.spans for base in span.bases) > 1
+
+    def expire(self, cutoff: int) -> bool:
+        """Drop what no restore to `cutoff` or later needs. Returns whether a base was dropped."""
+        has_expired = self.has_expired(cutoff)
+        while len(self.spans) > 1 and self.spans[1].since <= cutoff:
+            del self.spans[0]
+        for span in self.spans[:1]:
+            while len(span.bases) > 1 and span.bases[1].point.time <= cutoff:
+                del span.bases[0]
+            while len(self.descriptions) > 1 and self.descriptions[1].time <= span.since:
+                del self.descriptions[0]
+        return has_expired
+
+    def described_at(self, time: int | None) -> Description:
+        """The store's record at a time; None for the newest record."""
+        earlier = [record for record in self.descriptions if time is None or record.time <= time]
+        return earlier[-1] if earlier else self.descriptions[0]
+
+    def exists_at(self, time: int | None) -> bool:
+        """Whether the store existed at a time; None for the latest time."""
+        record = self.described_at(time)
+        if time is None:
+            return not record.removed
+        return record.created <= time and not 0 < record.removed <= time
+
+    def to_window(self, incarnation: int) -> BackupWindow:
+        """Describe it for users."""
+        record, spans = self.descriptions[-1], self.spans
+        removed = to_datetime(record.removed) if record.removed else None
+        if not spans:
+            problem = "The bucket has no base of the store."
+            return BackupWindow(
+                record.store_id, incarnation, None, None, (), removed, problem=problem
+            )
+        gaps = tuple(
+            (to_datetime(earlier.until), to_datetime(later.since))
+            for earlier, later in pairwise(spans)
+            if earlier.until < later.since
+        )
+        last = spans[-1]
+        problem = "The store has later changes that the bucket lacks." if last.has_gap else ""
+        if last.lost:
+            problem = f"The object {last.lost} is missing or damaged."
+        times = to_datetime(spans[0].since), to_datetime(last.until)
+        return BackupWindow(
+            record.store_id, incarnation, *times, gaps, removed, bool(last.key), problem
+        )

@@ -1,0 +1,228 @@
+"""The shipper's side of a directory: which stores have changed, and what their journals have.
+
+Invariant: a store stays active until the bucket has its committed state, and each later commit
+makes it active again.
+"""
+
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.catalog.catalog import Record
+from pyesdb.engine.node.locking import locked, run_without_writers
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.replicas.files import is_here
+from pyesdb.engine.node.upkeep.inotify import DirectoryWatcher
+from pyesdb.engine.node.upkeep.stamps import content_stamp
+from pyesdb.engine.shipping.history import Point
+from pyesdb.engine.sqlite import cipher
+from pyesdb.engine.store.offline.commit import last_state
+from pyesdb.engine.store.reading import progress
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.engine.store.writing import journal
+from pyesdb.model.errors import StoreRemoved, Unavailable
+
+_LOCK_S = 1.0
+
+
+@dataclass(slots=True, eq=False)
+class LocalStore:
+    """One incarnation in the directory or its trash."""
+
+    record: Record
+    folder: Path
+    state: Point | None = None
+    """Its committed state at the last check; None if this node has no file of it."""
+    key: str = ""
+    """See `Span.key`."""
+    behind: tuple[int, int] | None = None
+    """An entry that the bucket lacks, and the time up to which the bucket has all changes."""
+    error: str = ""
+    stamp: tuple[int, ...] = ()
+    """Its stamp when it last became idle."""
+    closed_state: tuple[tuple[int, ...], Point] | None = None
+    """The stamp and the state of its closed file, so that the file is opened only once."""
+    cursor: tuple[int, int] = (-1, 0)
+    """An entry, and the offset after its record."""
+
+    def read_stamp(self) -> tuple[int, ...]:
+        """A value that each commit changes. Two commits may have the same file time."""
+        return *content_stamp(f"{self.folder}/store.db"), journal.open_size(self.folder)
+
+    def read_key(self) -> str:
+        """See `Span.key`."""
+        check = cipher.read_check(self.folder / "store.db")
+        return check.salt if check else ""
+
+    def read_after(self, end: Point, state: Point, size: int) -> list[journal.Record]:
+        """The committed records after `end`, up to `state` or about `size` bytes.
+
+        The list is empty if the journal lacks the next link.
+        """
+        offset = self.cursor[1] if self.cursor[0] == end.seq else 0
+        for start in (offset, 0, 0):  # a writer may close a file during a read
+            if records := self._follow(end, state, size, start):
+                return records
+        return []
+
+    def _follow(self, end: Point, state: Point, size: int, start: int) -> list[journal.Record]:
+        """A record is committed if `state` or a later record continues its chain."""
+        committed: list[journal.Record] = []
+        chain, candidates = end.chain, dict[bytes, tuple[journal.Record, int]]()
+        for record, offset in self._records(end.seq, start):
+            if record.before in candidates:
+                previous, previous_end = candidates[record.before]
+                committed.append(previous)
+                self.cursor = previous.seq, previous_end
+                chain, candidates, size = previous.after, {}, size - len(previous.data)
+                if size <= 0:
+                    break
+            if record.before == chain and record.seq <= state.seq:
+                if record.after == state.chain:
+                    self.cursor = record.seq, offset
+                    return [*committed, record]
+                candidates[record.after] = record, offset
+        return committed
+
+    def _records(self, after: int, start: int) -> Iterator[tuple[journal.Record, int]]:
+        closed = [file.path for file in journal.closed_files(self.folder) if file.seq > after]
+        for path in (*closed, f"{self.folder}/{journal.NAME}"):
+            data = b""
+            with suppress(FileNotFoundError), open(path, "rb", buffering=0) as file:
+                file.seek(start)
+                data = file.readall()
+            for record, offset in journal.records_in(data):
+                yield record, start + offset
+            start = 0
+
+    def cut(self, seq: int) -> None:
+        """Delete the closed files of the journal up to an entry that the bucket has."""
+        with suppress(FileNotFoundError):
+            for file in journal.closed_files(self.folder):
+                if file.seq <= seq:
+                    file.path.unlink(missing_ok=True)
+
+    def clear(self, end: Point) -> None:
+        """Under the write lock: empty the journal, unless a record follows `end`."""
+        if not any(record.seq > end.seq for record, _ in self._records(end.seq, 0)):
+            journal.clear(self.folder)
+            self.cursor = end.seq, 0
+        self.stamp = self.read_stamp()
+
+
+class LocalStores:
+    """The stores of a node. Only one thread may use it at a time."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self.all: dict[int, LocalStore] = {}
+        self.active: set[LocalStore] = set()
+        self.position = 0
+        """The position of the catalog at the last `scan`."""
+        self._watcher = DirectoryWatcher[LocalStore]()
+        self._polled: set[LocalStore] = set()
+        """The idle stores whose changes the system does not report."""
+
+    def scan(self) -> None:
+        """Activate the stores whose records or files have changed."""
+        node = self._node
+        records, position = node.catalog.changed_after(self.position)
+        if records:
+            ids = {record.store_id for record in records}
+            trashed = [record for record in node.catalog.trash() if record.store_id in ids]
+            for record in (*trashed, *records):
+                if record.ready or record.in_trash:
+                    self._track(record)
+            for incarnation in node.catalog.erased_among(self.all):
+                self._forget(self.all.pop(incarnation))
+        self.position = position
+        for store in {*self._watcher.take(), *self._polled} - self.active:
+            self._watch(store)
+
+    def _track(self, record: Record) -> None:
+        folder = self._node.layout.folder(record.store_id)
+        store = self.all.setdefault(record.incarnation, LocalStore(record, folder))
+        store.record = record
+        store.folder = folder if record.ready else reconcile.trash_folder(self._node, record)
+        self.active.add(store)
+
+    def _forget(self, store: LocalStore) -> None:
+        self._watcher.discard(store)
+        self._polled.discard(store)
+        self.active.discard(store)
+
+    def _watch(self, store: LocalStore) -> None:
+        is_watched = self._watcher.add(store, str(store.folder))  # first, so no write is missed
+        (self._polled.discard if is_watched else self._polled.add)(store)
+        (self.active.discard if store.read_stamp() == store.stamp else self.active.add)(store)
+
+    def read_state(self, store: LocalStore) -> Point | None:
+        """The committed state of a store, without its time; None if it has no file here."""
+        node, record = self._node, store.record
+        if not record.ready:
+            return self._read_trash(store)
+        runtime = node.running(record.store_id)
+        if runtime is not None and runtime.applier.open:
+            return self._peek(record)
+        stamp = store.read_stamp()
+        if store.closed_state and store.closed_state[0] == stamp:
+            return store.closed_state[1]
+        if node.replication and runtime is None:
+            if (cached := node.file_states.get(record.incarnation, stamp[:-1])) and cached.exists:
+                return Point(cached.entry, cached.chain, 0)
+            if not stamp[0] or not is_here(node, record):
+                return None
+        with node.open_stores.visit(record.store_id):
+            state = self._peek(record)
+        has_log = stamp[2] > 0  # a commit in the log may become visible without a new stamp
+        store.closed_state = None if has_log else (stamp, state)
+        return state
+
+    def _peek(self, record: Record) -> Point:
+        runtime = self._runtime(record)
+        if problem := runtime.problem:
+            raise Unavailable(f"The replica does not follow its log: {problem}")
+        state = runtime.peek(progress.state, is_brief=True)
+        return Point(state.seq, state.chain, 0)
+
+    def _read_trash(self, store: LocalStore) -> Point | None:
+        path, store_id = store.folder / "store.db", store.record.store_id
+
+        def read() -> Point | None:
+            if not path.exists() or journal.is_empty(store.folder):
+                return None
+            state = last_state(path, self._node.keys.of(store_id))
+            return Point(state.seq, state.chain, 0)
+
+        return locked(self._node, store_id, time.monotonic() + _LOCK_S, read)
+
+    def _runtime(self, record: Record) -> StoreRuntime:
+        runtime = self._node.running(record.store_id) or self._node.runtime(
+            record.store_id, _LOCK_S
+        )
+        if runtime.incarnation != record.incarnation:
+            raise StoreRemoved(f"Store {record.store_id!r} was replaced.")
+        return runtime
+
+    def settle(self, store: LocalStore) -> None:
+        """Empty the journal of a store that has nothing to ship, and wait for its next change."""
+        node, state, record = self._node, store.state, store.record
+        store.stamp = store.read_stamp()
+        if state and record.ready and not (node.exclusive and journal.is_empty(store.folder)):
+            try:  # the lock also proves that no earlier commit is in flight
+                run_without_writers(node, self._runtime(record), 0.0, lambda: store.clear(state))
+            except Unavailable:
+                return
+        if self.read_state(store) != state:
+            return
+        if state is None and node.replication and not node.replication.keeps(record.incarnation):
+            self._forget(store)  # the catalog reports a new placement
+        else:
+            self._watch(store)
+
+    def close(self) -> None:
+        """Release the system's watches."""
+        self._watcher.close()

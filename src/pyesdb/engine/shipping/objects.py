@@ -1,0 +1,186 @@
+"""The names and encodings of a bucket's objects. DESIGN.md describes them."""
+
+import re
+import sys
+from collections.abc import Iterable, Iterator
+from importlib import import_module
+from struct import Struct as Layout
+from typing import Any, NamedTuple, TypeVar
+from zlib import crc32
+
+import msgspec
+
+from pyesdb.engine.shipping.bucket import DamagedObjectError
+from pyesdb.engine.shipping.history import Change, History, Part
+from pyesdb.model.catalog_summary import CatalogSummary
+from pyesdb.model.errors import InvalidConfig, NewerFormat
+
+T = TypeVar("T")
+VERSION = 1
+LOG, STORES, COPY = "log", "stores", ".copy"
+FRAME = Layout(">II")
+"""The length and the CRC-32 of the compressed bytes that follow."""
+INDEX_NAME = re.compile(r"log/index\.([0-9]+)(?:\.copy)?")
+PACK_NAME = re.compile(r"log/pack\.([^./]+)\.([0-9]+)")
+_STORE_OBJECT = re.compile(
+    r"stores/([0-9]+)/(([0-9]+)-([0-9]+)-[0-9a-f]+)\.(base|entries)\.([0-9]+)\.([0-9]+)(\..*)?"
+)
+
+
+class CatalogState(msgspec.Struct, frozen=True):
+    """The templates and tokens at a position of the catalog."""
+
+    position: int
+    summary: CatalogSummary
+
+
+class Pack(msgspec.Struct, frozen=True):
+    """The first frame of a pack. The frames of `parts` follow in their order."""
+
+    version: int
+    session: str
+    time: int
+    seen: dict[str, int]
+    """The last pack of each node that its writer had applied."""
+    index: int
+    """The number of the index that its writer had read."""
+    catalog: CatalogState
+    changes: list[Change]
+    parts: list[Part]
+
+
+class Index(msgspec.Struct):
+    """The result of all packs up to `packs`."""
+
+    version: int
+    number: int = 0
+    time: int = 0
+    """When the newest pack was written."""
+    packs: dict[str, int] = {}
+    sessions: dict[str, str] = {}
+    """By node: the session that wrote its last pack."""
+    catalog: CatalogState | None = None
+    stores: dict[int, History] = {}
+    to_sweep: set[int] = set()
+    """The incarnations with objects that the fold of this index must delete."""
+
+
+class _Versioned(msgspec.Struct):
+    version: int
+
+
+class StoreObject(NamedTuple):
+    """The parsed name of a base, or of an object with the entries after `first` up to `last`."""
+
+    name: str
+    incarnation: int
+    span: str
+    erasure: int
+    is_base: bool
+    first: int
+    last: int
+    time: int
+    """When the base, or the span of the entries, was created."""
+    is_complete: bool
+
+
+def index_name(number: int) -> str:
+    """The name of an index."""
+    return f"{LOG}/index.{number:012}"
+
+
+def pack_name(node: str, number: int) -> str:
+    """The name of a node's pack."""
+    return f"{LOG}/pack.{node}.{number:012}"
+
+
+def span_id(erasure: int, time: int, session: str) -> str:
+    """The id of a new span. Between two erasures, ids sort by time."""
+    return f"{erasure}-{time:017}-{session}"
+
+
+def base_name(incarnation: int, span: str, seq: int, time: int) -> str:
+    """The name of a base."""
+    return f"{STORES}/{incarnation}/{span}.base.{seq}.{time}"
+
+
+def entries_name(incarnation: int, span: str, after: int, last: int) -> str:
+    """The name of an object with folded entries."""
+    return f"{STORES}/{incarnation}/{span}.entries.{after}.{last}"
+
+
+def store_objects(names: Iterable[str]) -> Iterator[StoreObject]:
+    """Parse names, and skip those of other programs."""
+    for match in filter(None, map(_STORE_OBJECT.fullmatch, names)):
+        is_base, first, second = match[5] == "base", int(match[6]), int(match[7])
+        last, time = (first, second) if is_base else (second, int(match[4]))
+        owner = int(match[1]), match[2], int(match[3])
+        yield StoreObject(match[0], *owner, is_base, first, last, time, not match[8])
+
+
+def load_zstd() -> Any:
+    """The module for Zstandard. Raises InvalidConfig."""
+    try:
+        return import_module(
+            "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
+        )
+    except ImportError:
+        raise InvalidConfig(
+            'Continuous backup needs more packages: pip install "pyesdb[backup]"'
+        ) from None
+
+
+def to_frame(content: bytes) -> bytes:
+    """Compress bytes, and add their length and checksum."""
+    body: bytes = load_zstd().compress(content, 1)
+    return FRAME.pack(len(body), crc32(body)) + body
+
+
+def frame_size(data: bytes | bytearray) -> int:
+    """The size of the frame with which `data` begins, as far as `data` shows it."""
+    return FRAME.size + (FRAME.unpack_from(data)[0] if len(data) >= FRAME.size else 0)
+
+
+def is_intact(frame: bytes) -> bool:
+    """Whether a frame has its length and checksum."""
+    body = frame[FRAME.size :]
+    return bool(body) and frame.startswith(FRAME.pack(len(body), crc32(body)))
+
+
+def from_frame(name: str, frame: bytes) -> bytes:
+    """Reverse `to_frame`. Raises DamagedObjectError."""
+    if not is_intact(frame):
+        raise DamagedObjectError(name)
+    return load_zstd().decompress(frame[FRAME.size :])
+
+
+def read_frames(name: str, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the content of each frame of an object. Raises DamagedObjectError."""
+    buffer = bytearray()
+    for chunk in chunks:
+        buffer += chunk
+        while len(buffer) >= (size := frame_size(buffer)):
+            yield from_frame(name, bytes(buffer[:size]))
+            del buffer[:size]
+    if buffer:
+        raise DamagedObjectError(name)
+
+
+def encode(value: Pack | Index) -> bytes:
+    """Encode an index, or the first frame of a pack."""
+    return to_frame(msgspec.msgpack.encode(value))
+
+
+def decode(name: str, data: bytes, kind: type[T]) -> T:
+    """Decode the first frame of an object. Raises DamagedObjectError, NewerFormat."""
+    content = from_frame(name, data[: frame_size(data)])
+    try:
+        version = msgspec.msgpack.decode(content, type=_Versioned).version
+        if version > VERSION:
+            raise NewerFormat(
+                f"The object {name} has version {version}, but this pyesdb supports version "
+                f"{VERSION}. Upgrade pyesdb."
+            )
+        return msgspec.msgpack.decode(content, type=kind)
+    except msgspec.MsgspecError:
+        raise DamagedObjectError(name) from None

@@ -1,0 +1,124 @@
+"""Collects one round's changes into packs, and detects a second shipper."""
+
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+
+import msgspec
+from msgspec.structs import replace
+
+from pyesdb.engine.node.lifecycle.summary import summarize
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.shipping import objects
+from pyesdb.engine.shipping.history import Change, Part, Point, Span
+from pyesdb.engine.shipping.objects import CatalogState, Pack
+from pyesdb.engine.shipping.view import View
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.flushing import write_synced
+from pyesdb.engine.store.writing.journal import Record
+from pyesdb.model.errors import InvalidConfig, Unavailable
+from pyesdb.runtime.telemetry.clock import now_us
+
+PACK_BYTES = 16 << 20
+"""A round that has more compressed entries writes several packs, which bounds its memory."""
+RECEIPTS = ".pyesdb.packs"
+"""The file with the last pack number that each recent session of this directory has tried."""
+_SESSIONS_MAX = 100
+
+
+class Packer:
+    """The next pack of one node."""
+
+    def __init__(self, node: Node, view: View, name: str) -> None:
+        self._node, self._view, self._name = node, view, name
+        self.session = os.urandom(6).hex()
+        self._receipts: dict[str, int] = {}
+        with suppress(FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError):
+            content = (node.base / RECEIPTS).read_bytes()
+            self._receipts = msgspec.json.decode(content, type=dict[str, int])
+        self._catalog: CatalogState | None = None
+        self.discard()
+
+    def discard(self) -> None:
+        """Begin an empty pack."""
+        self.changes: list[Change] = []
+        self._parts: list[Part] = []
+        self._frames = bytearray()
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the pack must be written before it gets more entries."""
+        return len(self._frames) >= PACK_BYTES
+
+    def add(self, incarnation: int, span: Span, records: Sequence[Record]) -> Point:
+        """Add the next records of a span, and return their end. No records confirm its end."""
+        if not records:
+            self._parts.append(Part(incarnation, span.id, span.end.seq, span.end))
+            return span.end
+        content, last = b"".join([record.data for record in records]), records[-1]
+        frame, end = objects.to_frame(content), Point(last.seq, last.after, last.time)
+        redacted = max([record.time for record in records if record.is_redaction], default=0)
+        after = records[0].seq - 1
+        self._parts.append(
+            Part(incarnation, span.id, after, end, len(content), len(frame), redacted)
+        )
+        self._frames += frame
+        return end
+
+    def _read_catalog(self) -> CatalogState:
+        position = self._node.catalog.count()[1]
+        if self._catalog is None or self._catalog.position != position:
+            summary, stored = summarize(self._node), self._view.index.catalog
+            # A catalog that was lost and rebuilt does not know that there were tokens.
+            guarded = summary.guarded or (stored is not None and stored.summary.guarded)
+            self._catalog = CatalogState(position, replace(summary, guarded=guarded, erased={}))
+        return self._catalog
+
+    def has_new_catalog(self) -> bool:
+        """Whether the bucket lacks a change of the templates or tokens."""
+        own, stored = self._read_catalog(), self._view.index.catalog
+        encode = msgspec.msgpack.encode  # it encodes lists and tuples alike
+        return stored is None or (
+            own.position > stored.position and encode(own.summary) != encode(stored.summary)
+        )
+
+    def check_only_shipper(self) -> None:
+        """Raise InvalidConfig if another directory has written this node's last pack."""
+        index = self._view.index
+        session = index.sessions.get(self._name)
+        is_new_disk = self._node.replication is not None and not self._receipts
+        if session and not is_new_disk and index.packs[self._name] > self._receipts.get(session, 0):
+            raise InvalidConfig(
+                "Another copy of this database has backed up to the bucket, so this directory does "
+                "not. Stop the copy that should not run, or back up to a new URL."
+            )
+
+    def write(self) -> None:
+        """Store the pack, unless it has nothing new, and apply it to the view."""
+        if not (self.changes or self._parts or self.has_new_catalog()):
+            return
+        index = self._view.index
+        number = index.packs.get(self._name, 0) + 1
+        origin = self.session, now_us(), dict(index.packs), index.number
+        pack = Pack(objects.VERSION, *origin, self._read_catalog(), self.changes, self._parts)
+        name, header = objects.pack_name(self._name, number), objects.encode(pack)
+        self._save_receipt(number)
+        if not self._view.bucket.create(name, header + self._frames):
+            self._view.refresh()
+            self.check_only_shipper()
+            raise Unavailable(f"An earlier attempt has stored {name}. The next round continues.")
+        self._view.apply(self._name, objects.decode(name, header, Pack))
+        self.discard()
+
+    def _save_receipt(self, number: int) -> None:
+        receipts = dict(list(self._receipts.items())[-_SESSIONS_MAX:])
+        if previous := self._view.index.sessions.get(self._name):
+            receipts[previous] = number - 1
+        receipts[self.session] = number
+        path = self._node.base / RECEIPTS
+        write_synced(
+            staged := path.with_suffix(".packs-new"), msgspec.json.encode(receipts), os.O_TRUNC
+        )
+        os.replace(staged, path)
+        files.sync(path.parent)
+        self._receipts = receipts

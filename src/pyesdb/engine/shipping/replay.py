@@ -1,0 +1,344 @@
+"""Rebuilds a store as it was at a time: replays entries onto a base, and writes an ordinary backup.
+
+Invariant: the result has exactly the entries up to that time, and their recorded chain. Otherwise
+an error names the nearest time that can be restored.
+"""
+
+import os
+import re
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory, TemporaryFile
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from pyesdb.engine.machine.forgetting import FORGOTTEN
+from pyesdb.engine.machine.state import newest_state
+from pyesdb.engine.shipping import objects
+from pyesdb.engine.shipping.bucket import DamagedObjectError, open_bucket
+from pyesdb.engine.shipping.history import Base, History, Span
+from pyesdb.engine.shipping.view import Spool, View
+from pyesdb.engine.sqlite import archive, backup, cipher, other_programs
+from pyesdb.engine.sqlite.archive import Manifest
+from pyesdb.engine.sqlite.backup import FileSnapshot, Progress
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.store.writing import journal
+from pyesdb.engine.store.writing.applier import Applier
+from pyesdb.model.continuous_backup import RestoredStore
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.errors import Corrupt, DatabaseNotFound, RequestError, StoreNotFound
+from pyesdb.model.keys import Key
+from pyesdb.runtime.telemetry.clock import now_us
+
+STEPS = 1000
+"""The total of a restore's progress. The replay is the first half."""
+_DATABASE = re.compile(r"[0-9a-f-]{32,36}")
+_BATCH_BYTES = 4 << 20
+_CLOCK_SKEW_US = 60_000_000
+
+
+class Rebuilt(NamedTuple):
+    """A temporary backup file, and the key that opens it."""
+
+    path: Path
+    key: Key | None
+    store: RestoredStore
+
+
+def list_databases(url: str) -> list[str]:
+    """The ids of the databases at a URL. Raises DatabaseNotFound if there is none."""
+    if ids := sorted(filter(_DATABASE.fullmatch, open_bucket(url).folders())):
+        return ids
+    raise DatabaseNotFound(f"There is no continuous backup at {url}. Check the URL.")
+
+
+def choose_database(url: str, wanted: str | None, own: str = "") -> str:
+    """The id of the database to read: `wanted`, else `own` if it is there, else the only one."""
+    ids = list_databases(url)
+    if (wanted or own) in ids:
+        return wanted or own
+    if len(ids) == 1 and wanted is None:
+        return ids[0]
+    views = {id_: View(open_bucket(url, id_)).refresh() for id_ in ids}
+    choices = "; ".join(
+        f"{id_} (stores: {len(view.windows())}, last written {format_time(view.index.time)})"
+        for id_, view in views.items()
+    )
+    raise RequestError(f"Specify which database in {url} to use: {choices}.")
+
+
+def format_time(time: int) -> str:
+    """Format a time so that a restore accepts it."""
+    return to_datetime(time).isoformat().replace("+00:00", "Z")
+
+
+def second_half(on_progress: Progress | None) -> Progress | None:
+    """The progress function for the step after the replay."""
+    return on_progress and (
+        lambda done, total: on_progress(STEPS * (total + done) // max(1, 2 * total), STEPS)
+    )
+
+
+@contextmanager
+def open_source(
+    url: str, database: str, scratch: Path | None, at: int | None
+) -> Generator["Source"]:
+    """Read a database's index and packs, to restore to the time `at`; None is the latest time."""
+    if at is not None and at > now_us() + _CLOCK_SKEW_US:
+        raise RequestError(f"The time {format_time(at)} is in the future. Check its time zone.")
+    with TemporaryDirectory(dir=scratch) as folder, TemporaryFile(dir=folder) as file:
+        spool = Spool(file)
+        with typed_errors(Path(folder)):
+            view = View(open_bucket(url, database), spool).refresh()
+        yield Source(view, spool, Path(folder), at)
+
+
+class Source:
+    """The backups of one database at one time."""
+
+    def __init__(self, view: View, spool: Spool, scratch: Path, at: int | None) -> None:
+        self.view, self._spool, self._scratch, self._at = view, spool, scratch, at
+        stores = sorted(view.index.stores.items())
+        self._stores = {key: history for key, history in stores if history.descriptions}
+
+    def existing(self) -> dict[str, int]:
+        """The incarnations of the stores that existed at the time, by id."""
+        return {
+            history.described_at(self._at).store_id: key
+            for key, history in self._stores.items()
+            if history.exists_at(self._at)
+        }
+
+    def find(self, store_id: str) -> int:
+        """The incarnation that had an id at the time, or else last before. Raises StoreNotFound."""
+        if key := self.existing().get(store_id):
+            return key
+        created = {
+            key: record.created
+            for key, history in self._stores.items()
+            for record in history.descriptions
+            if record.store_id == store_id
+        }
+        if not created:
+            self.check_complete()
+            raise StoreNotFound(f"The continuous backup has no store {store_id!r}.")
+        earlier = [key for key, time in created.items() if self._at is None or time <= self._at]
+        return max(earlier, default=min(created))
+
+    def check_complete(self) -> None:
+        """Raise Corrupt if a lost pack may have named further stores."""
+        view = self.view
+        if view.lost and (self._at is None or self._at > view.intact_until):
+            latest = f" after {format_time(view.intact_until)}" if view.intact_until else ""
+            raise Corrupt(
+                f"The object {view.lost[0]} is missing or damaged, so changes of stores and their "
+                f"settings{latest} may be missing."
+            )
+
+    @contextmanager
+    def rebuilt(
+        self, incarnation: int, keys_of: Callable[..., cipher.Keys], on_progress: Progress | None
+    ) -> Generator[Rebuilt]:
+        """Write a backup for the duration of a block. `keys_of(*ids)` provides the store's keys."""
+        history = self._stores[incarnation]
+        record = history.described_at(self._at)
+        span = _choose_span(history, record.store_id, self._at)
+        keys = keys_of(*(description.store_id for description in history.descriptions))
+        usable = [base for base in span.bases if self._at is None or base.point.time <= self._at]
+        failures: list[tuple[int, str]] = []
+        for base in reversed(usable):  # an older base can replace a damaged one
+            with TemporaryDirectory(dir=self._scratch) as folder:
+                replay = _Replay(Path(folder), base, on_progress or (lambda _, __: None))
+                try:
+                    with typed_errors(Path(folder)):
+                        manifest = replay.unpack(self.view.bucket.read(base.name), keys)
+                        replay.apply(self._records(incarnation, span, base), span, self._at)
+                        path = replay.seal(
+                            replace(manifest, store_id=record.store_id, **record.settings)
+                        )
+                except DamagedObjectError as error:
+                    failures.append((replay.reached, str(error)))
+                    if replay.reached:
+                        break
+                    continue
+                warnings = self._warnings(history, span, record.store_id) + tuple(
+                    f"The object {name} is missing or damaged. An older base has replaced it."
+                    for _, name in failures
+                )
+                store = RestoredStore(record.store_id, to_datetime(replay.reached), warnings)
+                yield Rebuilt(path, replay.key, store)
+                return
+        reached, name = max(failures)
+        earlier = [other.until for other in history.spans if other.id < span.id]
+        raise _damage(record.store_id, name, reached or max(earlier, default=0))
+
+    def _records(self, incarnation: int, span: Span, base: Base) -> Iterator[journal.Record]:
+        """Yield the span's records after a base, once each. Raises DamagedObjectError."""
+        bucket, seq, chain = self.view.bucket, base.point.seq, base.point.chain
+        folded = self._spool.after.get((incarnation, span.id), span.end.seq)
+        names = bucket.names(f"{objects.STORES}/{incarnation}") if seq < folded else []
+        stored = [
+            item
+            for item in objects.store_objects(names)
+            if item.span == span.id and item.is_complete and not item.is_base
+        ]
+        while (start := seq) < span.end.seq:
+            name = f"with entry {seq + 1}"
+            chunks = self._spool.frames(incarnation, span.id)
+            if covering := [item for item in stored if item.first <= seq < min(item.last, folded)]:
+                name = max(covering, key=lambda item: item.last).name
+                chunks = bucket.read(name)
+            for content in objects.read_frames(name, chunks):
+                for record, _ in journal.records_in(content):
+                    if record.before == chain and seq < span.end.seq:
+                        seq, chain = record.seq, record.after
+                        yield record
+            if seq == start:
+                raise DamagedObjectError(name)
+
+    def _warnings(self, history: History, span: Span, store_id: str) -> tuple[str, ...]:
+        at, written = self._at, self.view.index.time
+        warnings: list[str] = []
+        if at is not None and at < history.redacted:
+            warnings.append(
+                f"Events of store {store_id} were redacted at {format_time(history.redacted)}. The "
+                "restored store has their earlier content. Redact them again."
+            )
+        if at is None and span.has_gap:
+            warnings.append(
+                f"The bucket lacks changes of {store_id} after {format_time(span.until)}."
+            )
+        if at is not None and at > written:
+            warnings.append(f"The bucket has received no changes after {format_time(written)}.")
+        return tuple(warnings)
+
+
+def _choose_span(history: History, store_id: str, at: int | None) -> Span:
+    if not history.spans:
+        raise StoreNotFound(f"The bucket has no base of store {store_id!r} yet.")
+    earlier = [span for span in history.spans if at is None or span.since <= at]
+    later = history.spans[len(earlier) :]
+    if earlier:
+        span = earlier[-1]
+        if at is not None and at <= span.until:
+            return span
+        if span.lost:
+            raise _damage(store_id, span.lost, span.until)
+        if at is None or not (later or span.has_gap):
+            return span
+    nearest = [*(span.until for span in earlier[-1:]), *(span.since for span in later[:1])]
+    raise RequestError(
+        f"The backup of store {store_id!r} does not cover {format_time(at or 0)}. Nothing was "
+        f"restored. Use the nearest time: {' or '.join(map(format_time, nearest))}"
+    )
+
+
+def _damage(store_id: str, name: str, latest: int) -> Corrupt:
+    remedy = "No earlier time can be restored."
+    if latest:
+        remedy = f"The latest time before the damage that can be restored is {format_time(latest)}"
+    return Corrupt(
+        f"The object {name} is missing or damaged, so store {store_id!r} was not restored. {remedy}"
+    )
+
+
+class _Replay:
+    """One attempt to rebuild a store from a base, in an empty folder."""
+
+    def __init__(self, folder: Path, base: Base, on_progress: Progress) -> None:
+        self._file, self._base, self._on_progress = folder / "store.db", base, on_progress
+        self.key: Key | None = None
+        self.reached = 0
+        """The time up to which all entries were read."""
+        self._removed = 0
+        self._has_redaction = False
+
+    def _keys(self) -> list[Key]:
+        return [self.key] if self.key else []
+
+    def _snapshot(self) -> closing[FileSnapshot]:
+        return closing(FileSnapshot(self._file, read_only=False, keys=self._keys))
+
+    def unpack(self, chunks: Iterator[bytes], keys: cipher.Keys) -> Manifest:
+        """Turn the base into a store's file. The checksums of its frames cover every byte."""
+        base, path = self._base, self._file
+        with path.open("wb") as file:
+            for content in objects.read_frames(base.name, chunks):
+                file.write(content)
+                self._on_progress(STEPS * file.tell() // base.size // 10, STEPS)
+        manifest = archive.read_manifest(path) if path.stat().st_size == base.size else None
+        if manifest is None or manifest.chain != base.point.chain.hex():
+            raise DamagedObjectError(base.name)
+        os.truncate(path, manifest.bytes)
+        if manifest.key is not None:
+            self.key = cipher.key_for(manifest.key, keys, Path(manifest.store_id))
+            cipher.write_check(path, manifest.key)
+        backup.back_to_wal(path, self._keys)
+        with self._snapshot() as snapshot:
+            if not other_programs.runs_nothing(snapshot.connection):
+                raise DamagedObjectError(base.name)
+            self._removed = _count_removed(snapshot)
+        self.reached = base.point.time
+        return manifest
+
+    def apply(self, records: Iterator[journal.Record], span: Span, at: int | None) -> None:
+        """Apply the records up to a time."""
+        entry_cipher = journal.EntryCipher(self.key) if self.key else None
+        first = self._base.point.seq
+        with closing(Applier(self._file, "os", keys=self._keys)) as applier:
+            for batch in self._batches(records, at):
+                applier.deliver_together(
+                    [journal.to_entry(record, entry_cipher) for record in batch]
+                )
+                last = batch[-1]
+                if applier.chain_after(last.seq) != last.after:
+                    raise Corrupt(
+                        f"The replay has another chain between {format_time(batch[0].time)} "
+                        f"and {format_time(last.time)}. Nothing was restored. Use an earlier time."
+                    )
+                share = (last.seq - first) / (span.end.seq - first)
+                self._on_progress(round(STEPS * (0.1 + 0.4 * share)), STEPS)
+
+    def _batches(
+        self, records: Iterator[journal.Record], at: int | None
+    ) -> Iterator[list[journal.Record]]:
+        batch, size = list[journal.Record](), 0
+        try:
+            for record in records:
+                if at is not None and record.time > at:
+                    break
+                batch.append(record)
+                self.reached = max(self.reached, record.time)
+                self._has_redaction |= record.is_redaction
+                if (size := size + len(record.data)) >= _BATCH_BYTES:
+                    yield batch
+                    batch, size = [], 0
+        except DamagedObjectError:
+            if at != self.reached:  # otherwise the damage follows the wanted time
+                raise
+        if batch:
+            yield batch
+
+    def seal(self, manifest: Manifest) -> Path:
+        """Write the file as a backup, without the bytes that the entries have removed."""
+        target = self._file.with_name(f"{manifest.store_id}.backup")
+        with self._snapshot() as snapshot:
+            backup.run_steps(snapshot.copy(target), None)
+            state, frozen = newest_state(snapshot.all), bool(snapshot.identity.get("frozen"))
+            has_traces = self._has_redaction or _count_removed(snapshot) != self._removed
+        backup.discard(self._file)
+        if has_traces:
+            backup.clean(target, self.key)
+        digest = archive.Digest(target)
+        manifest = replace(
+            manifest, position=state.position, seq=state.seq, chain=state.chain.hex()
+        )
+        manifest = replace(manifest, frozen=frozen, bytes=digest.bytes, sha256=digest.sha256)
+        archive.seal(target, manifest, digest)
+        return target
+
+
+def _count_removed(snapshot: FileSnapshot) -> int:
+    return snapshot.all("reclaimed")[0][0] + int(snapshot.identity.get(FORGOTTEN, 0))

@@ -1,0 +1,109 @@
+"""Answers the requests about continuous backup that need the database's bucket."""
+
+import time
+from contextlib import closing, suppress
+from functools import partial
+from math import inf
+
+from msgspec.structs import replace
+
+from pyesdb.engine.node.backups.journals import SHIPPER_LOCK, WAIT_S
+from pyesdb.engine.node.backups.restore import restore_backup
+from pyesdb.engine.node.catalog import shipping
+from pyesdb.engine.node.lifecycle.handlers import RequestContext
+from pyesdb.engine.node.lifecycle.stores import check_free
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.recovery import drafts
+from pyesdb.engine.shipping import control, folding, replay
+from pyesdb.engine.shipping.bucket import open_bucket
+from pyesdb.engine.shipping.history import PURGED
+from pyesdb.engine.shipping.shipper import Shipper
+from pyesdb.engine.shipping.view import View
+from pyesdb.model import administration as a
+from pyesdb.model.continuous_backup import BackupWindow, RestoredStore
+from pyesdb.model.durations import to_us
+from pyesdb.model.errors import PyesdbError, StoreNotFound, Unavailable
+from pyesdb.runtime.telemetry.log import logger
+
+ERASURE_WAIT_S = 45.0
+"""How long a request waits for an erasure, which takes up to three rounds in a cluster."""
+_POLL_S = 0.5
+_FOREVER_S = 1e10
+
+
+def list_windows(node: Node, store_id: str | None) -> list[BackupWindow]:
+    """The windows in the database's bucket."""
+    if (shipper := node.shipper) is not None:
+        return shipper.windows(store_id)
+    return View(open_bucket(control.required_url(node), node.database)).refresh().windows(store_id)
+
+
+def restore_to_time(context: RequestContext, request: a.RestoreToTime) -> RestoredStore:
+    """Create a store from the database's bucket."""
+    node, target = context.node, request.as_ or request.store_id
+    url, at = control.required_url(node), request.at and to_us(request.at, "at")
+    check_free(node, target, context.default)
+    if (shipper := node.shipper) and (record := node.catalog.get(request.store_id)):
+        shipper.flush(record.incarnation, WAIT_S)
+    with (
+        drafts.new_draft(node) as draft,
+        replay.open_source(url, node.database, draft.folder, at) as source,
+    ):
+        incarnation = source.find(request.store_id)
+        if _erasures(node, request.store_id).get(incarnation, 0) > source.view.erasure_of(
+            incarnation
+        ):
+            raise StoreNotFound(f"The backups of store {request.store_id!r} are being erased.")
+        keys_of = partial(node.keys.of, target)
+        with source.rebuilt(incarnation, keys_of, context.on_progress) as rebuilt:
+            context = context._replace(on_progress=replay.second_half(context.on_progress))
+            restore_backup(context, a.RestoreBackup(rebuilt.path, target))
+    return replace(rebuilt.store, store_id=target)
+
+
+def request_erasure(node: Node, store_id: str) -> None:
+    """Record that the bucket must drop the past of all stores with an id."""
+    control.required_url(node)
+    if not (incarnations := node.catalog.incarnations_of(store_id)):
+        raise StoreNotFound(f"This database has never had a store {store_id!r}.")
+    data = {"store": store_id, "incarnations": incarnations}
+    control.record(node, shipping.ERASURE_REQUESTED, data)
+
+
+def _erasures(node: Node, store_id: str) -> dict[int, int]:
+    """The purges and requested erasures of an id, by incarnation."""
+    catalog = node.catalog
+    incarnations, requested = catalog.incarnations_of(store_id), catalog.shipping.erasures
+    purged = dict.fromkeys(catalog.purged_by_id().get(store_id, ()), PURGED)
+    return {key: requested[key] for key in incarnations if key in requested} | purged
+
+
+def finish_erasure(context: RequestContext, store_id: str) -> bool:
+    """Wait briefly for the erasures of an id. Returns whether the bucket has completed them."""
+    url = control.url_of(context.node)
+    if not (url and (erasures := _erasures(context.node, store_id))):
+        return True
+    try:
+        return _wait_for_erasures(context, url, erasures)
+    except PyesdbError as error:
+        logger.warning("The bucket may still have erased data of store %s: %s", store_id, error)
+        return False
+
+
+def _wait_for_erasures(context: RequestContext, url: str, erasures: dict[int, int]) -> bool:
+    node, deadline = context.node, time.monotonic() + ERASURE_WAIT_S
+    view = View(open_bucket(url, node.database))
+    if (shipper := node.shipper) is not None:
+        shipper.flush(max(erasures), WAIT_S)
+    elif not (node.replication or node.read_only) and node.lock_file(SHIPPER_LOCK).holder() is None:
+        # The usual shipper's window is unknown here, so nothing may expire.
+        with closing(Shipper(node, url, window_s=_FOREVER_S)) as own, suppress(Unavailable):
+            own.ship()
+        deadline = -inf
+    while not folding.has_erased(view.refresh(), erasures):
+        if time.monotonic() >= deadline:
+            return False
+        if context.on_progress is not None:
+            context.on_progress(0, 1)  # raises an error if the server stops
+        time.sleep(_POLL_S)
+    return True

@@ -1,0 +1,266 @@
+"""A round: compares the changed stores with the bucket, and ships the difference.
+
+Invariants: a journal is cut only up to an entry that the bucket has. A round without a change
+sends no request.
+"""
+
+from collections.abc import Callable, Collection, Generator
+from contextlib import contextmanager
+from functools import partial
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from pyesdb.engine.node.backups.backup import settings_of
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.shipping import bases, folding
+from pyesdb.engine.shipping.bases import BaseOrder
+from pyesdb.engine.shipping.history import PURGED, Base, Change, Description, Point, Span
+from pyesdb.engine.shipping.local_stores import LocalStore, LocalStores
+from pyesdb.engine.shipping.packing import Packer
+from pyesdb.engine.shipping.view import View
+from pyesdb.engine.store.reading.poll import events_at
+from pyesdb.model.durations import to_us
+from pyesdb.model.errors import PyesdbError, StoreNotFound, StoreRemoved, Unavailable
+from pyesdb.runtime.telemetry.clock import now_us
+
+PART_BYTES = 4 << 20
+"""The entries of a store are read and compressed in parts of this size."""
+TAKE_OVER_ROUNDS, TAKE_OVER_BASE_ROUNDS = 4, 60
+"""After this many rounds, any replica ships the entries, or the base, that the home has not."""
+
+
+class Options(NamedTuple):
+    """The settings of a shipper."""
+
+    round_us: int
+    window_us: int
+    name: str
+    """The name of this node's sequence of packs."""
+    is_home: Callable[[int], bool]
+    """Whether this node is the first to ship an incarnation. The home of 0 folds."""
+
+
+class Rounds:
+    """The rounds of one node. Only one thread may run them at a time."""
+
+    def __init__(self, node: Node, view: View, options: Options, complete_until: int) -> None:
+        self._node, self._view, self._options = node, view, options
+        self.stores = LocalStores(node)
+        self.packer = Packer(node, view, options.name)
+        self.orders: dict[int, BaseOrder] = {}
+        """The bases that are being written, by incarnation. The writer removes a failed order."""
+        self.on_order: Callable[[BaseOrder], None] = lambda _: None
+        self.written: dict[int, tuple[Base, Change]] = {}
+        """The results of `orders`, until a pack has recorded them."""
+        self.must_refresh = True
+        """Whether the next round reads the bucket even if no store has changed."""
+        self.checked = complete_until
+        """When the last successful round began."""
+        self._generation = self._position = -1
+
+    def run(self, urgent: Collection[int] | None = ()) -> None:
+        """Run a round. It ships the `urgent` incarnations (None: all) even for other homes."""
+        began, replication = now_us(), self._node.replication
+        if replication and replication.stale_since(0) is not None:
+            raise Unavailable("This node has no majority, so its replicas may be behind.")
+        self.packer.discard()
+        self.stores.scan()
+        changed = {store for store in list(self.stores.active) if self._check(store)}
+        if changed or self.must_refresh or self._has_other_changes():
+            self.must_refresh = True  # until this round has succeeded
+            self._view.refresh()
+            self.packer.check_only_shipper()
+            changed |= self._compare_catalog()
+            changed |= self._record_bases()
+            for store in changed:
+                self._ship(store, is_urgent=urgent is None or store.record.incarnation in urgent)
+            self.packer.write()
+            for store in changed:
+                self._finish(store, began)
+            self._generation, self._position = self._view.generation, self.stores.position
+            self.must_refresh = False
+        self.checked = began
+
+    def _has_other_changes(self) -> bool:
+        return bool(self.written) or self._position != self.stores.position
+
+    @contextmanager
+    def _isolating(self, store: LocalStore) -> Generator[None]:
+        """Keep the failure of one store from stopping the others."""
+        try:
+            yield
+        except (PyesdbError, OSError) as error:
+            self._node.check()
+            store.state, store.behind = None, store.behind or (0, self.checked)
+            if not isinstance(error, (StoreRemoved, StoreNotFound)):
+                store.error = f"Store {store.record.store_id} is not backed up: {error}"
+
+    def _check(self, store: LocalStore) -> bool:
+        """Read a store's state. Returns whether the bucket lacks something of it."""
+        self.stores.active.add(store)
+        with self._isolating(store):
+            store.state, store.key = self.stores.read_state(store), store.read_key()
+            if store.state is not None and not self._is_current(store):
+                store.behind = store.behind or (store.state.seq, self.checked)
+                return True
+            store.behind, store.error = None, ""
+            self.stores.settle(store)
+        return False
+
+    def _usable_span(self, store: LocalStore) -> Span | None:
+        """The newest span, unless an erasure or a new key has ended it."""
+        incarnation = store.record.incarnation
+        span = self._view.newest_span(incarnation)
+        is_erased = self._erasure(incarnation) > self._view.erasure_of(incarnation)
+        return None if span is None or span.key != store.key or is_erased else span
+
+    def _erasure(self, incarnation: int) -> int:
+        requested = self._node.catalog.shipping.erasures.get(incarnation, 0)
+        return max(requested, self._view.erasure_of(incarnation))
+
+    def _is_current(self, store: LocalStore) -> bool:
+        span, state = self._usable_span(store), store.state
+        if state is None or (not store.record.ready and (span is None or span.has_gap)):
+            return True  # a store in the trash gets no base
+        return (
+            span is not None and span.end.chain == state.chain and not (span.lost or span.has_gap)
+        )
+
+    def _compare_catalog(self) -> set[LocalStore]:
+        """Add changed records and erasures to the pack. Returns further stores to ship."""
+        is_reloaded = self._generation != self._view.generation
+        if not is_reloaded and self._position == self.stores.position:
+            return set()
+        catalog, known = self._node.catalog, self.stores.all
+        purged = {key: PURGED for keys in catalog.purged_by_id().values() for key in keys}
+        erasures = catalog.shipping.erasures | purged
+        for key, erasure in erasures.items():
+            if erasure > self._view.erasure_of(key) and not catalog.is_ready(key):
+                self.packer.changes.append(Change(key, erasure=erasure))
+        records, _ = catalog.changed_after(0 if is_reloaded else self._position)
+        ids = {record.store_id for record in records}
+        if ids:
+            self._describe_vanished(erasures)
+            for store in [store for store in known.values() if store.record.store_id in ids]:
+                self._describe(store)
+        suspects = (
+            known.values() if is_reloaded else [known[key] for key in erasures if key in known]
+        )
+        return {store for store in suspects if not self._is_current(store) and self._check(store)}
+
+    def _describe(self, store: LocalStore) -> None:
+        node, record = self._node, store.record
+        history = self._view.index.stores.get(record.incarnation)
+        previous = history.descriptions[-1].position if history and history.descriptions else 0
+        template = node.catalog.template(record.template) if record.template else None
+        revision = template.revision if template else 0
+        position = max(record.incarnation, record.revision, record.removal, revision)
+        is_erased = self._erasure(record.incarnation) > self._view.erasure_of(record.incarnation)
+        if position <= previous or (not record.ready and (is_erased or not previous)):
+            return
+        events = node.system.peek(partial(events_at, source=node.system, positions=[position]))
+        time = to_us(events[0].created) if events else now_us()
+        fields = record.store_id, record.created, settings_of(record, template)
+        description = Description(position, time, *fields, 0 if record.ready else record.removed)
+        self.packer.changes.append(Change(record.incarnation, description))
+
+    def _describe_vanished(self, erasures: dict[int, int]) -> None:
+        """Record the removal of stores that have left the trash before a round saw them there."""
+        stores, now = self._view.index.stores, now_us()
+        for key in self._node.catalog.erased_among(stores.keys() - self.stores.all.keys()):
+            history = stores[key]
+            is_erased = erasures.get(key, 0) > history.erasure
+            if history.descriptions and history.exists_at(None) and not is_erased:
+                last = history.descriptions[-1]
+                removed = replace(last, position=last.position + 1, time=now, removed=now)
+                self.packer.changes.append(Change(key, removed))
+
+    def _record_bases(self) -> set[LocalStore]:
+        """Record the uploaded bases in a pack, so that entries can follow. Returns their stores."""
+        finished: list[int] = []
+        for key, (base, change) in list(self.written.items()):
+            order, span = self.orders[key], self._view.newest_span(key)
+            if order.erasure < self._view.erasure_of(key):
+                self._view.bucket.delete([base.name])
+            elif now_us() - base.point.time > folding.ORPHAN_US // 2:
+                pass  # a fold may be about to delete it
+            elif not order.span:
+                self.packer.changes.append(change)
+            elif span and span is self._usable_span(order.store) and span.id == order.span:
+                if span.end.seq >= base.point.seq:
+                    self.packer.changes.append(change)
+                elif not span.has_gap and key in self.stores.all:
+                    continue  # the entries up to the base come first
+            finished.append(key)
+        if finished:
+            self.packer.write()
+        for key in finished:
+            del self.written[key], self.orders[key]
+        stores = filter(None, map(self.stores.all.get, finished))
+        return {store for store in stores if self._check(store)}
+
+    def _has_turn(self, store: LocalStore, rounds: int) -> bool:
+        waited = now_us() - store.behind[1] if store.behind else 0
+        is_overdue = waited > rounds * self._options.round_us
+        return is_overdue or self._options.is_home(store.record.incarnation)
+
+    def _ship(self, store: LocalStore, *, is_urgent: bool) -> None:
+        key, state, span = store.record.incarnation, store.state, self._usable_span(store)
+        if state is None or self._is_current(store):
+            return
+        if span and store.behind and span.end.seq >= store.behind[0] and span.end.seq < state.seq:
+            store.behind = state.seq, max(store.behind[1], min(span.end.time, self.checked))
+        if not (is_urgent or self._has_turn(store, TAKE_OVER_ROUNDS)):
+            return
+        replication = self._node.replication
+        if span and replication and state.seq < span.end.seq <= replication.last_entry(key):
+            return  # this replica is behind the bucket
+        if span and self._add_entries(store, span, state):
+            return
+        if (newest := self._view.newest_span(key)) and not newest.has_gap:
+            self.packer.changes.append(Change(key, span=newest.id, has_gap=True))
+        if self._has_turn(store, TAKE_OVER_BASE_ROUNDS):
+            self._order(store, "")
+
+    def _add_entries(self, store: LocalStore, span: Span, state: Point) -> bool:
+        """Add a store's entries up to `state`. Returns False if its journal lacks one."""
+        key, end = store.record.incarnation, span.end
+        if end.chain == state.chain:
+            self.packer.add(key, span, ())
+        while end.chain != state.chain:
+            records = []
+            with self._isolating(store):
+                records = store.read_after(end, state, PART_BYTES)
+            if not records:
+                return store.state is None  # after an error, the next round tries again
+            end = self.packer.add(key, span, records)
+            if self.packer.is_full:
+                self.packer.write()
+        return True
+
+    def _finish(self, store: LocalStore, began: int) -> None:
+        span, state = self._usable_span(store), store.state
+        if state is None:
+            return
+        if self._is_current(store):
+            store.behind, store.error = None, ""
+        if span and not span.has_gap and span.end.seq <= state.seq:
+            with self._isolating(store):
+                store.cut(span.end.seq)
+            self.order_if_due(store, began)
+
+    def order_if_due(self, store: LocalStore, now: int) -> None:
+        """Order a further base of a store's newest span, if one is due."""
+        span = self._usable_span(store)
+        is_due = span is not None and bases.is_due(span, now, self._options.window_us)
+        if span and is_due and store.state and self._options.is_home(store.record.incarnation):
+            self._order(store, span.id)
+
+    def _order(self, store: LocalStore, span_id: str) -> None:
+        key = store.record.incarnation
+        if key not in self.orders and store.record.ready:
+            newest = self._view.newest_span(key)
+            after = newest.bases[-1].point.time if newest else 0
+            self.orders[key] = order = BaseOrder(store, span_id, self._erasure(key), after)
+            self.on_order(order)

@@ -1,0 +1,215 @@
+"""The state of a database's backups: the newest index, with all later packs applied.
+
+Shippers, folds and restores derive all their knowledge from a view, so a crash needs no recovery.
+
+Invariant: a pack is applied after every pack that its writer had seen.
+"""
+
+import os
+from array import array
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import IO
+
+from pyesdb.engine.shipping import objects
+from pyesdb.engine.shipping.bucket import Bucket, DamagedObjectError
+from pyesdb.engine.shipping.history import History, Part, Span
+from pyesdb.engine.shipping.objects import Index, Pack
+from pyesdb.model.continuous_backup import BackupWindow
+from pyesdb.model.errors import Corrupt
+
+_HEADER_BYTES = 64 << 10
+"""The first frame of most packs fits into this size."""
+
+
+class _FoldedError(Exception):
+    """A fold has deleted an object while the view was reading."""
+
+
+class Spool:
+    """The entries of all packs in a temporary file, sorted by span."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file = file
+        self._places: defaultdict[tuple[int, str], array[int]] = defaultdict(lambda: array("q"))
+        self.after: dict[tuple[int, str], int] = {}
+        """By incarnation and span: the entry that the first frame follows."""
+
+    def clear(self) -> None:
+        """Drop all frames."""
+        self._file.truncate(0)
+        self._places.clear()
+        self.after.clear()
+
+    def add(self, part: Part, frame: bytes) -> None:
+        """Keep the next frame of a span."""
+        key = part.incarnation, part.span
+        self.after.setdefault(key, part.after)
+        self._places[key].extend((self._file.seek(0, os.SEEK_END), len(frame)))
+        self._file.write(frame)
+
+    def frames(self, incarnation: int, span: str) -> Iterator[bytes]:
+        """Yield the frames of a span. They may overlap."""
+        places = self._places[incarnation, span]
+        for offset, size in zip(places[::2], places[1::2], strict=True):
+            self._file.seek(offset)
+            yield self._file.read(size)
+
+
+class View:
+    """One reader of a database's folder. Without `spool`, it reads no entries."""
+
+    def __init__(self, bucket: Bucket, spool: Spool | None = None) -> None:
+        self.bucket = bucket
+        self._spool = spool
+        self.generation = 0
+        """Increases whenever a span may have lost entries."""
+        self.names: set[str] = set()
+        """The packs and indexes at the last `refresh`."""
+        self._reset(Index(objects.VERSION))
+
+    def _reset(self, index: Index) -> None:
+        self.index = index
+        self.folded = dict(index.packs)
+        """The last pack of each node that the stored index includes."""
+        self._applied: set[str] = set()
+        self.lost: list[str] = []
+        """The missing and damaged packs."""
+        self.intact_until = 0
+        """The time of the pack before the first lost one."""
+        self.erased: set[int] = set()
+        """The incarnations that have erased data in the bucket until the next fold."""
+        self.oldest: int | None = None
+        """The time of the first pack."""
+        self.size = 0
+        """The bytes of entries in the packs."""
+        self.generation += 1
+        if self._spool is not None:
+            self._spool.clear()
+
+    def refresh(self) -> "View":
+        """Read what is new in the bucket. Raises Corrupt if the index is lost."""
+        while True:
+            with suppress(_FoldedError):
+                self._refresh()
+                return self
+
+    def _refresh(self) -> None:
+        number = self._list()
+        if number != self.index.number or not self._applied <= self.names:
+            self._reset(self._read_index(number))
+        packs = filter(None, map(objects.PACK_NAME.fullmatch, self.names))
+        for last, node in sorted((int(match[2]), match[1]) for match in packs):
+            self._apply_up_to(node, last)
+
+    def _list(self) -> int:
+        """List the packs and indexes. Returns the number of the newest index, or 0."""
+        self.names = set(self.bucket.names(objects.LOG))
+        matches = filter(None, map(objects.INDEX_NAME.fullmatch, self.names))
+        return max((int(match[1]) for match in matches), default=0)
+
+    def _read_index(self, number: int) -> Index:
+        if not number:
+            return Index(objects.VERSION)
+        for name in (objects.index_name(number), objects.index_name(number) + objects.COPY):
+            with suppress(DamagedObjectError):
+                return objects.decode(name, b"".join(self.bucket.read(name)), Index)
+        raise _FoldedError if self._list() != number else _lost_index(number)
+
+    def _apply_up_to(self, node: str, last: int) -> None:
+        while (number := self.index.packs.get(node, 0) + 1) <= last:
+            name = objects.pack_name(node, number)
+            try:
+                pack, frames = self._read_pack(name)
+                if pack.seen.get(node, 0) != number - 1:
+                    raise DamagedObjectError(name)
+            except DamagedObjectError:
+                self._check_not_folded()
+                self._skip(node, number)
+                continue
+            if pack.index > self.index.number:
+                self._check_not_folded()
+                raise _lost_index(pack.index)
+            for other, seen in pack.seen.items():
+                self._apply_up_to(other, seen)
+            self.apply(node, pack, frames)
+
+    def _check_not_folded(self) -> None:
+        if self._list() != self.index.number:
+            raise _FoldedError
+
+    def _read_pack(self, name: str) -> tuple[Pack, bytes]:
+        data = b"".join(self.bucket.read(name, None if self._spool else _HEADER_BYTES))
+        if (size := objects.frame_size(data)) > len(data):
+            data = b"".join(self.bucket.read(name, size))
+        return objects.decode(name, data, Pack), data[size:]
+
+    def _skip(self, node: str, number: int) -> None:
+        """Skip a lost pack. It may have continued any store, until a later part disproves that."""
+        name = objects.pack_name(node, number)
+        self.index.packs[node] = number
+        self.index.sessions.pop(node, None)
+        if not self.lost:
+            self.intact_until = self.index.time
+        self.lost.append(name)
+        self.generation += 1
+        for history in self.index.stores.values():
+            if history.spans and history.descriptions and history.exists_at(None):
+                history.spans[-1].lost = history.spans[-1].lost or name
+
+    def apply(self, node: str, pack: Pack, frames: bytes = b"") -> None:
+        """Apply the next pack of a node."""
+        index, offset = self.index, 0
+        index.packs[node], index.sessions[node] = pack.seen.get(node, 0) + 1, pack.session
+        name = objects.pack_name(node, index.packs[node])
+        self._applied.add(name)
+        index.time, self.oldest = max(index.time, pack.time), self.oldest or pack.time
+        if index.catalog is None or pack.catalog.position >= index.catalog.position:
+            index.catalog = pack.catalog
+        for part in pack.parts:
+            self._apply_part(name, part, frames[offset : offset + part.stored])
+            offset += part.stored
+        self.size += offset
+        for change in pack.changes:
+            history = index.stores.setdefault(change.incarnation, History())
+            erasure = history.erasure
+            history.apply(change)
+            if erasure != history.erasure or (erasure and not history.spans):
+                self.erased.add(change.incarnation)
+
+    def _apply_part(self, name: str, part: Part, frame: bytes) -> None:
+        history = self.index.stores.setdefault(part.incarnation, History())
+        span = history.find(part.span)
+        if span is None and history.erasure:  # from a node that had not seen the erasure yet
+            self.erased.add(part.incarnation)
+        if self._spool and span and part.stored and not objects.is_intact(frame):
+            span.lost = span.lost or name
+        elif history.extend(part) and self._spool:
+            self._spool.add(part, frame)
+
+    def newest_span(self, incarnation: int) -> Span | None:
+        """The span that a store's next entries continue."""
+        history = self.index.stores.get(incarnation)
+        return history.spans[-1] if history and history.spans else None
+
+    def erasure_of(self, incarnation: int) -> int:
+        """See `History.erasure`."""
+        history = self.index.stores.get(incarnation)
+        return history.erasure if history else 0
+
+    def windows(self, store_id: str | None = None) -> list[BackupWindow]:
+        """The windows of all stores, or of the stores that have had an id."""
+        windows = [
+            history.to_window(incarnation)
+            for incarnation, history in self.index.stores.items()
+            if any(store_id in (None, record.store_id) for record in history.descriptions)
+        ]
+        return sorted(windows, key=lambda window: (window.store_id, window.incarnation))
+
+
+def _lost_index(number: int) -> Corrupt:
+    return Corrupt(
+        f"The object {objects.index_name(number)} and its copy are missing or damaged, so no time "
+        "can be restored. Put one of them back, or back up to a new URL."
+    )

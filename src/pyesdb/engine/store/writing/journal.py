@@ -1,0 +1,228 @@
+"""The journal: a copy of each entry beside the store's file, until continuous backup has it.
+
+    journal                the newest records
+    journal.<seq>.<bytes>  a closed file, whose last record is entry <seq>
+
+A record is written before COMMIT, under the write lock, and is never synced. So the journal may
+have entries that were rolled back, and may lack entries that were committed. Each record names the
+chain before and after its entry, and readers follow these links.
+
+Invariant: a failure of the journal never fails a command.
+"""
+
+import os
+import re
+import shutil
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from hashlib import blake2b
+from pathlib import Path
+from struct import Struct as Layout
+from typing import NamedTuple
+from zlib import crc32
+
+from pyesdb.engine.machine.state import State
+from pyesdb.engine.sqlite import cipher
+from pyesdb.model.commands import Entry, RedactEvents, decode_entry, encode_entry
+from pyesdb.model.errors import Corrupt, InvalidConfig, PyesdbError
+from pyesdb.model.keys import Key
+from pyesdb.runtime.telemetry.log import logger
+
+NAME = "journal"
+FILE_BYTES = 1 << 20
+"""A file is closed at this size, so that it can be deleted while the store is written."""
+LIMIT_BYTES = 512 << 20
+"""A journal is dropped above this size, or above a quarter of the free disk space."""
+
+_MAGIC = b"\xffjr1"
+_FRAME = Layout(">4sII")
+"""The magic, then the length and the CRC-32 of the rest."""
+_HEAD = Layout(">qq16s16s?")
+_BODY = _FRAME.size + _HEAD.size
+_NONCE_BYTES = 12
+_CLOSED = re.compile(rf"{NAME}\.([0-9]+)\.([0-9]+)")
+_APPEND = os.O_WRONLY | os.O_APPEND | os.O_CREAT
+
+
+class Record(NamedTuple):
+    """One entry, as the journal and the bucket store it. `data` is the whole encoded record."""
+
+    seq: int
+    time: int
+    before: bytes
+    after: bytes
+    is_redaction: bool
+    data: bytes
+
+
+@dataclass(slots=True)
+class Switch:
+    """Whether the stores of a directory keep journals. The catalog sets it."""
+
+    is_on: bool = False
+
+
+class EntryCipher:
+    """Encrypts the entries of an encrypted store, with a key derived from the store's key."""
+
+    def __init__(self, key: Key) -> None:
+        try:
+            from cryptography.exceptions import InvalidTag
+            from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
+        except ImportError:
+            raise InvalidConfig(
+                "Continuous backup of an encrypted store needs more packages: pip install "
+                '"pyesdb[backup]"'
+            ) from None
+        derived = blake2b(key=key.material, person=b"pyesdb-entries", digest_size=32).digest()
+        self._cipher, self._invalid = AESGCMSIV(derived), InvalidTag
+
+    def encrypt(self, head: bytes, body: bytes) -> bytes:
+        """Encrypt a record's body, and authenticate its head."""
+        nonce = os.urandom(_NONCE_BYTES)
+        return nonce + self._cipher.encrypt(nonce, body, head)
+
+    def decrypt(self, head: bytes, body: bytes) -> bytes:
+        """Reverse `encrypt`. Raises Corrupt."""
+        try:
+            return self._cipher.decrypt(body[:_NONCE_BYTES], body[_NONCE_BYTES:], head)
+        except self._invalid:
+            raise Corrupt("An entry cannot be decrypted with the store's key.") from None
+
+
+class Journal:
+    """Appends to the journal of one store. Only the holder of the write lock uses it."""
+
+    def __init__(self, path: Path, keys: cipher.Keys | None) -> None:
+        self._path, self._keys = path, keys
+        self._name = f"{path.parent}/{NAME}"
+        self._cipher: EntryCipher | None = None
+        self._knows_cipher = self._has_warned = False
+        self._descriptor = self._last = -1
+        self._size = 0
+        """An upper bound, because the shipper may have emptied the file."""
+
+    def add(self, entry: Entry, before: bytes, state: State, *, keep_open: bool) -> None:
+        """Append an entry that was applied to the chain `before`, and has led to `state`."""
+        is_redaction = RedactEvents in map(type, entry.commands)
+        head = _HEAD.pack(entry.seq, state.clock, before, state.chain, is_redaction)
+        body = encode_entry(entry)
+        try:
+            if not self._knows_cipher:
+                self._load_cipher()
+            if self._cipher is not None:
+                body = self._cipher.encrypt(head, body)
+            frame = _FRAME.pack(_MAGIC, _HEAD.size + len(body), crc32(body, crc32(head)))
+            self._write(entry.seq, frame + head + body)
+        except (OSError, PyesdbError) as error:
+            self._last = -1
+            if not self._has_warned:
+                self._has_warned = True
+                logger.warning("%s lacks an entry, so the backup has a gap: %s", self._name, error)
+        finally:
+            if not keep_open:
+                self.close()
+
+    def _load_cipher(self) -> None:
+        if check := cipher.read_check(self._path):
+            self._cipher = EntryCipher(cipher.key_for(check, self._keys, self._path))
+        self._knows_cipher = True
+
+    def _write(self, seq: int, record: bytes) -> None:
+        if seq != self._last + 1:  # another process may have extended or renamed the file
+            self.close()
+            self._size = FILE_BYTES
+        if self._descriptor < 0:
+            self._descriptor = os.open(self._name, _APPEND, 0o600)
+        self._size += os.write(self._descriptor, record)
+        self._last = seq
+        if self._size >= FILE_BYTES:
+            self._size = os.lseek(self._descriptor, 0, os.SEEK_END)
+            if self._size >= FILE_BYTES:
+                self._rotate(seq)
+
+    def _rotate(self, seq: int) -> None:
+        self.close()
+        folder = self._path.parent
+        older = closed_files(folder)
+        os.rename(self._name, f"{self._name}.{seq}.{self._size}")
+        self._size = 0
+        if sum(file.size for file in older) > min(LIMIT_BYTES, shutil.disk_usage(folder).free // 4):
+            for file in older:
+                file.path.unlink(missing_ok=True)
+
+    def close(self) -> None:
+        """Release the descriptor. The next `add` opens the file again."""
+        descriptor, self._descriptor = self._descriptor, -1
+        if descriptor >= 0:
+            try:
+                os.close(descriptor)
+            except OSError as error:
+                logger.warning("Closing %s failed: %s", self._name, error)
+
+
+class ClosedFile(NamedTuple):
+    """A file of the journal that gets no further records."""
+
+    seq: int
+    size: int
+    path: Path
+
+
+def closed_files(folder: Path) -> list[ClosedFile]:
+    """The closed files in a store's folder, the oldest first."""
+    matches = filter(None, map(_CLOSED.fullmatch, os.listdir(folder)))
+    return sorted(ClosedFile(int(match[1]), int(match[2]), folder / match[0]) for match in matches)
+
+
+def open_size(folder: Path) -> int:
+    """The size of the file that gets new records."""
+    try:
+        return os.stat(f"{folder}/{NAME}").st_size
+    except FileNotFoundError:
+        return 0
+
+
+def is_empty(folder: Path) -> bool:
+    """Whether a store's folder has no record."""
+    return not open_size(folder) and not closed_files(folder)
+
+
+def close_file(folder: Path, seq: int) -> None:
+    """Under the write lock: move the newest records, which end at `seq`, to a closed file.
+
+    They are copied, because writers may have the file open.
+    """
+    if size := open_size(folder):
+        with suppress(OSError):  # a full disk causes a gap, and must not prevent an erasure
+            shutil.copy(folder / NAME, folder / f"{NAME}.{seq}.{size}")
+        os.truncate(folder / NAME, 0)
+
+
+def clear(folder: Path) -> None:
+    """Under the write lock: delete all records."""
+    for file in closed_files(folder):
+        file.path.unlink(missing_ok=True)
+    if open_size(folder):
+        os.truncate(folder / NAME, 0)
+
+
+def records_in(data: bytes) -> Iterator[tuple[Record, int]]:
+    """Yield each intact record, with the offset of its end."""
+    start = 0
+    while 0 <= (start := data.find(_MAGIC, start)) <= len(data) - _BODY:
+        _, size, checksum = _FRAME.unpack_from(data, start)
+        end = start + _FRAME.size + size
+        record = data[start:end]
+        if size < _HEAD.size or crc32(record[_FRAME.size :]) != checksum:
+            start += 1
+        else:
+            yield Record._make((*_HEAD.unpack_from(record, _FRAME.size), record)), end
+            start = end
+
+
+def to_entry(record: Record, entry_cipher: EntryCipher | None) -> Entry:
+    """Decode the entry of a record. Raises Corrupt, NewerFormat."""
+    head, body = record.data[_FRAME.size : _BODY], record.data[_BODY:]
+    return decode_entry(entry_cipher.decrypt(head, body) if entry_cipher else body)

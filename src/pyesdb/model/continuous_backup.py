@@ -1,0 +1,105 @@
+"""The results of continuous backup, and the address of its bucket."""
+
+import re
+from datetime import datetime
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+import msgspec
+
+from pyesdb.model.errors import InvalidConfig
+
+ROUND_S, WINDOW_S = 10.0, 7 * 86_400.0
+_OPTIONS = {"s3": ("endpoint", "region"), "az": ("endpoint", "account_name"), "gs": (), "file": ()}
+
+
+class BackupStatus(msgspec.Struct, frozen=True):
+    """The state of continuous backup in a directory, or on the node that answers."""
+
+    url: str = ""
+    """The address of the bucket; "" if continuous backup is off."""
+    running: bool = False
+    """Whether a shipper runs."""
+    lag: float = 0.0
+    """The age in seconds of the oldest change that may be missing in the bucket."""
+    waiting: int = 0
+    """The number of stores with changes that the last round has not shipped."""
+    error: str = ""
+    """Why shipping fails; "" if it works."""
+
+
+class BackupWindow(msgspec.Struct, frozen=True):
+    """The times to which a store can be restored: from `since` on, except inside `gaps`."""
+
+    store_id: str
+    incarnation: int
+    since: datetime | None
+    """None until the store's first base is in the bucket."""
+    until: datetime | None
+    """The time of the last change in the bucket. A later time restores the same state."""
+    gaps: tuple[tuple[datetime, datetime], ...] = ()
+    removed: datetime | None = None
+    encrypted: bool = False
+    problem: str = ""
+    """Why changes after `until` may be missing."""
+
+
+class RestoredStore(msgspec.Struct, frozen=True):
+    """A store that was rebuilt from a bucket."""
+
+    store_id: str
+    reached: datetime | None
+    """The time of its last change, or of its base. None in the answer to a resent request."""
+    warnings: tuple[str, ...] = ()
+
+
+class BucketAddress(msgspec.Struct, frozen=True):
+    """A parsed bucket URL. For `file://`, `prefix` is the directory."""
+
+    scheme: str
+    bucket: str
+    prefix: str
+    options: dict[str, str]
+
+
+def is_bucket_url(text: str) -> bool:
+    """Whether a text has the scheme of a bucket."""
+    scheme, separator, _ = text.partition("://")
+    return bool(separator) and scheme in _OPTIONS
+
+
+def parse_bucket_url(url: object) -> BucketAddress:
+    """Raises InvalidConfig. No message quotes the URL, because it may contain a secret."""
+    if not isinstance(url, str) or not is_bucket_url(url):
+        raise InvalidConfig("The URL of a bucket must begin with s3://, gs://, az:// or file://.")
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        raise InvalidConfig("The URL of the bucket is invalid.") from None
+    options, path = dict(parse_qsl(parts.query, keep_blank_values=True)), unquote(parts.path)
+    _check_options(parts.scheme, options)
+    if parts.fragment or not path.isprintable():
+        raise InvalidConfig("The URL of a bucket must not contain # or control characters.")
+    if parts.scheme == "file":
+        if parts.netloc or not path.strip("/"):
+            raise InvalidConfig("A file URL needs an absolute path, as in file:///mnt/backups.")
+        return BucketAddress("file", "", path, options)
+    if not re.fullmatch(r"[A-Za-z0-9][\w.-]*", parts.netloc):
+        raise InvalidConfig(
+            "The URL must name a bucket, as in s3://bucket/prefix. Credentials belong in the "
+            "environment."
+        )
+    prefix = path.strip("/")
+    if prefix and {"", ".", ".."}.intersection(prefix.split("/")):
+        raise InvalidConfig("The prefix in the URL of a bucket has an empty or relative part.")
+    return BucketAddress(parts.scheme, parts.netloc, prefix, options)
+
+
+def _check_options(scheme: str, options: dict[str, str]) -> None:
+    if options.keys() - _OPTIONS[scheme] or not all(options.values()):
+        names = " and ".join(f"{name}=" for name in _OPTIONS[scheme])
+        raise InvalidConfig(
+            f"A URL with {scheme}:// takes {f'only {names}' if names else 'no options'}. "
+            "Credentials belong in the environment."
+        )
+    if "endpoint" in options and not re.fullmatch(r"https?://[^@?\s]+", options["endpoint"]):
+        raise InvalidConfig("The endpoint must be an http:// or https:// URL without credentials.")

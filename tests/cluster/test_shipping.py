@@ -1,0 +1,59 @@
+"""Continuous backup on three nodes."""
+
+from __future__ import annotations
+
+import signal
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, operations
+from tests.support.cluster.serving import Cluster, wait_until_healthy
+from tests.support.shipping import bucket_content, journal_content, texts_in
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+def test_the_other_nodes_ship_and_fold_for_a_killed_node(cluster: Cluster, tmp_path: Path) -> None:
+    bucket, settings = tmp_path / "bucket", tmp_path / "pyesdb.toml"
+    url, ids = bucket.as_uri(), [f"shop-{number}" for number in range(5)]
+    settings.write_text('backup_round = "0.5s"\n')
+    options = "--config", str(settings), "--backup-to", url
+    nodes = {name: cluster.begin(name, *options) for name in "abc"}
+    for node in nodes.values():
+        node.wait_until_ready()
+    wait_until_healthy(cluster.url("a"))
+
+    with pyesdb.open(cluster.address("bc"), timeout=60) as db:
+        until(lambda: operations.backup_windows(db))
+        *stores, purged = map(db.create_store, [*ids, "purged"])
+        until(lambda: sum(bool(window.since) for window in operations.backup_windows(url)) == 7)
+        purged.append("s", NewEvent("E", b"needle"))
+        purged.delete_stream("s")
+        until(lambda: purged.scavenge().erased)
+        assert b"needle" not in journal_content(tmp_path)
+        for store in stores:
+            store.append("s", NewEvent("E", b"before"))
+        between = datetime.now(UTC)
+        nodes["a"].stop(signal.SIGKILL)  # the node that folds
+        for store in stores:
+            store.append("s", NewEvent("E", b"after"))
+        until(
+            lambda: sum(w.until > between for w in operations.backup_windows(url) if w.until) >= 5
+        )
+        db.remove_store("purged", purge=True)
+        until(lambda: operations.finish_backup_erasure(db, "purged"))
+        operations.restore_store(db, ids[0], at=between, as_="earlier")
+        assert texts_in(db.store("earlier")) == ["before"]
+        until(lambda: any(window.since for window in operations.backup_windows(url, "earlier")))
+    for name in "bc":
+        nodes[name].stop()
+
+    assert b"needle" not in bucket_content(bucket)
+    assert not any(window.gaps for window in operations.backup_windows(url))
+    with pyesdb.open(":memory:") as target:
+        assert not operations.restore_database(target, url).errors
+        assert [texts_in(target.store(id_)) for id_ in ids] == [["before", "after"]] * 5

@@ -1,0 +1,77 @@
+"""A directory with continuous backup to file://, whose rounds and clock a test controls."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, operations
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.shipping import objects
+from pyesdb.engine.shipping.shipper import Shipper
+from tests.support.clock import Clock
+
+
+class Site:
+    """A database with its bucket. `shipper` has no threads."""
+
+    def __init__(self, folder: Path, clock: Clock, **options: Any) -> None:
+        self.data, self.bucket, self.clock = folder / "site", folder / "bucket", clock
+        self.url, self._options = self.bucket.as_uri(), options
+        self.db = pyesdb.open(self.data, durability="os", **options)
+        self.shipper = Shipper(node_of(self.db), self.url)
+
+    def restart_shipper(self) -> None:
+        self.shipper.close()
+        self.shipper = Shipper(node_of(self.db), self.url)
+
+    def write(self, store_id: str, text: str, *, ship: bool = True) -> datetime:
+        """Append a text to the stream of that name, ten seconds later. Returns that time."""
+        self.clock.move(seconds=10)
+        self.db.create_store(store_id, exist_ok=True).append(text, NewEvent("E", text.encode()))
+        if ship:
+            self.shipper.ship()
+        return self.clock.now
+
+    def restored(self, store_id: str, at: datetime | None = None) -> list[str]:
+        with pyesdb.open(":memory:", **self._options) as target:
+            operations.restore_store(target, store_id, at=at, url=self.url)
+            return texts_in(target.store(store_id))
+
+    def window(self, store_id: str) -> operations.BackupWindow:
+        return operations.backup_windows(self.url, store_id)[-1]
+
+    def objects(self, pattern: str, store_id: str | None = None) -> list[Path]:
+        folder = f"{self.window(store_id).incarnation}/" if store_id else ""
+        return sorted(self.bucket.rglob(folder + pattern))
+
+    def close(self) -> None:
+        self.shipper.close()
+        self.db.close()
+
+
+@pytest.fixture
+def site(tmp_path: Path, clock: Clock) -> Iterator[Site]:
+    with closing(Site(tmp_path, clock)) as site:
+        yield site
+
+
+def texts_in(store: pyesdb.Store) -> list[str]:
+    return [event.data.decode() for event in store.read_all(hidden=False)]
+
+
+def bucket_content(bucket: Path) -> bytes:
+    """All objects, decompressed."""
+    paths = [path for path in bucket.rglob("*") if path.is_file()]
+    frames = (objects.read_frames(path.name, [path.read_bytes()]) for path in paths)
+    return b"".join(map(b"".join, frames))
+
+
+def journal_content(folder: Path) -> bytes:
+    return b"".join(path.read_bytes() for path in folder.rglob("journal*"))

@@ -1,0 +1,3 @@
+from tests.support.shipping import site
+
+__all__ = ["site"]

@@ -1,0 +1,84 @@
+"""Erased data leaves the journal at once, and the bucket on request."""
+
+from __future__ import annotations
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, operations
+from tests.support.shipping import Site, bucket_content, journal_content
+
+
+def test_after_a_purge_no_object_has_the_tenant(site: Site) -> None:
+    site.db.create_store("needle", description="needle")
+    for text in "abc":  # in a base, in a folded object, and in a pack
+        site.shipper.fold()
+        site.write("needle", f"needle-{text}", ship=False)
+        time = site.write("neighbour", text)
+    site.db.remove_store("needle", purge=True)
+    assert b"needle-c" in bucket_content(site.bucket)
+    assert operations.finish_backup_erasure(site.db, "needle")
+    assert b"needle" not in bucket_content(site.bucket)
+    assert site.restored("neighbour") == list("abc")
+    with pytest.raises(pyesdb.StoreNotFound):
+        site.restored("needle", time)
+
+
+def test_a_scavenge_erases_the_journal_and_a_request_erases_the_bucket(site: Site) -> None:
+    site.write("acme", "a")
+    before, store = site.write("acme", "needle", ship=False), site.db.store("acme")
+    site.clock.move(seconds=1)
+    store.tombstone_stream("needle")
+    result = store.scavenge()
+    assert (result.erased, result.kept_by_backup) == (True, True)
+    assert b"needle" not in journal_content(site.data)
+    site.write("acme", "b")
+    assert site.restored("acme", before) == ["a", "needle"]
+    target = site.data.with_name("target")
+    with pyesdb.open(target) as db:
+        operations.restore_store(db, "acme", url=site.url)
+    assert b"needle" not in (target / "stores/acme/store.db").read_bytes()
+
+    assert operations.erase_backups(site.db, "acme")
+    assert b"needle" not in bucket_content(site.bucket)
+    site.write("acme", "c")
+    assert site.restored("acme") == list("abc")
+    with pytest.raises(pyesdb.RequestError):
+        site.restored("acme", before)
+
+
+def test_an_unreachable_bucket_delays_only_its_own_erasure(site: Site) -> None:
+    site.write("acme", "needle")
+    away, store = site.bucket.rename(site.bucket.with_name("away")), site.db.store("acme")
+    site.bucket.touch()
+    with pytest.raises(pyesdb.WrongExpectedVersion):
+        store.append("s", NewEvent("E", b"refused"), expected=9)
+    assert b"refused" in journal_content(site.data)
+    assert store.scavenge().erased
+    assert b"refused" not in journal_content(site.data)
+    site.db.remove_store("acme")
+    assert not operations.erase_backups(site.db, "acme")
+    site.bucket.unlink()
+    away.rename(site.bucket)
+    site.restart_shipper()
+    site.shipper.ship()
+    assert b"needle" not in bucket_content(site.bucket)
+    site.db.recover_store("acme")
+    site.shipper.ship()
+    assert site.restored("acme") == ["needle"]
+
+
+def test_a_time_before_a_redaction_gets_a_warning(site: Site) -> None:
+    site.db.create_store("acme", allow_redaction=True)
+    before, store = site.write("acme", "a"), site.db.store("acme")
+    store.append("ada", NewEvent("E", {"name": "needle"}))
+    site.clock.move(seconds=1)
+    store.redact(pyesdb.select.stream("ada"), data={"name": None}, reason="test")
+    assert store.scavenge().erased
+    assert b"needle" not in journal_content(site.data)
+    (warning,) = operations.restore_store(site.db, "acme", at=before, as_="before").warnings
+    assert "redacted" in warning
+    assert not operations.restore_store(site.db, "acme", as_="after").warnings
+    site.db.remove_store("before", purge=True)
+    assert operations.erase_backups(site.db, "acme")
+    assert b"needle" not in bucket_content(site.bucket)
