@@ -70,32 +70,12 @@ def _number(name: str, least: int, most: int) -> Callable[[object], int]:
     return lambda value: int_setting(value, name, least, most)
 
 
-def _check_max_age(value: object) -> float:
-    return seconds(value, "max_age")
+def _duration(name: str) -> Callable[[object], float]:
+    return lambda value: seconds(value, name)
 
 
 def _check_trash_keep(value: object) -> float:
     return 0.0 if type(value) in (int, float) and value == 0 else seconds(value, "trash_keep")
-
-
-def _check_idle_close_after(value: object) -> float:
-    return seconds(value, "idle_close_after")
-
-
-def _check_backup_every(value: object) -> float:
-    return seconds(value, "backup_every")
-
-
-def _check_backup_round(value: object) -> float:
-    return seconds(value, "backup_round")
-
-
-def _check_backup_window(value: object) -> float:
-    return seconds(value, "backup_window")
-
-
-def _check_scavenge_every(value: object) -> float:
-    return seconds(value, "scavenge_every")
 
 
 def _check_kurrent(value: object) -> str:
@@ -203,7 +183,7 @@ TABLE = (
     ),
     Setting(
         "max_age",
-        _check_max_age,
+        _duration("max_age"),
         None,
         "how long events are kept, in streams without their own max_age",
     ),
@@ -227,7 +207,7 @@ TABLE = (
     ),
     Setting(
         "idle_close_after",
-        _check_idle_close_after,
+        _duration("idle_close_after"),
         300.0,
         "how long a store can be idle before its files are closed; the next call opens them",
     ),
@@ -305,24 +285,27 @@ SERVER = (
         "az://, file://) for continuous backup",
     ),
     Setting(
-        "backup_every", _check_backup_every, 86400.0, "how old the newest backup of a store may get"
+        "backup_every",
+        _duration("backup_every"),
+        86400.0,
+        "how old the newest backup of a store may get",
     ),
     Setting("backup_keep", _number("backup_keep", 1, 10_000), 7, "backups of each store to keep"),
     Setting(
         "backup_round",
-        _check_backup_round,
+        _duration("backup_round"),
         ROUND_S,
         "continuous backup: how often changes are shipped",
     ),
     Setting(
         "backup_window",
-        _check_backup_window,
+        _duration("backup_window"),
         WINDOW_S,
         "continuous backup: how far back a store can be restored",
     ),
     Setting(
         "scavenge_every",
-        _check_scavenge_every,
+        _duration("scavenge_every"),
         None,
         "interval between scavenges of all stores; without it, there are no scheduled scavenges",
     ),

@@ -10,13 +10,13 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from pyesdb.embedded.database import EmbeddedDatabase
-from pyesdb.embedded.store import EmbeddedStore
+from pyesdb.embedded.store import EmbeddedStore, LocalStore
 from pyesdb.engine.node.full_disk import FREEING
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.store.reading.read import Read
 from pyesdb.model.administration import Job, Request
 from pyesdb.model.commands import AppendEvents, Command
-from pyesdb.model.errors import DiskFull, PyesdbError
+from pyesdb.model.errors import DiskFull
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.outcomes import Outcome
 from pyesdb.model.queries import Query, ReadAll, ReadStream, Sql
@@ -34,8 +34,8 @@ T = TypeVar("T")
 class PooledRead:
     """A read whose pages are fetched in the pool."""
 
-    def __init__(self, store: "AsyncEmbeddedStore", read: Read) -> None:
-        self._store = store
+    def __init__(self, database: "AsyncEmbeddedDatabase", read: Read) -> None:
+        self._database = database
         self._read = read
 
     @property
@@ -55,47 +55,20 @@ class PooledRead:
 
     def begin(self) -> Awaitable[list[RecordedEvent]]:
         """Determine where the read ends, and return the first page."""
-        return self._store.in_pool(self._read.begin)
+        return self._database.in_pool(self._read.begin)
 
     def next_piece(self) -> Awaitable[list[RecordedEvent]]:
         """The next page, which may be empty."""
-        return self._store.in_pool(self._read.next_piece)
+        return self._database.in_pool(self._read.next_piece)
 
 
-class AsyncEmbeddedStore:
+class AsyncEmbeddedStore(LocalStore):
     """A running store, for one handle; see `api.backend.AsyncStoreBackend`."""
 
     def __init__(self, database: "AsyncEmbeddedDatabase", store: EmbeddedStore) -> None:
+        super().__init__(store.node, store.runtime)
         self._database = database
         self._store = store
-        self.node = store.node
-        self.runtime = store.runtime
-        self.store_id = store.store_id
-        self.incarnation = store.incarnation
-        self.changes = store.changes
-        self.token = store.token
-        self.post = store.post
-        self.blocked_by = store.blocked_by
-        self.is_unreachable = store.is_unreachable
-
-    @property
-    def ended(self) -> PyesdbError | None:
-        """The error that ended the store; None while it runs."""
-        return self.runtime.ended
-
-    @property
-    def may_lag(self) -> bool:
-        """True on a node of a cluster."""
-        return self.node.replication is not None
-
-    @property
-    def timeout_s(self) -> float:
-        """The store's setting `timeout`."""
-        return self.runtime.config.timeout
-
-    def in_pool(self, function: Callable[[], T]) -> Awaitable[T]:
-        """Run a blocking function in the pool."""
-        return self._database.in_pool(function)
 
     def submit(self, command: Command, timeout_s: float | None = None) -> Awaitable[Outcome]:
         """Store a command; returns its outcome, or raises its refusal."""
@@ -114,8 +87,8 @@ class AsyncEmbeddedStore:
         try:
             outcome = await self.runtime.submit_async(command, limit, loop)
         except DiskFull:
-            return await self.in_pool(lambda: self._store.submit(command, limit))
-        self._store.on_submitted(command)
+            return await self._database.in_pool(lambda: self._store.submit(command, limit))
+        self.on_submitted(command)
         return outcome
 
     def ask(self, query: Query[T], timeout_s: float | None = None) -> Awaitable[T]:
@@ -125,15 +98,15 @@ class AsyncEmbeddedStore:
                 lambda report: cast(T, self._store.sql(cast(Sql, query), timeout_s, report.check)),
                 None,
             )
-        return self.in_pool(lambda: self._store.ask(query))
+        return self._database.in_pool(lambda: self._store.ask(query))
 
     def catch_up(self, timeout_s: float) -> Awaitable[None]:
         """Wait until reads see everything that was committed before this call."""
-        return self.in_pool(lambda: self._store.catch_up(timeout_s))
+        return self._database.in_pool(lambda: self._store.catch_up(timeout_s))
 
     def read(self, query: ReadStream | ReadAll) -> PooledRead:
         """Create a read without starting it."""
-        return PooledRead(self, self._store.read(query))
+        return PooledRead(self._database, self._store.read(query))
 
     def run(self, job: Job[T], on_progress: "OnProgress | None") -> Awaitable[T]:
         """Run a long job. `on_progress` is called on another thread."""

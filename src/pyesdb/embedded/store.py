@@ -52,16 +52,15 @@ class TypedSource:
         return self._runtime.ask_briefly(question)
 
 
-class EmbeddedStore:
-    """A running store, for one handle; see `api.backend.StoreBackend`."""
+class LocalStore:
+    """The base class of both store backends; see `api.backend.RunningStore`."""
 
-    def __init__(self, node: Node, runtime: StoreRuntime, types: "Types | None") -> None:
+    def __init__(self, node: Node, runtime: StoreRuntime) -> None:
         self.node = node
         self.runtime = runtime
         self.store_id = runtime.store_id
         self.incarnation = runtime.incarnation
         self.changes: Changes = runtime.changes
-        self._source: Source = runtime if types is None else TypedSource(runtime, types)
 
     @property
     def ended(self) -> PyesdbError | None:
@@ -81,23 +80,6 @@ class EmbeddedStore:
     def token(self, applied: int = 0) -> Token:
         """A token for the last entry that this process has seen, or `applied` if that is later."""
         return Token(self.incarnation, max(applied, self.runtime.applier.newest))
-
-    def submit(self, command: Command, timeout_s: float | None = None) -> Outcome:
-        """Store a command; returns its outcome, or raises its refusal."""
-        node = self.node
-        detect_fork()  # first: a thread of the parent may have held a lock that the call needs
-        if node.ended is not None or node.read_only:
-            node.check_writable()
-        limit = self.runtime.config.timeout if timeout_s is None else timeout_s
-        if self.runtime.config.record_traceparent:
-            command = self.with_trace(command, traceparent())
-        if command.__class__ is AppendEvents or not isinstance(command, full_disk.FREEING):
-            return self.runtime.submit(command, limit)
-        with full_disk.using_reserve(self.node.layout):
-            action = partial(self.runtime.submit, command, limit)
-            outcome = full_disk.retry_with_room(self.node, self.runtime, action)
-        self.on_submitted(command)
-        return outcome
 
     def on_submitted(self, command: Command) -> None:
         """Called after a command that may give a stream a max_age."""
@@ -126,6 +108,31 @@ class EmbeddedStore:
     def is_unreachable(self, error: BaseException) -> bool:
         """Always False, because a local directory is never unreachable."""
         return False
+
+
+class EmbeddedStore(LocalStore):
+    """A running store, for one handle; see `api.backend.StoreBackend`."""
+
+    def __init__(self, node: Node, runtime: StoreRuntime, types: "Types | None") -> None:
+        super().__init__(node, runtime)
+        self._source: Source = runtime if types is None else TypedSource(runtime, types)
+
+    def submit(self, command: Command, timeout_s: float | None = None) -> Outcome:
+        """Store a command; returns its outcome, or raises its refusal."""
+        node = self.node
+        detect_fork()  # first: a thread of the parent may have held a lock that the call needs
+        if node.ended is not None or node.read_only:
+            node.check_writable()
+        limit = self.runtime.config.timeout if timeout_s is None else timeout_s
+        if self.runtime.config.record_traceparent:
+            command = self.with_trace(command, traceparent())
+        if command.__class__ is AppendEvents or not isinstance(command, full_disk.FREEING):
+            return self.runtime.submit(command, limit)
+        with full_disk.using_reserve(self.node.layout):
+            action = partial(self.runtime.submit, command, limit)
+            outcome = full_disk.retry_with_room(self.node, self.runtime, action)
+        self.on_submitted(command)
+        return outcome
 
     def ask(self, query: Query[T], timeout_s: float | None = None) -> T:
         """Run a query."""

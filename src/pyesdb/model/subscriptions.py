@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from difflib import get_close_matches
+from functools import partial
 from typing import Annotated, Any, Literal, TypedDict, cast
 
 import msgspec
@@ -182,14 +183,6 @@ def _check_ack_timeout(value: object) -> int:
     return us
 
 
-def _check_order(value: object) -> str:
-    return _check_choice(value, "order", ("stream", "none"))
-
-
-def _check_on_poison(value: object) -> str:
-    return _check_choice(value, "on_poison", ("park_stream", "park_event"))
-
-
 def _check_choice(value: object, name: str, allowed: tuple[str, ...]) -> str:
     if not isinstance(value, str) or value not in allowed:
         choices = " or ".join(map(repr, allowed))
@@ -201,8 +194,8 @@ _CHECKS = {
     "max_retries": _check_retries,
     "ack_timeout": _check_ack_timeout,
     "window": _check_window,
-    "order": _check_order,
-    "on_poison": _check_on_poison,
+    "order": partial(_check_choice, name="order", allowed=("stream", "none")),
+    "on_poison": partial(_check_choice, name="on_poison", allowed=("park_stream", "park_event")),
 }
 
 

@@ -17,6 +17,7 @@ from importlib import metadata
 from pathlib import Path
 
 import pyesdb
+from pyesdb.engine.node.file_systems import file_system
 from pyesdb.model.system_entries import is_system_entry
 from pyesdb.operations.diagnosis import Finding, first_few
 
@@ -104,18 +105,9 @@ def disk(base: Path) -> Iterator[Finding]:
 
 
 def kind_of_file_system(base: Path) -> str:
-    """The type of the file system, if the system reports it (Linux)."""
-    longest_match, kind = "", "unknown file system"
-    try:
-        lines = Path("/proc/self/mounts").read_text("utf-8", "replace").splitlines()
-    except OSError:
-        return kind
-    for line in lines:
-        fields = line.split(" ")
-        mount_point = fields[1].replace("\\040", " ")
-        if len(mount_point) >= len(longest_match) and base.is_relative_to(mount_point):
-            longest_match, kind = mount_point, fields[2]
-    return kind
+    """The type of the file system, if the system reports it."""
+    mount = file_system(base)
+    return mount.kind if mount and mount.kind else "unknown file system"
 
 
 def _fsync(base: Path) -> Iterator[Finding]:

@@ -188,7 +188,6 @@ def _invalid_event(event: RecordedEvent, stored_version: int | None, message: st
 
 
 def _pydantic_decoder(cls: Any) -> Callable[[bytes], Any]:
-    """Return a decoder that uses pydantic."""
     if cls.model_config.get("extra") == "forbid" and cls.model_computed_fields:
         computed = ", ".join(cls.model_computed_fields)
         raise NoCodec(

@@ -140,7 +140,6 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         return event
 
     async def _poll(self, owner: Owner, *, eager: bool) -> DeliveredEvent | float:
-        """See `ConsumerSteps.poll`."""
         steps = self._require_steps().poll(owner, eager=eager)
         return await self._drive(steps, AsyncWaiter(self._loop.check()))
 

@@ -84,7 +84,6 @@ class AsyncStoreCalls:
         return f"<AsyncStore {self.id!r}>"
 
     async def _store(self, timeout: object = None) -> "AsyncStoreBackend":
-        """See `StoreCalls._store`."""
         binding = self._binding
         store = binding.store
         if store is not None and store.ended is None:
@@ -125,7 +124,6 @@ class AsyncStoreCalls:
         return store.timeout_s if timeout is None else timeout_s(timeout)
 
     async def _wait(self, consistency: Any, at_least: Any, timeout: Any) -> None:
-        """See `StoreCalls._wait`."""
         requests.check_consistency(consistency, at_least)
         limit = await self._timeout_s(timeout)
         store, now = await self._store(), asyncio.get_running_loop().time

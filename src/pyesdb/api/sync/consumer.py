@@ -268,7 +268,6 @@ class Consumer(Iterator[DeliveredEvent]):
         return event
 
     def _poll(self, owner: Owner, *, eager: bool) -> DeliveredEvent | float:
-        """See `ConsumerSteps.poll`."""
         return self._drive(self._steps.poll(owner, eager=eager), SyncWaiter())
 
     def __iter__(self) -> Self:

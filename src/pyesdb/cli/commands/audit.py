@@ -11,8 +11,6 @@ from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Event
 
-NUMBER = click.IntRange(min=0)
-
 
 @click.command(cls=show.JsonCommand, prints=Event)
 @click.option(
