@@ -6,13 +6,9 @@ directory has no outages.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from pyesdb.api.backend import RunningStore
 from pyesdb.model.errors import DeadlineExceeded
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.api.backend import RunningStore
 
 
 class Outage:

@@ -6,18 +6,14 @@ import asyncio
 import time
 from collections import deque
 from functools import partial
-from typing import TYPE_CHECKING
 
+from pyesdb.api.backend import OnProgress
 from pyesdb.client.blocking import LostError, Value
-from pyesdb.client.link import timeout_error
+from pyesdb.client.connection import RemoteConnection
+from pyesdb.client.link import OutgoingCall, timeout_error
+from pyesdb.client.read_ahead import ReadAhead
+from pyesdb.model.errors import PyesdbError
 from pyesdb.runtime.concurrency.signals import SyncWaiter
-
-if TYPE_CHECKING:
-    from pyesdb.api.backend import OnProgress
-    from pyesdb.client.connection import RemoteConnection
-    from pyesdb.client.link import OutgoingCall
-    from pyesdb.client.read_ahead import ReadAhead
-    from pyesdb.model.errors import PyesdbError
 
 _CANCEL_WAIT_S = 10.0
 """How long a call waits for its operation to stop after the progress callback raised an error."""

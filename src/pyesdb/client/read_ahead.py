@@ -13,16 +13,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING
 
+from pyesdb.client.connection import OnDone, RemoteConnection
+from pyesdb.client.link import OutgoingCall
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.mutexes import new_lock
+from pyesdb.model.queries import ReadState
 from pyesdb.wire import codec
-
-if TYPE_CHECKING:
-    from pyesdb.client.connection import OnDone, RemoteConnection
-    from pyesdb.client.link import OutgoingCall
-    from pyesdb.model.queries import ReadState
 
 AFTER_PAGES = 3
 """Prefetching begins after this many pages, because many callers stop after the first events."""

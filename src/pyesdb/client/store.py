@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from pyesdb.api.backend import OnAnswer, OnProgress
+from pyesdb.api.typed import Types
 from pyesdb.client.calls import Value, call, call_async
+from pyesdb.client.connection import RemoteConnection, StoreHistory
 from pyesdb.client.link import OutgoingCall
 from pyesdb.client.read_ahead import AFTER_PAGES, ReadAhead
 from pyesdb.model import queries as q
+from pyesdb.model.administration import Job
 from pyesdb.model.checks import check_progress
 from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.errors import ConnectionLost, PyesdbError
@@ -23,12 +27,6 @@ from pyesdb.model.versions import Token
 from pyesdb.runtime.concurrency.changes import notify_consumers
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
-
-if TYPE_CHECKING:
-    from pyesdb.api.backend import OnAnswer, OnProgress
-    from pyesdb.api.typed import Types
-    from pyesdb.client.connection import RemoteConnection, StoreHistory
-    from pyesdb.model.administration import Job
 
 T = TypeVar("T")
 JOB_S = 30 * 24 * 3600.0

@@ -16,7 +16,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -40,6 +40,7 @@ from pyesdb.cluster.logs.catalog_log import (
 )
 from pyesdb.cluster.logs.presence import answer_others, others_with_stores
 from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.peers import Peers
@@ -62,17 +63,13 @@ from pyesdb.cluster.upkeep.trash import Trash
 from pyesdb.cluster.upkeep.truncation import Truncation
 from pyesdb.cluster.upkeep.zones import EVERY_S as ZONE_EVERY_S
 from pyesdb.cluster.upkeep.zones import Zones
-from pyesdb.config.load import load
+from pyesdb.config.load import Config, load
 from pyesdb.embedded.database import node_of, open_directory
 from pyesdb.engine.node import directory
+from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.errors import Corrupt, InvalidConfig, InvalidTarget, Unavailable
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.members import Cluster
-    from pyesdb.config.load import Config
-    from pyesdb.engine.node.node import Node
 
 FORMING_S = 600.0
 """How long a new node waits for the others."""

@@ -7,8 +7,10 @@ of threads, so that it never blocks the loop. Long work runs on threads of the l
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TypeVar, cast
 
+from pyesdb.api.backend import OnProgress
+from pyesdb.api.typed import Types
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.embedded.store import EmbeddedStore, LocalStore
 from pyesdb.engine.node.full_disk import FREEING
@@ -23,10 +25,6 @@ from pyesdb.model.queries import Query, ReadAll, ReadStream, Sql
 from pyesdb.model.states import StreamVersion
 from pyesdb.runtime.concurrency.loops import Cancellable, Loop, on_thread
 from pyesdb.runtime.telemetry.tracing import traceparent
-
-if TYPE_CHECKING:
-    from pyesdb.api.backend import OnProgress
-    from pyesdb.api.typed import Types
 
 T = TypeVar("T")
 
@@ -108,7 +106,7 @@ class AsyncEmbeddedStore(LocalStore):
         """Create a read without starting it."""
         return PooledRead(self._database, self._store.read(query))
 
-    def run(self, job: Job[T], on_progress: "OnProgress | None") -> Awaitable[T]:
+    def run(self, job: Job[T], on_progress: OnProgress | None) -> Awaitable[T]:
         """Run a long job. `on_progress` is called on another thread."""
         return self._database.run_long(
             lambda report: self._store.run(job, report if on_progress else None, report.check),
@@ -142,21 +140,19 @@ class AsyncEmbeddedDatabase:
         """Run a blocking function in the node's pool."""
         return await self.loop.run(self._database.node.pool, function)
 
-    async def run_long(
-        self, work: Callable[[Cancellable], T], on_progress: "OnProgress | None"
-    ) -> T:
+    async def run_long(self, work: Callable[[Cancellable], T], on_progress: OnProgress | None) -> T:
         """Run long work outside the pool; see `Loop.run_long`."""
         self.check()
         return await self.loop.run_long(work, on_progress)
 
     async def find(
-        self, store_id: str, types: "Types | None", timeout_s: float | None
+        self, store_id: str, types: Types | None, timeout_s: float | None
     ) -> AsyncEmbeddedStore:
         """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting."""
         store = await self.in_pool(lambda: self._database.find(store_id, types, timeout_s))
         return AsyncEmbeddedStore(self, store)
 
-    async def administer(self, request: Request[T], on_progress: "OnProgress | None" = None) -> T:
+    async def administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
         """Run an administrative request. `on_progress` is called on another thread."""
         if not request.LONG:
             return await self.in_pool(lambda: self._database.administer(request))

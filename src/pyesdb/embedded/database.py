@@ -2,9 +2,11 @@
 
 import warnings
 from os import PathLike
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
 
-from pyesdb.api.sync.database import backend_of
+from pyesdb.api.backend import OnProgress
+from pyesdb.api.sync.database import Database, backend_of
+from pyesdb.api.typed import Types
 from pyesdb.config.validation import validate
 from pyesdb.embedded.handlers import HANDLERS, refuse_without_cluster
 from pyesdb.embedded.store import EmbeddedStore
@@ -17,11 +19,6 @@ from pyesdb.engine.node.registry import release
 from pyesdb.model import administration as a
 from pyesdb.model.errors import DatabaseClosed, OutcomeUnknown, RequestError
 from pyesdb.model.results import StoreFigures
-
-if TYPE_CHECKING:
-    from pyesdb.api.backend import OnProgress
-    from pyesdb.api.sync.database import Database
-    from pyesdb.api.typed import Types
 
 T = TypeVar("T")
 
@@ -38,7 +35,7 @@ def open_directory(target: str | PathLike[str] | None, **arguments: Any) -> "Emb
     return database
 
 
-def node_of(database: "Database") -> Node:
+def node_of(database: Database) -> Node:
     """The node of a database in this process; raises RequestError for a remote one."""
     backend = backend_of(database)
     if not isinstance(backend, EmbeddedDatabase):
@@ -97,7 +94,7 @@ class EmbeddedDatabase:
                 raise newer from None
             raise
 
-    def find(self, store_id: str, types: "Types | None", timeout_s: float | None) -> EmbeddedStore:
+    def find(self, store_id: str, types: Types | None, timeout_s: float | None) -> EmbeddedStore:
         """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting."""
         node = self._shared
         return EmbeddedStore(node, node.runtime(store_id, timeout_s), types)
@@ -105,7 +102,7 @@ class EmbeddedDatabase:
     def administer(
         self,
         request: a.Request[T],
-        on_progress: "OnProgress | None" = None,
+        on_progress: OnProgress | None = None,
         visible: Visible = everything,
     ) -> T:
         """Run an administrative request. Lists include only the stores that `visible` accepts."""
@@ -124,7 +121,7 @@ class EmbeddedDatabase:
             system.catch_up(system.config.timeout)
         return cast(T, handler.run(context, request))
 
-    def context(self, on_progress: "OnProgress | None", visible: Visible) -> RequestContext:
+    def context(self, on_progress: OnProgress | None, visible: Visible) -> RequestContext:
         """The context of a request through this handle."""
         options = self.default, self._server, self._max_stores
         return RequestContext(self.node, *options, on_progress, visible)

@@ -11,16 +11,13 @@ import time
 from collections.abc import AsyncGenerator, Callable
 from concurrent.futures import Future
 from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING
 
+from pyesdb.engine.node.node import Node
 from pyesdb.engine.store.reading import answers
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError
 from pyesdb.model.health import NodeHealth
 from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.node import Node
 
 FRESH_S = 1.0
 """How long the result of a check is cached."""

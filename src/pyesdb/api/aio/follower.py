@@ -3,8 +3,9 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
+from pyesdb.api.backend import AsyncStoreBackend
 from pyesdb.api.following import Following
 from pyesdb.model import queries as q
 from pyesdb.model.durations import Duration, wait_s
@@ -13,9 +14,6 @@ from pyesdb.model.events import RecordedEvent
 from pyesdb.model.versions import Cursor
 from pyesdb.runtime.concurrency.loops import Loop, shielded
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
-
-if TYPE_CHECKING:
-    from pyesdb.api.backend import AsyncStoreBackend
 
 Part = tuple[q.Examined, int]
 Started = tuple["AsyncStoreBackend", Following]
@@ -89,7 +87,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         store, follow, waiter = self._started or await self._start()
         return follow.take() or await self._wait_for_event(store, follow, waiter, end)
 
-    async def _start(self) -> "tuple[AsyncStoreBackend, Following, AsyncWaiter]":
+    async def _start(self) -> tuple[AsyncStoreBackend, Following, AsyncWaiter]:
         loop = self._loop.check()
         store, follow = await self._begin()
         if self._started is None:  # if two tasks started the follower, the first one wins
@@ -97,7 +95,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         return self._started
 
     async def _wait_for_event(
-        self, store: "AsyncStoreBackend", follow: Following, waiter: AsyncWaiter, end: float | None
+        self, store: AsyncStoreBackend, follow: Following, waiter: AsyncWaiter, end: float | None
     ) -> RecordedEvent | None:
         loop = self._loop.check()
         head_at_deadline: int | None = None
@@ -126,7 +124,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
                 await self._wait(store, follow, waiter, None if end is None else end - loop.time())
         return None
 
-    async def _fill(self, store: "AsyncStoreBackend", follow: Following, end: float | None) -> None:
+    async def _fill(self, store: AsyncStoreBackend, follow: Following, end: float | None) -> None:
         """Fetch the next range of events.
 
         If the caller is cancelled, the next call awaits the same fetch.
@@ -147,7 +145,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
 
     async def _wait(
         self,
-        store: "AsyncStoreBackend",
+        store: AsyncStoreBackend,
         follow: Following,
         waiter: AsyncWaiter,
         timeout_s: float | None,
@@ -180,6 +178,6 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         self.stop()
 
 
-async def _fetch(store: "AsyncStoreBackend", follow: Following, end: float | None) -> Part:
+async def _fetch(store: AsyncStoreBackend, follow: Following, end: float | None) -> Part:
     query, failures = follow.next_part()
     return await store.ask(query, follow.query_timeout_s(end)), failures

@@ -12,8 +12,9 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from datetime import datetime, timedelta
 from threading import current_thread
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self
+from typing import Any, Literal, Self
 
+from pyesdb.api.backend import StoreBackend
 from pyesdb.api.consuming.claims import Ask, Step, Submit
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.consuming.in_flight import Owner
@@ -24,9 +25,6 @@ from pyesdb.model.subscriptions import DeliveredEvent, check_share
 from pyesdb.runtime.concurrency.signals import SyncWaiter
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.runtime.telemetry.spans import NO_SPAN, process_span
-
-if TYPE_CHECKING:
-    from pyesdb.api.backend import StoreBackend
 
 Handler = Callable[[DeliveredEvent], Any]
 WORKERS_MAX = 1_000
@@ -225,7 +223,7 @@ class Consumer(Iterator[DeliveredEvent]):
     events as the window allows.
     """
 
-    def __init__(self, store: "StoreBackend", steps: ConsumerSteps, owner: object) -> None:
+    def __init__(self, store: StoreBackend, steps: ConsumerSteps, owner: object) -> None:
         """`owner` is the `Database`. This reference keeps it open while the consumer is in use."""
         self._store = store
         self._steps = steps

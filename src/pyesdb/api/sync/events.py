@@ -3,19 +3,15 @@
 from collections.abc import Iterator
 from itertools import chain
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
+from pyesdb.api.backend import Read
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamVersion
 
-if TYPE_CHECKING:
-    from pyesdb.api.backend import Read
 
-
-def _pages(
-    read: "Read", page: list[RecordedEvent], _owner: object
-) -> Iterator[list[RecordedEvent]]:
+def _pages(read: Read, page: list[RecordedEvent], _owner: object) -> Iterator[list[RecordedEvent]]:
     """Yield the pages. A `for` loop keeps only this generator, so it must refer to the owner."""
     while page:
         yield page
@@ -28,7 +24,7 @@ class Events(Iterator[RecordedEvent]):
     The iterator holds neither a connection nor a lock between pages. It is also a context manager.
     """
 
-    def __init__(self, read: "Read", owner: object) -> None:
+    def __init__(self, read: Read, owner: object) -> None:
         """`owner` is the `Database`. This reference keeps it open until the last page."""
         self._read = read
         page = read.open()

@@ -3,8 +3,9 @@
 import time
 from collections.abc import Callable, Iterator
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
+from pyesdb.api.backend import StoreBackend
 from pyesdb.api.following import Following, has_expired
 from pyesdb.model import queries as q
 from pyesdb.model.durations import Duration, wait_s
@@ -12,9 +13,6 @@ from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.versions import Cursor
 from pyesdb.runtime.concurrency.signals import SyncWaiter
-
-if TYPE_CHECKING:
-    from pyesdb.api.backend import StoreBackend
 
 
 class Follower(Iterator[RecordedEvent]):
@@ -28,7 +26,7 @@ class Follower(Iterator[RecordedEvent]):
 
     def __init__(
         self,
-        store: "StoreBackend",
+        store: StoreBackend,
         follow: Following,
         check_open: Callable[[], None],
         owner: object,

@@ -1,7 +1,6 @@
 """`pyesdb cluster recover`: makes new logs for the stores of a cluster whose logs are lost."""
 
 import sys
-from typing import TYPE_CHECKING
 
 import click
 
@@ -9,9 +8,7 @@ from pyesdb.cli import exits
 from pyesdb.cli.options.settings import current, database, database_options
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import LostLog
-
-if TYPE_CHECKING:
-    from pyesdb.model.results import LogRecovery, NewLog
+from pyesdb.model.results import LogRecovery, NewLog
 
 
 @click.command(cls=show.JsonCommand, prints=LostLog)
@@ -51,14 +48,14 @@ def recover(yes: bool) -> int:
     return exits.FAILED if unreadable or (recovery.logs and not yes) else exits.OK
 
 
-def _document(log: "NewLog", *, made: bool) -> LostLog:
+def _document(log: NewLog, *, made: bool) -> LostLog:
     return LostLog.of(
         log, store=log.store_id, late=dict(log.late), differing=list(log.differing),
         made=made and bool(log.node),
     )  # fmt: skip
 
 
-def _explain(plan: "LogRecovery") -> None:
+def _explain(plan: LogRecovery) -> None:
     """Print the recovery plan, and the events that it would lose."""
     click.echo(f"{text.plural(len(plan.logs), 'store')} without a log:\n")
     show.table(
@@ -81,7 +78,7 @@ def _explain(plan: "LogRecovery") -> None:
     )
 
 
-def _print_losses(recovery: "LogRecovery") -> None:
+def _print_losses(recovery: LogRecovery) -> None:
     """Name the stores that are known to have had more entries than their newest copies."""
     for log in recovery.logs:
         if log.lost and log.node:
@@ -92,7 +89,7 @@ def _print_losses(recovery: "LogRecovery") -> None:
             )
 
 
-def _describe_other_nodes(log: "NewLog") -> str:
+def _describe_other_nodes(log: NewLog) -> str:
     """Describe how the other nodes' replicas differ from the newest one."""
     differences = [f"{node} lacks {count:,}" for node, count in log.late.items()]
     differences += [
@@ -101,7 +98,7 @@ def _describe_other_nodes(log: "NewLog") -> str:
     return "; ".join(differences)
 
 
-def _report(recovery: "LogRecovery") -> None:
+def _report(recovery: LogRecovery) -> None:
     if not recovery.logs:
         click.echo("no log is lost")
         return

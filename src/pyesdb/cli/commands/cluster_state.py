@@ -1,7 +1,6 @@
 """`pyesdb cluster status` and `verify`: whether all nodes run and have the same stores."""
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 import click
 
@@ -21,9 +20,7 @@ from pyesdb.cli.output.documents import (
 from pyesdb.cli.output.progress import progress
 from pyesdb.cluster.remedies import Remedy, replacement_advice
 from pyesdb.model.names import SYSTEM
-
-if TYPE_CHECKING:
-    from pyesdb.model.results import ClusterState
+from pyesdb.model.results import ClusterState
 
 STORES_SHOWN_MAX = 20
 """How many stores are shown without a pattern. Those with a problem come first."""
@@ -65,7 +62,7 @@ def status(pattern: str | None) -> int:
     return exits.OK if report.ok else exits.FAILED
 
 
-def _document(state: "ClusterState") -> ClusterStatus:
+def _document(state: ClusterState) -> ClusterStatus:
     nodes = [
         ClusterNode.of(node, node=node.name, running=node.silent_since is None)
         for node in state.nodes

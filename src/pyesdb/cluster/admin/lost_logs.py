@@ -25,20 +25,26 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
+from pyesdb.api.sync.database import Database
 from pyesdb.cluster.logs.catalog_log import DATABASE
 from pyesdb.cluster.logs.comparison import choose_history
 from pyesdb.cluster.logs.presence import others_with_stores
 from pyesdb.cluster.logs.record_changes import retire_streams, write_records
-from pyesdb.cluster.peers import ask_each
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.members import Cluster
+from pyesdb.cluster.nats.connection import NatsConnection
+from pyesdb.cluster.nats.supervisor import LogServer
+from pyesdb.cluster.peers import Peers, ask_each
 from pyesdb.cluster.upkeep.unused_streams import unused_streams
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.periods import FIRST, LogRecord
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.lifecycle.handlers import Handler
+from pyesdb.engine.node.log_records import LogRecords
 from pyesdb.engine.node.replicas.abandoning import abandon_shared_stream
 from pyesdb.engine.node.replicas.files import list_copies, set_aside
 from pyesdb.model.administration import (
@@ -54,16 +60,6 @@ from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState, LogRecovery, NewLog
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.api.sync.database import Database
-    from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.cluster.members import Cluster
-    from pyesdb.cluster.nats.connection import NatsConnection
-    from pyesdb.cluster.nats.supervisor import LogServer
-    from pyesdb.cluster.peers import Peers
-    from pyesdb.engine.node.log_records import LogRecords
-
 
 PATIENCE_S = 20.0
 """How long logs must lack a majority before they count as lost. An election takes up to 8 s, and a

@@ -16,29 +16,26 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from msgspec.structs import replace
 
 from pyesdb.cluster.logs.comparison import choose_history, ended_record
 from pyesdb.cluster.logs.record_changes import retire_streams, write_records
-from pyesdb.cluster.peers import answers_of
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.members import Member
+from pyesdb.cluster.peers import Peers, answers_of
 from pyesdb.engine.log.contract import State
+from pyesdb.engine.log.parts import PartIndex
+from pyesdb.engine.log.periods import LogRecord
+from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.replicas.abandoning import ANSWER_US, abandon_shared_stream
 from pyesdb.engine.node.replicas.files import list_copies
 from pyesdb.model.administration import AbandonSharedStream, ListCopies, Request
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
+from pyesdb.model.results import CopyState
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.cluster.members import Member
-    from pyesdb.cluster.peers import Peers
-    from pyesdb.engine.log.parts import PartIndex
-    from pyesdb.engine.log.periods import LogRecord
-    from pyesdb.engine.node.context import Context
-    from pyesdb.model.results import CopyState
 
 T = TypeVar("T")
 STORES_MAX = 200

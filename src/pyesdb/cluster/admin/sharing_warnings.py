@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING
 
 from pyesdb.cluster.remedies import Remedy
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.log_records import LogRecords
-    from pyesdb.model.results import CopyState, ReplicatedStore
+from pyesdb.engine.node.log_records import LogRecords
+from pyesdb.model.results import CopyState, ReplicatedStore
 
 _NAMED_MAX = 5
 

@@ -17,17 +17,14 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING
 
+from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.roll_call import UNKNOWN
+from pyesdb.cluster.logs.stream_check import StreamCheck
+from pyesdb.engine.log.periods import Period, Progress
+from pyesdb.engine.node.context import Context
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.cluster.logs.stream_check import StreamCheck
-    from pyesdb.engine.log.periods import Period, Progress
-    from pyesdb.engine.node.context import Context
 
 _CATALOG_S = 5.0
 

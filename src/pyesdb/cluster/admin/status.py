@@ -7,24 +7,27 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from fnmatch import fnmatchcase
 from itertools import chain
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
-from pyesdb.api.sync.database import backend_of
+from pyesdb.api.backend import DatabaseBackend, OnProgress
+from pyesdb.api.sync.database import Database, backend_of
 from pyesdb.cluster.admin.drain import drain, stores_left
 from pyesdb.cluster.admin.sharing_warnings import differing_defaults, held_streams, stream_problems
 from pyesdb.cluster.admin.upgrade import upgrade
 from pyesdb.cluster.certificates import certificate_problem, certificate_warnings
 from pyesdb.cluster.logs.comparison import compare_replicas
+from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.streams import LogSize
-from pyesdb.cluster.members import in_url
-from pyesdb.cluster.peers import SILENT, answers_of, ask_each
+from pyesdb.cluster.members import Cluster, Member, in_url
+from pyesdb.cluster.peers import SILENT, Peers, answers_of, ask_each
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upkeep.checks import CLOCK_S
 from pyesdb.cluster.upkeep.duplicates import find_duplicates
 from pyesdb.cluster.upkeep.trash import missing_replicas
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.log.periods import Period
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.periods.census import take_census
@@ -54,14 +57,6 @@ from pyesdb.model.results import (
     VerifyResult,
 )
 from pyesdb.runtime.telemetry.clock import now_us
-
-if TYPE_CHECKING:
-    from pyesdb.api.backend import DatabaseBackend, OnProgress
-    from pyesdb.api.sync.database import Database
-    from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.cluster.members import Cluster, Member
-    from pyesdb.cluster.peers import Peers
-    from pyesdb.engine.log.periods import Period
 
 ASK_S = 3.0
 """Timeout for a request to another node."""

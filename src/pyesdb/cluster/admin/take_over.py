@@ -20,7 +20,6 @@ from __future__ import annotations
 import shutil
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -31,13 +30,19 @@ from pyesdb.cluster.logs.catalog_log import (
     leftover_logs,
 )
 from pyesdb.cluster.logs.presence import others_with_stores
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.members import Cluster
+from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.supervisor import stop_orphaned_server
 from pyesdb.cluster.private_files import write_private
+from pyesdb.config.load import Config
 from pyesdb.config.settings import SETTINGS
 from pyesdb.embedded.database import open_directory
 from pyesdb.engine.log.periods import LogRecord
 from pyesdb.engine.machine.periods import LOG_RECORDS, PERIODS_SINCE
+from pyesdb.engine.machine.state import State
 from pyesdb.engine.node import directory, reconcile
+from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.log_records import record_command
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import read_check
@@ -45,18 +50,10 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.administration import UpdateStore
+from pyesdb.model.commands import Command
 from pyesdb.model.errors import DatabaseLocked, InvalidConfig, InvalidTarget, PyesdbError
 from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.cluster.members import Cluster
-    from pyesdb.cluster.nats.connection import NatsConnection
-    from pyesdb.config.load import Config
-    from pyesdb.engine.machine.state import State
-    from pyesdb.engine.node.catalog.catalog import Record
-    from pyesdb.model.commands import Command
 
 PLAN = ".pyesdb.take-over.json"
 """The file that lists the logs still to be created.

@@ -9,24 +9,18 @@ all nodes supported when they formed a new cluster.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from pyesdb.api.sync.database import backend_of
+from pyesdb.api.sync.database import Database, backend_of
 from pyesdb.cluster.logs.catalog_log import MACHINE, find_catalog
-from pyesdb.cluster.peers import answers_of
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.members import Cluster
+from pyesdb.cluster.peers import Peers, answers_of
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.node import Node
 from pyesdb.model.administration import DescribeServer
 from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import ConflictError, PyesdbError, Unavailable
 from pyesdb.model.results import ClusterUpgrade, ServerState
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.api.sync.database import Database
-    from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.cluster.members import Cluster
-    from pyesdb.cluster.peers import Peers
-    from pyesdb.engine.node.node import Node
 
 _ASK_S = 5.0
 _TIMEOUT_S = 15.0

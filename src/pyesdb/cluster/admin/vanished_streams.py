@@ -13,25 +13,21 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING
 
 from pyesdb.cluster.admin.lost_shared_streams import LostSharedStreams
 from pyesdb.cluster.admin.short_logs import ShortLogs
 from pyesdb.cluster.logs.comparison import ended_record
-from pyesdb.cluster.peers import answers_of
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.members import Member
+from pyesdb.cluster.peers import Peers, answers_of
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period
 from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.replicas.abandoning import ANSWER_US, abandon_stream
 from pyesdb.model.administration import AbandonStream
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.cluster.members import Member
-    from pyesdb.cluster.peers import Peers
-    from pyesdb.engine.node.context import Context
 
 EVERY_S = 1.0
 _ASK_S = 5.0

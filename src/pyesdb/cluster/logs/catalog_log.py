@@ -8,11 +8,13 @@ then either the catalog's log was lost, or that node is about to create the logs
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 from uuid import uuid4
 
 from pyesdb.cluster.logs.presence import Presence, other_nodes
-from pyesdb.cluster.logs.replication import BEGINS
+from pyesdb.cluster.logs.replication import BEGINS, Replication
+from pyesdb.cluster.logs.streams import LogSize
+from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.connection import NO_STREAM, NatsConnection, StreamError
 from pyesdb.engine.log.catalog_periods import SUCCESSOR
 from pyesdb.engine.log.periods import FIRST, Period
@@ -21,13 +23,6 @@ from pyesdb.engine.node.catalog.incarnations import random_beginning
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.cluster.logs.streams import LogSize
-    from pyesdb.cluster.members import Cluster
 
 DATABASE = "database"
 """The key of the database identity in the log's metadata."""

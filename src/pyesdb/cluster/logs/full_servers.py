@@ -9,18 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
-from pyesdb.cluster.nats.connection import API_S
+from nats.aio.msg import Msg
+
+from pyesdb.cluster.nats.connection import API_S, NatsConnection
 from pyesdb.model.errors import Unavailable
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from nats.aio.msg import Msg
-
-    from pyesdb.cluster.nats.connection import NatsConnection
 
 _SUBJECT = "pyesdb.full"
 EVERY_S = 1.0

@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import msgspec
+from nats.aio.msg import Msg
 
+from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.connection import API_S, NatsConnection
 from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.node.directory import is_database
 from pyesdb.engine.sqlite import files
 from pyesdb.model.errors import Unavailable
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from nats.aio.msg import Msg
-
-    from pyesdb.cluster.members import Cluster
 
 _SUBJECT = "pyesdb.nodes"
 _ANSWER_S = 2.0

@@ -6,14 +6,11 @@ import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING
 
+from pyesdb.engine.log.periods import LogRecord
+from pyesdb.engine.node.log_records import LogRecords
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
-
-if TYPE_CHECKING:
-    from pyesdb.engine.log.periods import LogRecord
-    from pyesdb.engine.node.log_records import LogRecords
 
 _ANSWER_S = 30.0
 """Longer than an election of the catalog's log."""

@@ -9,21 +9,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 import msgspec
+from nats.aio.msg import Msg
 
 from pyesdb.cluster.logs.confirmation import is_majority
 from pyesdb.cluster.logs.presence import ask_presence
+from pyesdb.cluster.nats.connection import NatsConnection
+from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.periods import Progress
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from nats.aio.msg import Msg
-
-    from pyesdb.cluster.nats.connection import NatsConnection
-    from pyesdb.cluster.placement import Placement
 
 T = TypeVar("T")
 _TOPIC = "progress"

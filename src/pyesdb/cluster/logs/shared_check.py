@@ -9,22 +9,20 @@ from __future__ import annotations
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.logs.confirmation import Extent, Verdict, find_missing
+from pyesdb.cluster.logs.roll_call import RollCall
 from pyesdb.cluster.logs.stream_check import PeriodCheck
 from pyesdb.cluster.logs.stream_info import has_first_leader, has_majority
 from pyesdb.engine.log.contract import State
+from pyesdb.engine.log.part_log import PartLog, PartLogs
 from pyesdb.engine.log.parts import PeriodKey
 from pyesdb.engine.log.periods import Progress
 from pyesdb.runtime.telemetry.clock import now_us
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.logs.roll_call import RollCall
-    from pyesdb.engine.log.part_log import PartLog, PartLogs
 
 TOPIC = "periods"
 Info = Mapping[str, Any]

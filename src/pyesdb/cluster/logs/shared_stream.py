@@ -14,10 +14,11 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
+from pyesdb.cluster.logs.roll_call import RollCall
 from pyesdb.cluster.logs.shared_check import Info, SharedCheck
 from pyesdb.cluster.logs.stream_info import has_majority, leadership_of
 from pyesdb.cluster.logs.stream_log import StreamLink, is_lasting, start_task
@@ -25,14 +26,10 @@ from pyesdb.cluster.nats.connection import NO_MESSAGE, NatsConnection, StreamErr
 from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.part_log import PartLog, PartLogs
 from pyesdb.engine.log.part_sender import Flight, Job
-from pyesdb.engine.log.parts import prefix_in
+from pyesdb.engine.log.parts import Location, PartIndex, PeriodKey, prefix_in
 from pyesdb.model.errors import LeaderUnavailable, Unavailable
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.logs.roll_call import RollCall
-    from pyesdb.engine.log.parts import Location, PartIndex, PeriodKey
 
 _RETRY_S, _RETRY_MAX_S = 0.05, 0.5
 _READ_S = 1.0

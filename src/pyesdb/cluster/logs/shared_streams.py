@@ -9,19 +9,17 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pyesdb.cluster.logs.shared_check import TOPIC, Answer, SharedQuestion
 from pyesdb.cluster.logs.shared_stream import SharedStream, StreamContext
+from pyesdb.cluster.logs.stream_log import StreamLink
 from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.part_log import PartLog
+from pyesdb.engine.log.parts import PeriodKey
+from pyesdb.engine.log.periods import Period, Progress
+from pyesdb.engine.node.log_records import LogRecords
 from pyesdb.model.errors import PyesdbError, Unavailable
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.logs.stream_log import StreamLink
-    from pyesdb.engine.log.parts import PeriodKey
-    from pyesdb.engine.log.periods import Period, Progress
-    from pyesdb.engine.node.log_records import LogRecords
 
 _FILES_S = 0.15
 """How long a node reads files for one roll call. A repeated roll call covers further files."""

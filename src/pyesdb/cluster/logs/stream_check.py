@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
 from pyesdb.cluster.logs.confirmation import Extent, Verdict, find_missing, judge, within
-from pyesdb.cluster.logs.roll_call import UNKNOWN
+from pyesdb.cluster.logs.roll_call import UNKNOWN, Question, RollCall
 from pyesdb.cluster.logs.stream_info import ask_leader, has_first_leader, leadership_of
 from pyesdb.cluster.nats.configuration import node_of
-from pyesdb.cluster.nats.connection import NO_MESSAGE, StreamError
+from pyesdb.cluster.nats.connection import NO_MESSAGE, NatsConnection, StreamError
 from pyesdb.engine.log.contract import State
+from pyesdb.engine.log.periods import Progress
 from pyesdb.model.errors import LeaderUnavailable
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.logs.roll_call import Question, RollCall
-    from pyesdb.cluster.nats.connection import NatsConnection
-    from pyesdb.engine.log.periods import Progress
 
 
 class PeriodCheck:

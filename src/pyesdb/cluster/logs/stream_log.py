@@ -21,11 +21,13 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
 
 from pyesdb.cluster.logs.confirmation import Verdict
+from pyesdb.cluster.logs.roll_call import Question
+from pyesdb.cluster.logs.stream_check import StreamCheck
 from pyesdb.cluster.logs.stream_info import (
     ask_leader,
     has_first_leader,
@@ -37,13 +39,9 @@ from pyesdb.engine.log.contract import Batch, Deliver, LogStatus, NotYetError, S
 from pyesdb.engine.log.periods import Progress
 from pyesdb.model.commands import Entry, decode_entry, encode_entry
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, StoreFailed, Unavailable
+from pyesdb.runtime.concurrency.relay import Relay
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.logs.roll_call import Question
-    from pyesdb.cluster.logs.stream_check import StreamCheck
-    from pyesdb.runtime.concurrency.relay import Relay
 
 _ACK_TIMEOUT_S = 1.0
 """How long to wait for an acknowledgement before a batch is sent again."""

@@ -10,17 +10,14 @@ file is a leftover. If a layout does not fit this rule, an erasure is never conf
 from __future__ import annotations
 
 import os
+from collections.abc import Collection, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pyesdb.cluster.nats.monitoring import streams_in
+from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.errors import Unavailable
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
-
-    from pyesdb.cluster.nats.supervisor import LogServer
 
 
 def find(server: LogServer, existing: Collection[str]) -> dict[int, Path] | None:

@@ -13,16 +13,14 @@ from __future__ import annotations
 import re
 import time
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.connection import microseconds
+from pyesdb.cluster.nats.monitoring import Monitor
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.members import Cluster
-    from pyesdb.cluster.nats.monitoring import Monitor
 
 CHECK_S = 2.0
 """How often to poll a healthy server."""

@@ -9,23 +9,19 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from pyesdb.cluster.logs.catalog_log import DATABASE, catalog_streams
-from pyesdb.cluster.peers import answers_of
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.members import Member
+from pyesdb.cluster.peers import Peers, answers_of
 from pyesdb.cluster.upkeep import sleeping
 from pyesdb.engine.log.catalog_periods import CatalogLog
 from pyesdb.engine.log.periods import Period
+from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.periods.periods import log_of
 from pyesdb.engine.node.replicas.files import list_copies
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.names import SYSTEM
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.cluster.members import Member
-    from pyesdb.cluster.peers import Peers
-    from pyesdb.engine.node.node import Node
 
 _ERASURE = "after erasure"
 """A key in the metadata of a successor: the last erasure that the catalog had when it was made."""

@@ -16,26 +16,22 @@ import signal
 import time
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING
 
+from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.connection import NO_STREAM, StreamError
-from pyesdb.cluster.peers import answers_of
+from pyesdb.cluster.peers import Peers, answers_of
 from pyesdb.engine.log.catalog_periods import has_missed_close
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.node.lifecycle.tokens import list_tokens
+from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.catalog import mark_outdated
 from pyesdb.engine.store.reading import answers
 from pyesdb.model.administration import ListTokens
 from pyesdb.model.errors import PyesdbError, StoreFailed, Unavailable
 from pyesdb.model.names import SYSTEM
+from pyesdb.model.results import CopyState
 from pyesdb.runtime.concurrency.background import repeating
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.members import Member
-    from pyesdb.cluster.peers import Peers
-    from pyesdb.engine.node.node import Node
-    from pyesdb.model.results import CopyState
 
 EVERY_S = 2.0
 ASK_S = 2.0

@@ -10,19 +10,14 @@ from __future__ import annotations
 
 import socket
 import time
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable
 
-from pyesdb.cluster.members import in_url
+from pyesdb.cluster.members import Member, in_url
 from pyesdb.cluster.nats.configuration import node_of
+from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep.duplicates import second_node
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from pyesdb.cluster.members import Member
-    from pyesdb.cluster.nats.supervisor import LogServer
 
 CLOCK_S = 5.0
 """The maximum difference between clocks. The leader of a log sets the time of its events."""

@@ -9,18 +9,15 @@ from __future__ import annotations
 import threading
 import time
 from contextlib import AbstractContextManager, suppress
-from typing import TYPE_CHECKING
 
+from pyesdb.cluster.placement import Placement
+from pyesdb.engine.node.catalog.catalog import Record
+from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite import pages
 from pyesdb.engine.store.checking.verify import verify
+from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.placement import Placement
-    from pyesdb.engine.node.catalog.catalog import Record
-    from pyesdb.engine.node.node import Node
-    from pyesdb.engine.store.runtime import StoreRuntime
 
 EVERY_S = 24 * 3600.0
 RETRY_S = 600.0

@@ -7,16 +7,11 @@ former server. The node's store replicas are not touched.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.configuration import node_of
-from pyesdb.cluster.peers import answers_of
+from pyesdb.cluster.peers import Peers, answers_of
 from pyesdb.model.administration import DescribeCluster, ListLogServers
 from pyesdb.model.errors import Unavailable
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.members import Cluster
-    from pyesdb.cluster.peers import Peers
 
 _ASK_S = 3.0
 _STATUS_S = 30.0

@@ -9,19 +9,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
 
+from pyesdb.cluster.members import Cluster, Member
 from pyesdb.cluster.nats.configuration import node_of
-from pyesdb.cluster.peers import answers_of
+from pyesdb.cluster.peers import Peers, answers_of
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.administration import ListLogServers
 from pyesdb.model.errors import InvalidConfig
+from pyesdb.model.results import RemoteLogServer
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.members import Cluster, Member
-    from pyesdb.cluster.peers import Peers
-    from pyesdb.model.results import RemoteLogServer
 
 GONE_S = 15.0
 """How long to wait for other nodes to drop a dead machine's log server. They take 6 to 8 s."""

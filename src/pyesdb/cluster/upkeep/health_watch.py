@@ -7,17 +7,14 @@ from contextlib import contextmanager
 from functools import partial
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING
 
+from pyesdb.cluster.members import Cluster
+from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.upkeep import disk_probe
 from pyesdb.cluster.upkeep.heartbeats import Heartbeats
+from pyesdb.cluster.upkeep.missing_replicas import MissingReplicas
 from pyesdb.model.health import NodeHealth
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.members import Cluster
-    from pyesdb.cluster.nats.connection import NatsConnection
-    from pyesdb.cluster.upkeep.missing_replicas import MissingReplicas
 
 CUT_OFF_BEATS = 5
 """How long a majority may be unreachable before the node counts as cut off.

@@ -10,16 +10,13 @@ import asyncio
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
+from nats.aio.msg import Msg
+
+from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.connection import API_S, NatsConnection
 from pyesdb.model.errors import Unavailable
-
-if TYPE_CHECKING:
-    from nats.aio.msg import Msg
-
-    from pyesdb.cluster.members import Cluster
-    from pyesdb.model.health import NodeHealth
+from pyesdb.model.health import NodeHealth
 
 _SUBJECT = "pyesdb.heartbeat"
 _HEARS_ALL = "pyesdb.heartbeat.all"

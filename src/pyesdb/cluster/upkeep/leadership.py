@@ -10,18 +10,15 @@ from __future__ import annotations
 import asyncio
 from concurrent.futures import Future, wait
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pyesdb.cluster.nats.configuration import node_of
-from pyesdb.cluster.nats.connection import API_S
+from pyesdb.cluster.nats.connection import API_S, NatsConnection
 from pyesdb.cluster.nats.monitoring import streams_in
+from pyesdb.cluster.nats.supervisor import LogServer
+from pyesdb.cluster.upkeep.heartbeats import Heartbeats
 from pyesdb.runtime.concurrency.background import repeating
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.nats.connection import NatsConnection
-    from pyesdb.cluster.nats.supervisor import LogServer
-    from pyesdb.cluster.upkeep.heartbeats import Heartbeats
 
 EVERY_S = 0.25
 """An election begins four seconds after a link has failed, at the earliest. Heartbeats take three

@@ -10,18 +10,13 @@ from __future__ import annotations
 
 import logging
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING
+from pathlib import Path
 
-from pyesdb.cluster.peers import answers_of
+from pyesdb.cluster.nats.supervisor import LogServer
+from pyesdb.cluster.peers import Peers, answers_of
 from pyesdb.engine.node import directory
 from pyesdb.model.administration import DescribeLogs
 from pyesdb.runtime.concurrency.background import repeating
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from pyesdb.cluster.nats.supervisor import LogServer
-    from pyesdb.cluster.peers import Peers
 
 EVERY_S = 3.0
 _ASK_S = 3.0

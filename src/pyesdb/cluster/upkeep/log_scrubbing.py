@@ -12,19 +12,17 @@ from __future__ import annotations
 import threading
 import time
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pyesdb.cluster.logs.record_changes import retire_streams
+from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.stream_info import key_of
+from pyesdb.cluster.logs.streams import LogSize
+from pyesdb.cluster.upkeep.truncation import Truncation
 from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node.context import Context
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.cluster.logs.streams import LogSize
-    from pyesdb.cluster.upkeep.truncation import Truncation
-    from pyesdb.engine.node.context import Context
 
 EVERY_S = 24 * 3600.0
 CHECK_S = 30.0

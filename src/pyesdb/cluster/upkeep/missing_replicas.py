@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
-from pyesdb.cluster.peers import answers_of
+from pyesdb.cluster.members import Member
+from pyesdb.cluster.peers import Peers, answers_of
+from pyesdb.engine.node.node import Node
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.errors import PyesdbError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from pyesdb.cluster.members import Member
-    from pyesdb.cluster.peers import Peers
-    from pyesdb.engine.node.node import Node
 
 _ASK_S = 2.0
 

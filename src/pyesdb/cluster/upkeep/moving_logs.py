@@ -16,9 +16,11 @@ Invariants:
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from collections.abc import Collection
+from typing import Any
 from zlib import crc32
 
+from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.stream_info import (
     incarnation_of,
     is_moving,
@@ -27,20 +29,14 @@ from pyesdb.cluster.logs.stream_info import (
     wanted_replicas,
 )
 from pyesdb.cluster.nats.configuration import node_of, only_on
-from pyesdb.cluster.nats.connection import API_S, StreamError
+from pyesdb.cluster.nats.connection import API_S, NatsConnection, StreamError
+from pyesdb.cluster.nats.supervisor import LogServer
+from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node.context import Context
+from pyesdb.engine.node.replication import PlacementRules
 from pyesdb.model.errors import Unavailable
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from collections.abc import Collection
-
-    from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.cluster.nats.connection import NatsConnection
-    from pyesdb.cluster.nats.supervisor import LogServer
-    from pyesdb.cluster.placement import Placement
-    from pyesdb.engine.node.context import Context
-    from pyesdb.engine.node.replication import PlacementRules
 
 EVERY_S = 3.0
 SETTLED_S = 60.0

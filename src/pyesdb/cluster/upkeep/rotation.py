@@ -7,16 +7,13 @@ This replaces truncation, because the entries of a shared stream are counted fro
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
 
 from pyesdb.cluster.logs.new_streams import LIFE_US, recordable_until
+from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.upkeep.unused_streams import unused_streams
+from pyesdb.engine.node.context import Context
+from pyesdb.model.errors import PyesdbError
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.engine.node.context import Context
-    from pyesdb.model.errors import PyesdbError
 
 BYTES_MAX = 64 << 20
 MESSAGES_MAX = 50_000

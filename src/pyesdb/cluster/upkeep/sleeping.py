@@ -17,29 +17,25 @@ import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
 from itertools import takewhile
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from pyesdb.cluster.logs.comparison import same_history
-from pyesdb.cluster.peers import answers_of
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.members import Member
+from pyesdb.cluster.peers import Peers, answers_of
 from pyesdb.cluster.upkeep.rotation import Rotation
 from pyesdb.cluster.upkeep.unused_streams import sweep
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period
 from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.periods.periods import log_of
 from pyesdb.engine.node.replicas.files import list_copies
+from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
+from pyesdb.model.results import CopyState
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.cluster.members import Member
-    from pyesdb.cluster.peers import Peers
-    from pyesdb.engine.node.node import Node
-    from pyesdb.engine.store.runtime import StoreRuntime
-    from pyesdb.model.results import CopyState
 
 EVERY_S = 0.1
 CALM_S = 1.0

@@ -15,27 +15,23 @@ import threading
 import time
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, suppress
-from typing import TYPE_CHECKING
+from pathlib import Path
 
+from pyesdb.cluster.peers import Peers
+from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep import copy_scrubbing
 from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.locking import locked
+from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.recovery import drafts, purging, unpacking
 from pyesdb.engine.node.replicas.files import STEP_S
 from pyesdb.engine.sqlite import files, pages
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.offline import commit
 from pyesdb.model.errors import Corrupt, DatabaseClosed, PyesdbError, Unavailable
+from pyesdb.model.results import CopyState
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from pyesdb.cluster.peers import Peers
-    from pyesdb.cluster.placement import Placement
-    from pyesdb.engine.node.catalog.catalog import Record
-    from pyesdb.engine.node.node import Node
-    from pyesdb.model.results import CopyState
 
 EVERY_S = 2.0
 """How often to check for replicas that are due. It is also the first pause after a failure."""

@@ -14,26 +14,22 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import AbstractContextManager, suppress
-from typing import TYPE_CHECKING
 
-from pyesdb.api.sync.database import backend_of
+from pyesdb.api.sync.database import Database, backend_of
+from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.stream_info import key_of
+from pyesdb.cluster.logs.streams import LogSize
+from pyesdb.cluster.members import Cluster
+from pyesdb.cluster.peers import Peers
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.names import SYSTEM
+from pyesdb.model.results import CopyState
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.api.sync.database import Database
-    from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.cluster.logs.streams import LogSize
-    from pyesdb.cluster.members import Cluster
-    from pyesdb.cluster.peers import Peers
-    from pyesdb.model.results import CopyState
 
 EVERY_S = 30.0
 TURN_US = 60_000_000

@@ -7,14 +7,11 @@ a period names it, and it was recorded before or its key has expired.
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import TYPE_CHECKING
 
 from pyesdb.cluster.logs.new_streams import recordable_until
+from pyesdb.cluster.logs.replication import Replication
 from pyesdb.engine.log.periods import FIRST
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.logs.replication import Replication
-    from pyesdb.engine.node.context import Context
+from pyesdb.engine.node.context import Context
 
 _CATALOG_S = 5.0
 

@@ -6,16 +6,12 @@ so they agree on the placement of stores even during a rolling restart.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from pyesdb.cluster.members import Cluster
+from pyesdb.cluster.placement import Placement
+from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.lifecycle.nodes import set_zone
 from pyesdb.model.errors import PyesdbError
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.cluster.members import Cluster
-    from pyesdb.cluster.placement import Placement
-    from pyesdb.engine.node.context import Context
 
 EVERY_S = 10.0
 

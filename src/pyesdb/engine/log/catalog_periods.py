@@ -16,14 +16,11 @@ from __future__ import annotations
 import re
 import secrets
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
-from pyesdb.engine.log.contract import LogStatus, State
+from pyesdb.engine.log.contract import Log, LogStatus, State
 from pyesdb.engine.log.periods import FIRST, End, LogRecord, OnDone, Period, PeriodLog
-
-if TYPE_CHECKING:
-    from pyesdb.engine.log.contract import Log
-    from pyesdb.model.commands import Command
+from pyesdb.model.commands import Command
 
 SUCCESSOR = re.compile(r"c([0-9]+)x[0-9a-f]+")
 """The `Period.stream` of each period of the catalog except the first."""

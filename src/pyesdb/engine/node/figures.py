@@ -9,15 +9,18 @@ from __future__ import annotations
 import os
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.lifecycle.listing import Visible, everything, status_of
+from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.files import reading_file
 from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.engine.sqlite.files import identity_of
+from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.reading.browsing.deliveries import subscription_state
 from pyesdb.model.administration import ListFigures
@@ -26,11 +29,6 @@ from pyesdb.model.errors import PyesdbError
 from pyesdb.model.monitoring import ListSamples, StoreSample, SubscriptionSample
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.catalog.catalog import Record
-    from pyesdb.engine.node.node import Node
-    from pyesdb.engine.store.reader import Reader
 
 BUDGET_S = 5.0
 """Time limit of one call for reading changed stores. The rest keep their previous statistics."""

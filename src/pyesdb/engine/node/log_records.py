@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec import UNSET
@@ -20,6 +19,8 @@ from pyesdb.engine.log.catalog_periods import period_of, record_of
 from pyesdb.engine.log.periods import FIRST, LogRecord, OnDone, Period
 from pyesdb.engine.log.sharing import SharedList, is_shared
 from pyesdb.engine.machine.periods import LOG_RECORDS
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.pending import PostedCall
 from pyesdb.model.commands import SHARED_LIST, Command, RecordLog, with_digest
 from pyesdb.model.errors import Internal, PyesdbError
@@ -28,10 +29,6 @@ from pyesdb.model.limits import EXPIRES_US, POSITION_MAX
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.outcomes import Done, Refused, error_of
 from pyesdb.runtime.telemetry.clock import now_us
-
-if TYPE_CHECKING:
-    from pyesdb.engine.store.reader import Reader
-    from pyesdb.engine.store.runtime import StoreRuntime
 
 NEVER_WRITTEN = LogRecord()
 ONLY_FIRST = LogRecord(periods=(FIRST,), last=None)

@@ -12,10 +12,10 @@ import time
 from collections import Counter
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 from pyesdb.engine.node.catalog.actor import on_behalf_of
 from pyesdb.engine.node.catalog.catalog import append_to_catalog
+from pyesdb.engine.node.node import Node
 from pyesdb.model.console_records import RECORDS_SINCE
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError
@@ -23,10 +23,7 @@ from pyesdb.model.versions import ANY
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.node import Node
-    from pyesdb.server.access.rights import Identity
+from pyesdb.server.access.rights import Identity
 
 REFUSED = "AccessRefused"
 PREFIX = "$refused-"

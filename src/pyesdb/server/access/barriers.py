@@ -8,13 +8,10 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
+from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.errors import PyesdbError
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.engine.store.runtime import StoreRuntime
 
 WAIT_S = 3.0
 """How long a request waits. It is short, because its connection is not authenticated."""

@@ -11,22 +11,20 @@ import os
 import re
 import sys
 from operator import methodcaller
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from msgspec.json import encode
 from msgspec.structs import replace
 
+from pyesdb.engine.node.node import Node
 from pyesdb.model.config import StoreConfig
 from pyesdb.model.error_text import RECORDED, Message, Part, message_of
 from pyesdb.model.errors import PyesdbError, error_for
+from pyesdb.model.events import RecordedEvent
 from pyesdb.model.queries import Page
 from pyesdb.model.results import StoreInfo, VerifyResult
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.node import Node
-    from pyesdb.model.events import RecordedEvent
-    from pyesdb.server.access.rights import Identity
+from pyesdb.server.access.rights import Identity
 
 _PATH_SUFFIX = r"(?:/[^\s'\",:;()`]*)?(?![\w/])"
 _STORE = re.compile(r"/stores/([a-z][a-z0-9_-]*)(?:/|$)")

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from pyesdb.engine.node.node import Node
 from pyesdb.model.errors import InvalidConfig
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.node import Node
-    from pyesdb.server.access.rights import Identity
+from pyesdb.server.access.rights import Identity
 
 
 def hidden_templates(node: Node, identity: Identity) -> set[str | None]:

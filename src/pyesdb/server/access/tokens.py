@@ -11,20 +11,18 @@ import asyncio
 from collections.abc import Collection
 from functools import lru_cache
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, TypedDict, Unpack
+from typing import TypedDict, Unpack
 from urllib.parse import urlsplit
 
+from pyesdb.engine.node.catalog.tokens import TokenRecord
+from pyesdb.engine.node.node import Node
 from pyesdb.model.access import ANYBODY, CLUSTER, LOCAL, PEER, all_rights, digest_of
 from pyesdb.model.errors import AccessDenied, Unauthenticated, Unavailable
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.access.barriers import SharedBarriers
 from pyesdb.server.access.rights import Identity
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.catalog.tokens import TokenRecord
-    from pyesdb.engine.node.node import Node
-    from pyesdb.server.asgi import Scope
+from pyesdb.server.asgi import Scope
 
 
 class Access(TypedDict, total=False):

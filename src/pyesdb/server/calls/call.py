@@ -15,24 +15,22 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
+from pyesdb.embedded.store import EmbeddedStore
+from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.pending import LoopDeadlines
 from pyesdb.model import errors as e
+from pyesdb.model.access import Need
 from pyesdb.model.error_text import advice
 from pyesdb.runtime.telemetry.log import logger
+from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import visible
 from pyesdb.server.calls.loop import StandbyLoop
+from pyesdb.server.calls.shared import Shared
 from pyesdb.server.calls.shares import SMALL_BYTES, Work
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
-
-if TYPE_CHECKING:
-    from pyesdb.embedded.store import EmbeddedStore
-    from pyesdb.engine.store.runtime import StoreRuntime
-    from pyesdb.model.access import Need
-    from pyesdb.server.access.rights import Identity
-    from pyesdb.server.calls.shared import Shared
 
 RETRY_S = 0.5
 """How long a client waits before it resends a call that a stopping server has refused."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from pyesdb.model import limits
 from pyesdb.model.access import CLUSTER, PEER
@@ -21,11 +21,9 @@ from pyesdb.server.calls.forwarding import Forwarding, Router
 from pyesdb.server.calls.history import HistoryCheck
 from pyesdb.server.calls.queries import ClientQueries, QuickQueries, find
 from pyesdb.server.calls.requests import RequestRunner, start_job
+from pyesdb.server.calls.shared import Shared
 from pyesdb.server.calls.watches import ClientWatches
 from pyesdb.wire import messages as m
-
-if TYPE_CHECKING:
-    from pyesdb.server.calls.shared import Shared
 
 
 class Observer:

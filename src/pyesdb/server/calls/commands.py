@@ -10,8 +10,8 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
+from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.engine.node import full_disk
 from pyesdb.engine.store.writing.group_commit import WriteQueue
 from pyesdb.engine.store.writing.pending import RemoteCall, outcome_unknown
@@ -20,12 +20,8 @@ from pyesdb.model.admission import admit
 from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.outcomes import Outcome, Refused
 from pyesdb.server.access.rights import needs
-from pyesdb.server.calls.call import deadline_error, halted_error
+from pyesdb.server.calls.call import ClientCall, ClientState, deadline_error, halted_error
 from pyesdb.wire import codec
-
-if TYPE_CHECKING:
-    from pyesdb.embedded.store import EmbeddedStore
-    from pyesdb.server.calls.call import ClientCall, ClientState
 
 
 class _Queued(RemoteCall):

@@ -13,16 +13,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
+from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.model import queries as q
 from pyesdb.model.errors import HistoryChanged, PyesdbError
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.embedded.store import EmbeddedStore
-    from pyesdb.server.calls.call import ClientCall
-    from pyesdb.wire import messages as m
+from pyesdb.server.calls.call import ClientCall
+from pyesdb.wire import messages as m
 
 CATCH_UP_S = 2.0
 """How long a lagging node waits to catch up. After that, a later call repeats the check."""

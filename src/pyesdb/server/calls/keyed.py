@@ -8,14 +8,11 @@ later, so the catalog also records a keyed request that was refused or had nothi
 from __future__ import annotations
 
 from hashlib import blake2b
-from typing import TYPE_CHECKING
 
 from pyesdb.engine.node.catalog.catalog import append_to_catalog
+from pyesdb.engine.node.node import Node
 from pyesdb.model.errors import ConflictError, InvalidConfig, NotFound, PyesdbError, error_for
 from pyesdb.model.versions import ANY
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.node import Node
 
 PREFIX, ANSWERED = "$request-", "RequestAnswered"
 KEY_BYTES = 16

@@ -13,13 +13,15 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import msgspec
 from msgspec.structs import replace
 
+from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.engine.store.reading.answers import answer
 from pyesdb.engine.store.reading.connections import WouldBlockError
+from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model import limits
 from pyesdb.model import queries as q
 from pyesdb.model.errors import RequestError
@@ -27,14 +29,9 @@ from pyesdb.model.events import RecordedEvent, count_fitting
 from pyesdb.model.sql import check_statement
 from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.server.access.rights import needs
-from pyesdb.server.calls.call import shutdown_error
+from pyesdb.server.calls.call import ClientCall, shutdown_error
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
-
-if TYPE_CHECKING:
-    from pyesdb.embedded.store import EmbeddedStore
-    from pyesdb.engine.store.runtime import StoreRuntime
-    from pyesdb.server.calls.call import ClientCall
 
 VALUE_BYTES = 8 << 10
 """The largest event data, snapshot or other value that a quick query reads.

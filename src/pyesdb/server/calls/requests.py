@@ -15,9 +15,11 @@ from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from pyesdb.api.backend import OnProgress
 from pyesdb.config.validation import validate
+from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.engine.node.catalog import first_event
 from pyesdb.engine.node.catalog.actor import on_behalf_of
 from pyesdb.engine.node.catalog.catalog import CREATE_FAILED, PREFIX
@@ -29,13 +31,9 @@ from pyesdb.model import queries as q
 from pyesdb.model.errors import CommandMismatch, StoreStarting, Unavailable
 from pyesdb.server.access.rights import needs
 from pyesdb.server.calls import keyed, visible
+from pyesdb.server.calls.call import ClientCall
 from pyesdb.server.calls.forwarding import Router, catch_up_for, needs_newer_replica
 from pyesdb.wire import codec, files
-
-if TYPE_CHECKING:
-    from pyesdb.api.backend import OnProgress
-    from pyesdb.embedded.database import EmbeddedDatabase
-    from pyesdb.server.calls.call import ClientCall
 
 KEPT_S = 900.0
 """How long an answer is kept. Clients stop resending a request much sooner."""

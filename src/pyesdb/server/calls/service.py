@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
+from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.model.access import UNKNOWN
 from pyesdb.model.errors import (
     AccessDenied,
@@ -16,20 +16,17 @@ from pyesdb.model.errors import (
     Unauthenticated,
     Unavailable,
 )
+from pyesdb.model.health import NodeHealth
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
 from pyesdb.runtime.telemetry.log import logger
+from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.tokens import Tokens, check_browser
+from pyesdb.server.asgi import Scope
 from pyesdb.server.calls.caller import Caller, CommonHandlers, Observer
 from pyesdb.server.calls.forwarding import Forwarding
 from pyesdb.server.calls.queries import QuickQueries
 from pyesdb.server.calls.requests import RequestRunner
 from pyesdb.server.calls.shared import ServiceOptions, Shared
-
-if TYPE_CHECKING:
-    from pyesdb.embedded.database import EmbeddedDatabase
-    from pyesdb.model.health import NodeHealth
-    from pyesdb.server.access.rights import Identity
-    from pyesdb.server.asgi import Scope
 
 DRAIN_S = 10.0
 """How long calls in flight may take after the server begins to stop."""

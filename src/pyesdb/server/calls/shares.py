@@ -15,16 +15,12 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from concurrent.futures import Executor
 
 from pyesdb.model import limits
 from pyesdb.model.errors import RateLimited, Unavailable
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from concurrent.futures import Executor
-
-    from pyesdb.server.access.rights import Identity
+from pyesdb.server.access.rights import Identity
 
 THREADS = 8
 """The size of the thread pool, for all tokens."""

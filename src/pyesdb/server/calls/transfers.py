@@ -14,30 +14,28 @@ from collections.abc import Generator, Iterable
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from msgspec.structs import replace
 
+from pyesdb.api.backend import OnProgress
+from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.engine.node.backups.backup import find_in_trash, write_backup, write_trash_backup
+from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.recovery import drafts
 from pyesdb.engine.sqlite.archive import read_manifest
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.files import size_with_log
 from pyesdb.model import administration as a
+from pyesdb.model.access import Need
 from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import AccessDenied, PyesdbError, RequestError, Unavailable, error_for
+from pyesdb.model.results import BackupInfo
 from pyesdb.runtime.concurrency.timer import timer
+from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.templates import check_template
 from pyesdb.server.calls.space import Space, SpaceClaim
 from pyesdb.wire import files
-
-if TYPE_CHECKING:
-    from pyesdb.api.backend import OnProgress
-    from pyesdb.embedded.database import EmbeddedDatabase
-    from pyesdb.engine.node.node import Node
-    from pyesdb.model.access import Need
-    from pyesdb.model.results import BackupInfo
-    from pyesdb.server.access.rights import Identity
 
 TRANSFERS_MAX, TOKEN_TRANSFERS_MAX = 32, 8
 """The limits on concurrent transfers, for all clients and for one token."""

@@ -7,28 +7,26 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
+from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.engine.node.catalog.catalog import PREFIX
 from pyesdb.engine.node.lifecycle import listing
+from pyesdb.engine.node.node import Node
 from pyesdb.model import administration as a
 from pyesdb.model import monitoring as m
 from pyesdb.model.access import RIGHTS
 from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.errors import LimitExceeded
+from pyesdb.model.events import RecordedEvent
+from pyesdb.model.queries import Page
+from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.templates import check_template, hidden_templates
+from pyesdb.server.calls.shared import Shared
 from pyesdb.server.monitoring.lists import Lists
-
-if TYPE_CHECKING:
-    from pyesdb.embedded.database import EmbeddedDatabase
-    from pyesdb.engine.node.node import Node
-    from pyesdb.model.events import RecordedEvent
-    from pyesdb.model.queries import Page
-    from pyesdb.server.access.rights import Identity
-    from pyesdb.server.calls.shared import Shared
 
 DEFAULT = "default"
 """The default store that is reported to a client that may not see the server's default store."""

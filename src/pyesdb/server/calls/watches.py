@@ -8,21 +8,19 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
+from pyesdb.client.store import RemoteStore
 from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.model import limits
 from pyesdb.model.errors import Ended, PyesdbError, RequestError, StoreRemoved
+from pyesdb.runtime.concurrency.signals import Signal
 from pyesdb.server.calls.call import ERRORS_OF_ONE_NODE, ClientCall, ClientState, Reply
 from pyesdb.wire import messages as m
 from pyesdb.wire.errors import encode_error
-
-if TYPE_CHECKING:
-    from pyesdb.client.store import RemoteStore
-    from pyesdb.runtime.concurrency.signals import Signal
 
 RETRY_S, SEARCH_MS = 1.0, 15_000
 """The pause between searches for another replica to watch, and the deadline of one search."""

@@ -7,19 +7,16 @@ the position of its last event, and to a subscription by its number.
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING
 
 from pyesdb.model import browsing as b
 from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.errors import PyesdbError, RateLimited
+from pyesdb.model.events import RecordedEvent
 from pyesdb.model.selectors import select
 from pyesdb.runtime.telemetry import clock
 from pyesdb.runtime.telemetry.log import logger
+from pyesdb.server.console.routes import ActionResult
 from pyesdb.server.console.visit import Visit
-
-if TYPE_CHECKING:
-    from pyesdb.model.events import RecordedEvent
-    from pyesdb.server.console.routes import ActionResult
 
 FIELDS = ("events", "last_event", "before_version", "version", "position", "new_position")
 """The numeric fields of an entry that the audit page shows."""

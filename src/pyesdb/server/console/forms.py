@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from hashlib import sha256
-from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl
 from uuid import UUID
 
@@ -15,10 +14,8 @@ from pyesdb.model.errors import AccessDenied, ConflictError, RequestError
 from pyesdb.server.access.tokens import check_browser
 from pyesdb.server.console import uploads
 from pyesdb.server.console.routes import ActionForm, ActionResult, Form, View
+from pyesdb.server.console.visit import Visit
 from pyesdb.server.gateway.bodies import body_parts, read_body
-
-if TYPE_CHECKING:
-    from pyesdb.server.console.visit import Visit
 
 SMALL_FORM_BYTES = 16 << 10
 """The limit for forms that need no login."""

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from pyesdb.model import administration as a
 from pyesdb.model import monitoring as m
 from pyesdb.model.errors import PyesdbError
 from pyesdb.server.console.cookies import SESSION_S
 from pyesdb.server.console.routes import ActionResult, View
-from pyesdb.server.console.visit import attempt
-
-if TYPE_CHECKING:
-    from pyesdb.server.console.visit import Visit
+from pyesdb.server.console.visit import Visit, attempt
 
 RECENT_MAX = 5
 _MESSAGE_S, _MESSAGE_CHARACTERS_MAX = 60, 400

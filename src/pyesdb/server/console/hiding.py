@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pyesdb.model.wording import plural
-
-if TYPE_CHECKING:
-    from pyesdb.server.console.routes import Form
+from pyesdb.server.console.routes import Form
 
 SETTINGS = ("max_age", "max_count")
 Limits = Mapping[str, Any]

@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from pyesdb.model import queries as q
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
-from pyesdb.server.console.visit import whole_number
-
-if TYPE_CHECKING:
-    from pyesdb.server.console.visit import Visit
+from pyesdb.server.console.visit import Visit, whole_number
 
 REFRESH_S = 5.0
 """The longest wait. Values such as lag and age change without a new event."""

@@ -4,18 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from pyesdb.model import browsing as b
 from pyesdb.model import queries as q
 from pyesdb.model.errors import NotFound, PyesdbError
-from pyesdb.model.events import raw_metadata
+from pyesdb.model.events import RecordedEvent, raw_metadata
 from pyesdb.server.console import payloads
-from pyesdb.server.console.visit import attempt
-
-if TYPE_CHECKING:
-    from pyesdb.model.events import RecordedEvent
-    from pyesdb.server.console.visit import Visit
+from pyesdb.server.console.visit import Visit, attempt
 
 
 class Panel(NamedTuple):

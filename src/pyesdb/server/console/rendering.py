@@ -6,7 +6,7 @@ import asyncio
 from functools import cache, partial
 from hashlib import sha256
 from importlib.resources import files
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import uuid4
 
 import jinja2
@@ -16,10 +16,8 @@ from pyesdb.model import wording
 from pyesdb.model.browsing import BLOCKED_MAX
 from pyesdb.model.errors import PyesdbError
 from pyesdb.server.console import charts, filter_line, formats, payloads
-
-if TYPE_CHECKING:
-    from pyesdb.server.console.routes import View
-    from pyesdb.server.console.visit import Visit
+from pyesdb.server.console.routes import View
+from pyesdb.server.console.visit import Visit
 
 _PACKAGE = "pyesdb.server.console"
 

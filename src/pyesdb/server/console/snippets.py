@@ -6,18 +6,14 @@ import json
 import shlex
 from collections.abc import Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from pyesdb.client.address import LOOPBACK
 from pyesdb.server.access.tokens import host_name, uses_tls
 from pyesdb.server.console import filter_line
-from pyesdb.server.console.visit import PAGE_ROWS
-
-if TYPE_CHECKING:
-    from pyesdb.server.console.filter_line import Term
-    from pyesdb.server.console.visit import Visit
+from pyesdb.server.console.filter_line import Term
+from pyesdb.server.console.visit import PAGE_ROWS, Visit
 
 Options = list[tuple[str, str]]
 BEARER = '-H "Authorization: Bearer $PYESDB_TOKEN"'

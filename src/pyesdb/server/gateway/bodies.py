@@ -6,15 +6,11 @@ Get the request's handle first, so that the token is checked and the body counts
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from collections.abc import AsyncGenerator
 
 from pyesdb.model.errors import LimitExceeded, RequestError
+from pyesdb.server.asgi import Scope
 from pyesdb.server.gateway.exchange import exchange_of
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator
-
-    from pyesdb.server.asgi import Scope
 
 BODY_BYTES_MAX = 8 << 20
 BODY_MAX_S = 60.0

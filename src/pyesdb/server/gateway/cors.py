@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from starlette.middleware.cors import CORSMiddleware
 
-if TYPE_CHECKING:
-    from pyesdb.server.asgi import Application, Receive, Scope, Send
+from pyesdb.server.asgi import Application, Receive, Scope, Send
 
 
 def with_cors(origins: frozenset[str], application: Application) -> Application:

@@ -7,32 +7,28 @@ import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from pyesdb.api.aio.database import AsyncDatabase
-from pyesdb.model.access import ANYBODY
-from pyesdb.model.commands import KEYS_SINCE
+from pyesdb.api.aio.store import AsyncStore
+from pyesdb.api.backend import AsyncStoreBackend, OnProgress
+from pyesdb.model.access import ANYBODY, Right
+from pyesdb.model.administration import Request
+from pyesdb.model.commands import KEYS_SINCE, Command
+from pyesdb.model.console_records import Logouts
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, StoreRemoved
+from pyesdb.model.outcomes import Outcome
+from pyesdb.model.queries import Query
 from pyesdb.server.access.audit import record_for
 from pyesdb.server.access.rights import Identity
+from pyesdb.server.asgi import Scope
+from pyesdb.server.calls.service import Service
 from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.gateway import pipe
 from pyesdb.server.gateway.exchange import SCOPE_KEY, BaseExchange
 from pyesdb.server.gateway.steps import run_in_steps
 from pyesdb.server.gateway.traffic import Traffic
 from pyesdb.server.native.session import Session
-
-if TYPE_CHECKING:
-    from pyesdb.api.aio.store import AsyncStore
-    from pyesdb.api.backend import AsyncStoreBackend, OnProgress
-    from pyesdb.model.access import Right
-    from pyesdb.model.administration import Request
-    from pyesdb.model.commands import Command
-    from pyesdb.model.console_records import Logouts
-    from pyesdb.model.outcomes import Outcome
-    from pyesdb.model.queries import Query
-    from pyesdb.server.asgi import Scope
-    from pyesdb.server.calls.service import Service
 
 T = TypeVar("T")
 IDLE_S = 60.0

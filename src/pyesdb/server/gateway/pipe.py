@@ -3,31 +3,27 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextvars import Context, copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
+from pyesdb.api.backend import OnProgress
 from pyesdb.client.address import Address
-from pyesdb.client.connection import RemoteConnection
+from pyesdb.client.connection import OnDone, RemoteConnection
 from pyesdb.client.database import AsyncRemoteDatabase
+from pyesdb.client.link import OutgoingCall
 from pyesdb.client.reconnecting import Calls, Reconnector
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import PyesdbError, RateLimited, Unavailable
 from pyesdb.runtime.concurrency.loops import Loop
+from pyesdb.server.asgi import Message
 from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.gateway.exchange import EXCHANGE
+from pyesdb.server.gateway.traffic import Traffic
 from pyesdb.server.native.sending import DIRECT
+from pyesdb.server.native.session import Session
 from pyesdb.wire import messages as m
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from pyesdb.api.backend import OnProgress
-    from pyesdb.client.connection import OnDone
-    from pyesdb.client.link import OutgoingCall
-    from pyesdb.server.asgi import Message
-    from pyesdb.server.gateway.traffic import Traffic
-    from pyesdb.server.native.session import Session
 
 _ADDRESS = Address((("this-server", 0),), Secret(""), None, tls=False, tls_ca=None)
 

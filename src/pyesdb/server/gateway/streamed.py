@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
-from typing import TYPE_CHECKING
 
 from starlette.responses import StreamingResponse
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Mapping
-
-    from pyesdb.server.asgi import Receive, Scope, Send
+from pyesdb.server.asgi import Receive, Scope, Send
 
 
 class Streamed(StreamingResponse):

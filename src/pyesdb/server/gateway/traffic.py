@@ -4,14 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING
 
 from pyesdb.model import limits
-from pyesdb.server.calls.shares import PAUSE_S
-
-if TYPE_CHECKING:
-    from pyesdb.server.access.rights import Identity
-    from pyesdb.server.calls.shares import Shares
+from pyesdb.server.access.rights import Identity
+from pyesdb.server.calls.shares import PAUSE_S, Shares
 
 _CHECK_S = 0.02
 REQUEST_S, BYTE_S = 5e-4, 1e-7

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import TYPE_CHECKING
 
 from pyesdb.model import errors as e
 from pyesdb.model import limits
 from pyesdb.model.appends import Append
 from pyesdb.model.encoding import JSON
+from pyesdb.model.events import NewEvent
 from pyesdb.model.kurrent_events import new_event
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.states import StreamState
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.existence import store_parts
 from pyesdb.server.kurrent.metadata import METADATA_PREFIX, write_metadata
-from pyesdb.server.kurrent.request import now
+from pyesdb.server.kurrent.request import Request, now
 from pyesdb.server.kurrent.status import Code, Failure, detail, failure_of, stream_deleted
 from pyesdb.server.kurrent.writing import (
     MESSAGE_BYTES_MAX,
@@ -26,10 +26,6 @@ from pyesdb.server.kurrent.writing import (
     expected_of,
     uuid_of,
 )
-
-if TYPE_CHECKING:
-    from pyesdb.model.events import NewEvent
-    from pyesdb.server.kurrent.request import Request
 
 OPEN_BATCHES_MAX = 64
 """How many batches of one call may wait for their last message."""

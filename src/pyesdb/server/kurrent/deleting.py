@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from pyesdb.model import errors as e
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.existence import exists
+from pyesdb.server.kurrent.request import Request
 from pyesdb.server.kurrent.status import Code, Failure, stream_deleted
 from pyesdb.server.kurrent.writing import check_writable, code_of, expected_of
-
-if TYPE_CHECKING:
-    from pyesdb.server.kurrent.request import Request
 
 _MAY_BE_MISSING = StreamState.ANY, StreamState.NO_STREAM
 

@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 from uuid import uuid4
 
 from pyesdb.runtime.telemetry import clock
 from pyesdb.server.access.tokens import uses_tls
+from pyesdb.server.health import Health
 from pyesdb.server.kurrent import messages as m
+from pyesdb.server.kurrent.call import Call
+from pyesdb.server.kurrent.request import Request
 from pyesdb.server.kurrent.status import Code, Failure
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from pyesdb.server.health import Health
-    from pyesdb.server.kurrent.call import Call
-    from pyesdb.server.kurrent.request import Request
 
 VERSION = "26.1.0"
 """The release of KurrentDB whose protocol is served. Node's client checks it."""

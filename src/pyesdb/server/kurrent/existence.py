@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from pyesdb.model.appends import Append
 from pyesdb.model.errors import WrongExpectedVersion
+from pyesdb.model.results import StreamInfo
 from pyesdb.model.states import StreamState
 from pyesdb.server.kurrent.repeats import StreamEnd, store_once
-
-if TYPE_CHECKING:
-    from pyesdb.model.results import StreamInfo
-    from pyesdb.server.kurrent.request import Request
+from pyesdb.server.kurrent.request import Request
 
 
 def exists(info: StreamInfo | None) -> bool:

@@ -5,11 +5,10 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-if TYPE_CHECKING:
-    from pyesdb.model.subscriptions import DeliveredEvent
-    from pyesdb.server.gateway.exchange import BaseExchange
+from pyesdb.model.subscriptions import DeliveredEvent
+from pyesdb.server.gateway.exchange import BaseExchange
 
 EVENT_BYTES = 500
 """The memory of an event without its data and metadata, roughly."""

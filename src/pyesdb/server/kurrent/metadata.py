@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from pyesdb.model import encoding
 from pyesdb.model import errors as e
 from pyesdb.model.durations import SECONDS_MAX, to_us
+from pyesdb.model.events import NewEvent, RecordedEvent
 from pyesdb.model.kurrent_events import DELETED
+from pyesdb.model.results import StreamInfo
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.kurrent.encoding import synthetic_event
-from pyesdb.server.kurrent.request import END
+from pyesdb.server.kurrent.request import END, Request
 from pyesdb.server.kurrent.status import Code, Failure
 from pyesdb.server.kurrent.writing import check_writable, code_of
-
-if TYPE_CHECKING:
-    from pyesdb.model.events import NewEvent, RecordedEvent
-    from pyesdb.model.results import StreamInfo
-    from pyesdb.server.kurrent.request import Request
 
 METADATA_PREFIX = "$$"
 _AGE_MAX_S = (2**63 - 1) // 10**7

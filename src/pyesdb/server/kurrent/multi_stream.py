@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Awaitable, Callable
 from itertools import groupby
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
+
+from google.protobuf.message import Message
 
 from pyesdb.model import encoding, limits
 from pyesdb.model import errors as e
 from pyesdb.model.appends import Append
+from pyesdb.model.events import NewEvent
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.kurrent_events import new_event
 from pyesdb.model.names import check_stream
@@ -20,7 +24,7 @@ from pyesdb.server.gateway.steps import in_steps
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.existence import exists, store_parts
 from pyesdb.server.kurrent.repeats import StreamEnd
-from pyesdb.server.kurrent.request import END
+from pyesdb.server.kurrent.request import END, Request
 from pyesdb.server.kurrent.status import SIZE_SETTINGS, Code, Failure, detail, failure_of
 from pyesdb.server.kurrent.writing import (
     MESSAGE_BYTES_MAX,
@@ -31,14 +35,6 @@ from pyesdb.server.kurrent.writing import (
     code_of,
     parse_uuid,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from google.protobuf.message import Message
-
-    from pyesdb.model.events import NewEvent
-    from pyesdb.server.kurrent.request import Request
 
 _DELETED, _TOMBSTONED = -5, -6
 _FORMATS = {1: "Json", 2: "Protobuf", 3: "Avro"}

@@ -7,18 +7,14 @@ words of a text and the values of `exception` belong to the protocol.
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import TYPE_CHECKING
 
-from google.protobuf.message import DecodeError
+from google.protobuf.message import DecodeError, Message
 
 from pyesdb.model import errors as e
 from pyesdb.model.access import mask_secrets
 from pyesdb.model.error_text import message_of
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.kurrent import messages as m
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
 
 SIZE_SETTINGS = "max_event_bytes", "max_append_bytes", "max_append_events", "command_bytes"
 """The limits that a smaller append would not exceed."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 import shutil
 from collections import Counter
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -17,14 +16,11 @@ from pyesdb.model import monitoring as m
 from pyesdb.model.checks import check_int
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.results import StoreStatus
-from pyesdb.server.monitoring.history import PERIODS
+from pyesdb.server.access.rights import Identity
+from pyesdb.server.monitoring.history import PERIODS, Trace
 from pyesdb.server.monitoring.paging import Key, page_of
 from pyesdb.server.monitoring.sampled import NEARLY_FULL, SampledStore, SampledSubscription
 from pyesdb.server.monitoring.sampler import STORE_SERIES, Sampler, now
-
-if TYPE_CHECKING:
-    from pyesdb.server.access.rights import Identity
-    from pyesdb.server.monitoring.history import Trace
 
 ATTENTION_MAX = 20
 """The maximum number of problems in the totals or in a row."""

@@ -5,13 +5,10 @@ from __future__ import annotations
 import shutil
 from datetime import datetime
 from itertools import pairwise
-from typing import TYPE_CHECKING
 
 from pyesdb.model import monitoring as m
 from pyesdb.model.durations import to_datetime
-
-if TYPE_CHECKING:
-    from pyesdb.server.monitoring.sampler import Sampler
+from pyesdb.server.monitoring.sampler import Sampler
 
 
 def measure(sampler: Sampler, request: m.MeasureServer) -> m.ServerFigures:

@@ -6,16 +6,14 @@ import heapq
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable
 from operator import itemgetter
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 import msgspec
 
 from pyesdb.model.browsing import ROWS_MAX
 from pyesdb.model.checks import check_int
 from pyesdb.model.errors import RequestError
-
-if TYPE_CHECKING:
-    from pyesdb.model.monitoring import ListStoreRows, ListSubscriptionRows
+from pyesdb.model.monitoring import ListStoreRows, ListSubscriptionRows
 
 T = TypeVar("T")
 Key = tuple[float, str, str]

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from pyesdb.engine.node.catalog.catalog import Record, Template
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.monitoring import Attention, StoreSample
 from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from pyesdb.engine.node.catalog.catalog import Record, Template
 
 BEHIND_S = 60.0
 """A subscription needs attention when an event has waited this long."""

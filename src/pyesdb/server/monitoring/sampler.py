@@ -13,20 +13,18 @@ import shutil
 import threading
 import time
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
+from pyesdb.embedded.database import EmbeddedDatabase
+from pyesdb.engine.node.catalog.catalog import Template
 from pyesdb.model.errors import DatabaseClosed, Ended, Forked
+from pyesdb.model.monitoring import Period, StoreSample
 from pyesdb.model.results import StoreFigures
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.monitoring.history import History, Trace
+from pyesdb.server.monitoring.metrics import Meter
 from pyesdb.server.monitoring.sampled import SampledStore
-
-if TYPE_CHECKING:
-    from pyesdb.embedded.database import EmbeddedDatabase
-    from pyesdb.engine.node.catalog.catalog import Template
-    from pyesdb.model.monitoring import Period, StoreSample
-    from pyesdb.server.monitoring.metrics import Meter
 
 EVERY_S, WATCHED_EVERY_S = 15.0, 3.0
 """The minimum time between two samples: normally, and for WATCHED_S after a request."""

@@ -8,17 +8,15 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from pyesdb.model import limits
+from pyesdb.model.errors import PyesdbError
+from pyesdb.server.calls.call import ClientCall, Report
+from pyesdb.server.calls.caller import Caller
 from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.wire import messages as m
 from pyesdb.wire.errors import encode_error
-
-if TYPE_CHECKING:
-    from pyesdb.model.errors import PyesdbError
-    from pyesdb.server.calls.call import ClientCall, Report
-    from pyesdb.server.calls.caller import Caller
 
 PART_BYTES = 256 << 10
 """The maximum size of a frame that combines several answers.

@@ -4,25 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from pyesdb.model import limits
 from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
+from pyesdb.server.access.rights import Identity
 from pyesdb.server.asgi import Receive, Scope, Send, address_of, status_of
 from pyesdb.server.calls.call import shutdown_error
 from pyesdb.server.calls.caller import Observer
+from pyesdb.server.calls.service import Service
 from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.native.sending import DIRECT, Sender, failure
 from pyesdb.wire import messages as m
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from pyesdb.server.access.rights import Identity
-    from pyesdb.server.calls.service import Service
 
 TURN_S = 0.002
 """How long the server may spend starting one message's calls before it serves other clients."""

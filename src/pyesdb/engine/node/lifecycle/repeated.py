@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from pyesdb.engine.node.catalog.catalog import CREATE_FAILED, CREATED, ERASED, REMOVED
+from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.reconcile import reconcile
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas.waiting import wait_for_copies
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.node import Node
 
 FINISH_S = 15.0
 """How long each step may wait."""

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from pyesdb.engine.log.sharing import is_shared
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.catalog.catalog import Catalog
-    from pyesdb.engine.node.periods.periods import Periods
+from pyesdb.engine.node.catalog.catalog import Catalog
+from pyesdb.engine.node.periods.periods import Periods
 
 
 class Census(NamedTuple):

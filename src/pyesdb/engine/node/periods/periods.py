@@ -7,7 +7,6 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -15,18 +14,16 @@ from pyesdb.config.settings import SETTINGS
 from pyesdb.engine.log import sharing
 from pyesdb.engine.log.periods import LogRecord, Period, PeriodLog
 from pyesdb.engine.machine.periods import PERIODS_SINCE
+from pyesdb.engine.node.catalog.catalog import Catalog
 from pyesdb.engine.node.log_records import ONLY_FIRST, LogRecords, OnWritten
 from pyesdb.engine.node.periods.source import StoreSource
 from pyesdb.engine.node.periods.waking import SharedWaking
+from pyesdb.engine.node.replication import Replication
 from pyesdb.engine.store.reading import progress
+from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.proposer import Proposer
 from pyesdb.model.errors import PyesdbError, StoreRemoved, Unavailable
 from pyesdb.model.mutexes import new_lock
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.catalog.catalog import Catalog
-    from pyesdb.engine.node.replication import Replication
-    from pyesdb.engine.store.runtime import StoreRuntime
 
 _POLL_S = 0.005
 

@@ -7,20 +7,17 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, partial
-from typing import TYPE_CHECKING
 
+from pyesdb.engine.log.contract import Log, LogStatus
 from pyesdb.engine.log.periods import End, LogRecord, OnDone, Period
+from pyesdb.engine.node.log_records import LogRecords
 from pyesdb.engine.node.periods.waking import OwnWaking, SharedWaking
+from pyesdb.engine.node.replication import Replication
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model.commands import Command
 from pyesdb.model.errors import PyesdbError
 from pyesdb.runtime.concurrency.relay import Relay
 from pyesdb.runtime.concurrency.timer import timer
-
-if TYPE_CHECKING:
-    from pyesdb.engine.log.contract import Log, LogStatus
-    from pyesdb.engine.node.log_records import LogRecords
-    from pyesdb.engine.node.replication import Replication
-    from pyesdb.engine.store.runtime import StoreRuntime
-    from pyesdb.model.commands import Command
 
 
 class StoreSource:

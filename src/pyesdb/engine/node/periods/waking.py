@@ -8,16 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from pyesdb.engine.log import sharing
 from pyesdb.engine.log.periods import LogRecord, OnDone, Period
+from pyesdb.engine.node.log_records import LogRecords, OnWritten
+from pyesdb.engine.node.replication import NewStream, Replication
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.mutexes import new_lock
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.log_records import LogRecords, OnWritten
-    from pyesdb.engine.node.replication import NewStream, Replication
 
 
 class StreamOffer:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node.catalog.catalog import Record
+from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.periods.periods import log_of
 from pyesdb.engine.node.reconcile import trash_folder
 from pyesdb.engine.node.replicas.files import (
@@ -22,10 +23,6 @@ from pyesdb.model.administration import AbandonSharedStream, AbandonStream, List
 from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
 from pyesdb.model.names import check_store_id
 from pyesdb.model.results import CopyState
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.catalog.catalog import Record
-    from pyesdb.engine.node.context import Context
 
 ANSWER_US = 10_000_000
 """How long an answer is valid. A node forgets an abandoned stream when it restarts."""

@@ -15,12 +15,14 @@ from __future__ import annotations
 import shutil
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 from pyesdb.engine.log.catalog_periods import has_missed_close, record_of
 from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.recovery import unpacking
 from pyesdb.engine.node.recovery.system_store import make_system
+from pyesdb.engine.node.replication import Replication
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.offline import commit
@@ -28,12 +30,6 @@ from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.system_entries import is_system_entry
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from pyesdb.engine.node.context import Context
-    from pyesdb.engine.node.replication import Replication
 
 _RETRY_S = 0.5
 _OUTDATED = "outdated"

@@ -11,7 +11,6 @@ import time
 from collections.abc import Generator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -21,9 +20,10 @@ from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.machine.forgetting import CLEAN
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.locking import locked
 from pyesdb.engine.node.recovery import drafts, unpacking
-from pyesdb.engine.node.replication import StoreElsewhere
+from pyesdb.engine.node.replication import Replication, StoreElsewhere
 from pyesdb.engine.node.upkeep.file_states import FileState
 from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.engine.sqlite import files
@@ -32,6 +32,7 @@ from pyesdb.engine.store.leftovers import cleaned_here
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers, progress
+from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.commands import Seal, catalog_command
 from pyesdb.model.error_text import message_of
@@ -49,11 +50,6 @@ from pyesdb.model.errors import (
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.context import Context
-    from pyesdb.engine.node.replication import Replication
-    from pyesdb.engine.store.runtime import StoreRuntime
 
 STEP_S = 15.0
 """The timeout of one step on one store."""

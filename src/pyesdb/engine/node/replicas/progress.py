@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from pyesdb.engine.log.periods import Progress
+from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.reconcile import trash_folder
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.errors import typed_errors
@@ -14,9 +14,6 @@ from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import progress
 from pyesdb.engine.store.writing.applier import end_in
 from pyesdb.model.names import SYSTEM, check_store_id
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.context import Context
 
 
 def read_progress(node: Context, store_id: str, incarnation: int) -> Progress:

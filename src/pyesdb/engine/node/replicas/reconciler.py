@@ -6,23 +6,20 @@ import threading
 import time
 from collections import OrderedDict
 from queue import SimpleQueue
-from typing import TYPE_CHECKING
 
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.locking import locked
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.sqlite import replace_directory
 from pyesdb.engine.store import leftovers
+from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.errors import Corrupt, DatabaseClosed, PyesdbError, StoreNotFound, StoreRemoved
 from pyesdb.runtime.concurrency.signals import SyncWaiter
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.context import Context
-    from pyesdb.engine.store.runtime import StoreRuntime
 
 _RETRY_S = 5.0
 """The pause before a failed step is retried."""

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
+from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.model.errors import StoreNotFound, StoreRemoved, Unavailable
-
-if TYPE_CHECKING:
-    from pyesdb.engine.node.catalog import catalog as c
-    from pyesdb.engine.node.context import Context
 
 _CATCH_UP_S = 15.0
 _COPIES_S = 600.0

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import re
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 from pyesdb.config.settings import BY_NAME
 from pyesdb.model import administration as a
 from pyesdb.model.durations import to_datetime
+from pyesdb.model.events import RecordedEvent
 from pyesdb.server.console import audited, formats, setting_fields
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
-
-if TYPE_CHECKING:
-    from pyesdb.model.events import RecordedEvent
 
 _WINDOW, _WINDOWS_MAX = 500, 10
 """The audit can only be read forwards, so a page reads windows of positions, from the end."""

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from starlette.responses import Response
 
 from pyesdb.config.settings import BY_NAME, available_settings
 from pyesdb.model import administration as a
 from pyesdb.model import monitoring as m
 from pyesdb.model.errors import PyesdbError
+from pyesdb.model.results import StoreInfo
 from pyesdb.model.wording import plural
 from pyesdb.server.console import filter_line, formats, hiding, setting_fields
 from pyesdb.server.console.forms import check_started_here
@@ -16,11 +19,6 @@ from pyesdb.server.console.pages.progress import report_progress
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import Visit, attempt
 from pyesdb.server.gateway import backups
-
-if TYPE_CHECKING:
-    from starlette.responses import Response
-
-    from pyesdb.model.results import StoreInfo
 
 
 def _settings_url(visit: Visit) -> str:
