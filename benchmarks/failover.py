@@ -84,7 +84,7 @@ def _measure(plan: Plan, cluster: LocalCluster, appended: Counter[str], record: 
             node = _busiest(cluster)
             record(case, 1000 * asyncio.run(_longest_append(cluster, node, end, appended)))
             start = time.perf_counter()
-            cluster.start_again(node)
+            cluster.restart(node)
             cluster.wait_until_ready()
             record(START, 1000 * (time.perf_counter() - start))
     _busiest(cluster)

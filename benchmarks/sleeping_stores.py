@@ -97,7 +97,7 @@ def _restart_each(cluster: LocalCluster, record: Record) -> None:
     for node in list(cluster.nodes):
         cluster.terminate(node)
         start = time.perf_counter()
-        cluster.start_again(node)
+        cluster.restart(node)
         cluster.wait_until_ready()
         record(START, 1000 * (time.perf_counter() - start))
 

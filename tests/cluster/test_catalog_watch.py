@@ -94,8 +94,8 @@ def test_a_node_ends_if_the_cause_does_not_pass(
         watched.queue._stop(error)
     else:
         log = watched.queue.log._stream
-        log._connection.soon(log._fail, error, state)
-    until(lambda: watched.node.system.halted)
+        log._connection.call_soon(log._fail, error, state)
+    until(lambda: watched.node.system.is_halted)
     assert watched.status("/metrics", watched.token) == 503  # also before the next check
     for _ in range(2):
         watched.watch.check()
@@ -151,7 +151,7 @@ def test_a_node_without_its_log_serves_until_a_token_is_removed(
         watched.check_refuses()
         patch.setattr(watched.watch, "_others", ())  # they fall silent
         assert not any(follows_after_a_check() for _ in range(2))
-    log._connection.soon(log._dispatch)
+    log._connection.call_soon(log._dispatch)
     until(follows_after_a_check)
     assert (watched.status("/metrics", watched.token), watched.signals) == (401, [])
 
@@ -234,6 +234,6 @@ def test_a_node_that_has_not_heard_of_a_purge_does_not_confirm_it_early(
         patch.setattr("pyesdb.engine.store.writing.proposer.GRACE_S", 0.0)
         purge_a_tenant(nodes)
         assert not erasure.finish_purge("tenant")
-    log._connection.soon(log._dispatch)
+    log._connection.call_soon(log._dispatch)
     until(lambda: erasure.finish_purge("tenant"))
     assert "" not in periods_of(nodes, "a").names()

@@ -13,11 +13,11 @@ from pyesdb import Corrupt, LimitExceeded, NewEvent, Unavailable
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep import truncation
-from pyesdb.cluster.upkeep.copy_scrubbing import Scrubbing
+from pyesdb.cluster.upkeep.replica_scrubbing import ReplicaScrubber
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import reconcile, scavenging
 from pyesdb.engine.node.replicas.files import renew
-from pyesdb.engine.node.scavenging import clean_copies
+from pyesdb.engine.node.scavenging import clean_replicas
 from tests.support.cluster.copies import (
     are_equal,
     damage,
@@ -215,7 +215,7 @@ def test_erased_events_leave_the_files_of_all_nodes(nodes: Nodes, data_dir: Path
     store.scavenge()
     until(lambda: are_equal(nodes, "shop"))
     for database in nodes.databases:
-        clean_copies(node_of(database))
+        clean_replicas(node_of(database))
     for name in NAMES:
         for file in (data_dir / name / "stores" / "shop").iterdir():
             assert secret.encode() not in file.read_bytes(), file
@@ -274,10 +274,10 @@ def test_damage_that_no_call_meets_is_found_and_repaired(
             nodes.databases[2].backup_store("shop", tmp_path / "backup")
     else:
         for database in nodes.databases:
-            Scrubbing(node_of(database), Placement("abc", "a", 3)).scrub()
+            ReplicaScrubber(node_of(database), Placement("abc", "a", 3)).scrub()
     assert f"{path} is damaged" in caplog.text
     assert not any(node_of(other).runtime("shop").damaged for other in nodes.databases[:2])
-    until(lambda: damaged.ended is not None and are_equal(nodes, "shop"))
+    until(lambda: damaged.end_error is not None and are_equal(nodes, "shop"))
     assert [event.json() for event in nodes.databases[2].store("shop").read("old")] == ["Ada" * 300]
 
 
@@ -320,13 +320,13 @@ def test_a_call_during_the_exchange_of_a_copy_does_not_keep_the_old_one(
     until(lambda: are_equal(nodes, "shop"))
     database = nodes.databases[1]
     node = node_of(database)
-    real = reconcile.place_copy
+    real = reconcile.install_replica
 
     def place_copy(*args: Any) -> None:
         assert len(list(database.store("shop").read("s"))) == 3
         real(*args)
 
-    monkeypatch.setattr(reconcile, "place_copy", place_copy)
+    monkeypatch.setattr(reconcile, "install_replica", place_copy)
     renew(node, node.catalog.records()["shop"], time.monotonic() + LONGEST_S)
     fill(nodes, 1)
     until(lambda: are_equal(nodes, "shop"))
@@ -376,5 +376,5 @@ def test_what_is_erased_while_a_copy_is_cleaned_is_cleaned_next(
 
     monkeypatch.setattr(scavenging._FileCleaner, "_rewrite", rewrite)
     for _ in range(3):
-        clean_copies(node)
+        clean_replicas(node)
     assert rewritten == [True, True]

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from pyesdb import NewEvent, Unavailable
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.upkeep import log_scrubbing
-from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing, last_gap
+from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber, last_gap
 from pyesdb.cluster.upkeep.truncation import Truncation
 from pyesdb.embedded.database import node_of
 from tests.support.cluster.copies import are_equal, firsts
@@ -63,10 +63,10 @@ def all_have_leaders(nodes: Nodes) -> bool:
     return all(log["cluster"].get("leader") for log in logs)
 
 
-def scrubbing_of(nodes: Nodes) -> LogScrubbing:
+def scrubbing_of(nodes: Nodes) -> LogScrubber:
     logs, peers = nodes.replications[0], nodes
     parts: Any = log_servers()[0].cluster, logs, peers, nodes.databases[0]
-    return LogScrubbing(node_of(nodes.databases[0]), logs, Truncation(*parts))
+    return LogScrubber(node_of(nodes.databases[0]), logs, Truncation(*parts))
 
 
 @pytest.mark.slow
@@ -133,7 +133,7 @@ def test_slow_reads_are_followed_by_longer_pauses_up_to_a_limit(
 
     fake: Any = SimpleNamespace(numbers_from=numbers_from, first=1, last=1, nodes=())
     fake.streams = fake
-    scrubbing = LogScrubbing(fake, fake, fake)
+    scrubbing = LogScrubber(fake, fake, fake)
     monkeypatch.setattr(log_scrubbing, "time", SimpleNamespace(monotonic=lambda: clock[0]))
     monkeypatch.setattr(scrubbing._stopped, "wait", pauses.append)
     assert scrubbing._last_gap("1", fake) == 0
@@ -144,7 +144,7 @@ def test_the_thread_reads_once_a_day_and_tries_again_what_failed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     unused: Any = None
-    scrubbing = LogScrubbing(unused, unused, unused)
+    scrubbing = LogScrubber(unused, unused, unused)
     done, checks = list[tuple[str, float]](), [0.0]
 
     def scrub() -> None:

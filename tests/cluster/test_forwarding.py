@@ -26,7 +26,7 @@ from pyesdb.model import queries as q
 from pyesdb.model.access import Secret
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import forwarding
-from pyesdb.server.calls.forwarding import ForwardedCall, Forwarder, Forwarding
+from pyesdb.server.calls.forwarding import ForwardedCall, Forwarder, PeerTracker
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.cluster.copies import last_entry
@@ -259,7 +259,7 @@ def test_other_nodes_wake_a_store_while_the_catalog_of_one_cannot_be_written(
         assert second.read("s", consistency="linearizable").first().json() == 2
 
         served.halt(1, "second")  # node 0 must send its forwarded call back
-        monkeypatch.setattr(forwarding.Forwarding, "nodes", by_port_of(served, 0))
+        monkeypatch.setattr(forwarding.PeerTracker, "nodes", by_port_of(served, 0))
         with pyesdb.open(served.url(1), timeout=LONGEST_S) as other:
             assert other.store("second").append("s", NewEvent("E", 3)).version == 1
 
@@ -283,9 +283,9 @@ def test_a_store_that_cannot_be_written_occupies_no_thread(
         patch.setattr(runtime.applier, "begin", full)
         nodes.catch_up()
         there.store("full").append("s", NewEvent("E"))
-        until(lambda: runtime.halted)
+        until(lambda: runtime.is_halted)
         assert here.store("shop").append("s", NewEvent("E"), timeout=LONGEST_S).version == 1
-    until(lambda: not runtime.halted and here.store("full").version("s") == 1)
+    until(lambda: not runtime.is_halted and here.store("full").version("s") == 1)
 
 
 def halt_catalog(served: Served, node: int, patch: pytest.MonkeyPatch) -> None:
@@ -295,7 +295,7 @@ def halt_catalog(served: Served, node: int, patch: pytest.MonkeyPatch) -> None:
     system = node_of(served.nodes.databases[node]).system
     patch.setattr(system.applier, "deliver", full)
     served.nodes.databases[node - 1].create_store("halting")
-    until(lambda: system.halted)
+    until(lambda: system.is_halted)
 
 
 @pytest.mark.slow
@@ -315,8 +315,8 @@ def test_a_node_whose_catalog_is_halted_answers_for_a_store_that_only_it_keeps(
 
 
 def by_port_of(served: Served, first: int) -> Any:
-    """`Forwarding.nodes`, with one node before all others."""
-    real, port = forwarding.Forwarding.nodes, served.ways[first].port
+    """`PeerTracker.nodes`, with one node before all others."""
+    real, port = forwarding.PeerTracker.nodes, served.ways[first].port
     return lambda *given: sorted(real(*given), key=lambda one: one.hosts[0][1] != port)
 
 
@@ -346,8 +346,8 @@ def test_a_client_that_does_not_read_gets_a_limited_number_of_answers(
                     if one.caller._router
                 ]
                 waiting = [(out, other) for out, other in found if other._queries and out.is_slow]
-                assert all(out._owed < 10 << 20 for out, _ in waiting)
-                return any(not other._asked for _, other in waiting)
+                assert all(out._unread_bytes < 10 << 20 for out, _ in waiting)
+                return any(not other._in_flight for _, other in waiting)
 
             until(is_waiting)
             answered: set[int] = set()
@@ -361,7 +361,7 @@ def test_nothing_more_is_asked_for_a_client_that_is_gone() -> None:
         return [Address((("127.0.0.1", 1),), Secret(PEER), None, tls=False, tls_ca=None)]
 
     async def leave() -> None:
-        forwarder = Forwarder(Forwarding(silent), Identity("ada"))
+        forwarder = Forwarder(PeerTracker(silent), Identity("ada"))
         ended = asyncio.get_running_loop().create_future()
         found = ForwardedCall(
             forwarder,

@@ -177,7 +177,7 @@ def test_a_home_that_does_not_know_a_token_yet_is_passed_over_and_a_removed_toke
             assert mine.append("s", NewEvent("E")).version == 0
             operations.remove_token(db, "ada")
             links = own._backend.connection.homes.links  # type: ignore[attr-defined]
-            until(lambda: all(link.ended for link in links))
+            until(lambda: all(link.end_error for link in links))
             with pytest.raises(pyesdb.AccessDenied):
                 mine.append("s", NewEvent("E"))
 

@@ -2,7 +2,7 @@
 
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.node.scavenging import clean_copies
+from pyesdb.engine.node.scavenging import clean_replicas
 from tests.support.cluster.copies import are_equal, fill
 from tests.support.cluster.nodes import Nodes
 from tests.support.waiting import until
@@ -14,9 +14,9 @@ def test_an_idle_copy_stays_closed_until_an_entry_comes(nodes: Nodes) -> None:
     copy = node.runtime("shop")
 
     def stays_closed() -> bool:
-        clean_copies(node)
+        clean_replicas(node)
         node.open_stores.close(copy)
-        clean_copies(node)
+        clean_replicas(node)
         return not copy.open
 
     until(stays_closed)

@@ -170,7 +170,7 @@ def test_a_store_that_is_recovered_while_another_node_removes_it_stays_open(
     first.remove_store("shop")
     node.system.catch_up(60)
     reconcile.reconcile(node, "shop", time.monotonic() + 60)
-    assert [runtime.ended for runtime in opened] == [None]
+    assert [runtime.end_error for runtime in opened] == [None]
 
 
 def test_a_late_node_erases_a_store_of_which_it_has_not_heard(

@@ -11,7 +11,7 @@ from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep import log_scrubbing
-from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
+from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber
 from tests.support.cluster.nodes import start_log_servers
 
 
@@ -28,4 +28,4 @@ def test_they_are_checked_for_lost_entries_too(monkeypatch: pytest.MonkeyPatch) 
         [log] = logs.streams.sizes()
     monkeypatch.setattr(log_scrubbing, "PAUSE_S", 0.0)
     monkeypatch.setattr(logs.streams, "numbers_from", lambda *_: [1, 3])
-    assert LogScrubbing(unused, logs, unused)._last_gap("3", log._replace(first=1, last=3)) == 2
+    assert LogScrubber(unused, logs, unused)._last_gap("3", log._replace(first=1, last=3)) == 2

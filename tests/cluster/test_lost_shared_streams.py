@@ -18,7 +18,7 @@ from pyesdb.cluster.admin import lost_logs
 from pyesdb.cluster.admin.lost_logs import Recovery
 from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.upkeep import log_scrubbing
-from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
+from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber
 from pyesdb.engine.node.periods.periods import log_of
 from pyesdb.engine.node.replicas import reconciler
 from pyesdb.engine.node.replicas.abandoning import abandon_shared_stream
@@ -211,7 +211,7 @@ def test_scrubbing_reads_a_shared_stream_once_and_retires_it_if_a_replica_has_a_
 
     monkeypatch.setattr(log_scrubbing, "PAUSE_S", 0.0)
     monkeypatch.setattr(tenants.logs.streams, "numbers_from", numbers_from)
-    scrubbing = LogScrubbing(tenants.node(), tenants.logs, Mock())
+    scrubbing = LogScrubber(tenants.node(), tenants.logs, Mock())
     scrubbing.scrub()
     assert firsts.count(1) == 3 * log_scrubbing.READS
     assert tenants.key in tenants.records.listed.streams

@@ -139,7 +139,7 @@ def test_two_nodes_of_one_name(make: Make, tmp_path: Path, monkeypatch: pytest.M
     second = make((Member("a", LOOPBACK, *free_ports(2)), *members[1:]), "a", folder="more/a")
     second.start()
     # the first one hears of it from the others, and `wait` waits for those only
-    until(lambda: nodes[0].server.server_name in second.group.connected())
+    until(lambda: nodes[0].server.server_name in second.group.connected_names())
     with pytest.raises(InvalidConfig, match="Another node with the name a runs"):
         Checks(second).wait()
     until(lambda: group_size(second) == 4)

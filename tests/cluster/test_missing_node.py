@@ -106,10 +106,10 @@ def test_a_log_grows_as_far_as_nodes_are_back() -> None:
 def test_a_node_does_nothing_for_a_short_log_until_the_missing_one_is_back() -> None:
     duty, node, asked = moving(placed("   "), lambda **_: [log("ab", 2)])
     server: Any = duty._server
-    server.group.connected = lambda: {"b-1"}
+    server.group.connected_names = lambda: {"b-1"}
     duty.move()
     assert (asked.call_count, node.system.catch_up.call_count) == (0, 0)
-    server.group.connected = lambda: {"b-1", "c-1"}
+    server.group.connected_names = lambda: {"b-1", "c-1"}
     duty.move()
     assert asked.call_args.args[1]["num_replicas"] == 3
 

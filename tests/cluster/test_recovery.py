@@ -127,8 +127,8 @@ def test_a_copy_with_events_that_no_other_has_is_not_deleted(
                 db.store("shop").append("s", NewEvent(name, number))
     with pyesdb.open(tmp_path / "old") as db:
         node = node_of(db)
-        draft = shutil.copytree(tmp_path / "new" / "stores" / "shop", node.layout.draft("new"))
-        reconcile.place_copy(node, "shop", draft)
+        draft = shutil.copytree(tmp_path / "new" / "stores" / "shop", node.layout.draft_dir("new"))
+        reconcile.install_replica(node, "shop", draft)
         assert len(list(db.store("shop").read("s"))) == 1 + new
         assert len(list(node.layout.trash.glob("shop.unknown.*/store.db"))) == aside
 
@@ -185,8 +185,8 @@ def test_a_server_that_was_away_does_not_bring_back_logs_that_were_given_up(make
             assert servers[name].begin_generation(2)
             assert not servers[name].begin_generation(2)
         servers["c"].start()
-        until(lambda: len(servers["c"].group.refusing()) == 2)
-        assert not servers["a"].group.connected() & {servers["c"].server_name}
+        until(lambda: len(servers["c"].group.refusing_members()) == 2)
+        assert not servers["a"].group.connected_names() & {servers["c"].server_name}
         servers["c"].begin_generation(2)
         servers["a"].wait_until_formed(60)
         until(lambda: sizes(logs) == [])
@@ -226,7 +226,7 @@ class Servers:
         self.generation = 1
         self.formed = False
 
-    def missing(self) -> tuple[()]:
+    def missing_members(self) -> tuple[()]:
         return ()
 
     def has_majority(self) -> bool:

@@ -293,7 +293,7 @@ def test_a_problem_that_has_passed_goes_away(nodes: Nodes) -> None:
     last_entry(nodes, "shop")
     runtime: Any = node_of(nodes.databases[2]).runtime("shop")
     shared = runtime.queue.log._stream
-    shared._connection.soon(shared._fail, pyesdb.StoreFailed("the log has lost entries"))
+    shared._connection.call_soon(shared._fail, pyesdb.StoreFailed("the log has lost entries"))
     until(lambda: runtime.failure != "")
     assert "the log has lost entries" in advised(nodes, Remedy.RESTART_NODE)
     runtime.queue._is_following = False
@@ -319,7 +319,7 @@ def test_a_copy_whose_file_is_gone_is_replaced(
         until(lambda: are_equal(nodes, "shop"))
         nodes.close()  # so that the store has no runtime
         nodes.open()
-    until(lambda: "shop" in cast("Any", node_of(nodes.databases[2])).reconciler._known)
+    until(lambda: "shop" in cast("Any", node_of(nodes.databases[2])).reconciler._reconciled)
     file = data_dir / "c" / "stores" / "shop" / "store.db"
     (file if lost == "file" else file.parent).rename(data_dir / "lost")
     if state == "written":

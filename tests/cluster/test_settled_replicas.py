@@ -9,10 +9,10 @@ import pytest
 
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.node.figures import StoreSampler
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import reconciler
+from pyesdb.engine.node.statistics import StoreSampler
 from pyesdb.model.administration import ListCopies
 from tests.support.cluster.copies import are_equal
 from tests.support.cluster.nodes import Nodes
@@ -123,7 +123,7 @@ def test_a_listing_opens_no_closed_replica(nodes: Nodes, node: Any) -> None:
 def test_a_settled_replica_is_replaced_when_damage_is_found(nodes: Nodes, node: Any) -> None:
     damaged = node.running("shop")
     damaged.mark_replica_damaged("page 2")
-    soon(lambda: damaged.ended is not None and are_equal(nodes, "shop"))
+    soon(lambda: damaged.end_error is not None and are_equal(nodes, "shop"))
 
 
 def test_a_replica_that_is_ahead_of_its_stream_gets_a_runtime(

@@ -16,7 +16,7 @@ import pyesdb
 from pyesdb import NewEvent, StoreStatus, select
 from pyesdb.cluster.logs.new_streams import name_stream
 from pyesdb.cluster.upkeep import sleeping, unused_streams
-from pyesdb.cluster.upkeep.copy_scrubbing import Scrubbing
+from pyesdb.cluster.upkeep.replica_scrubbing import ReplicaScrubber
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.lifecycle.listing import status_of
 from pyesdb.engine.node.periods.source import call_later
@@ -305,7 +305,7 @@ def test_the_daily_check_repairs_a_sleeping_copy(
     upgraded.close()
     upgraded.open()
     node: Any = node_of(upgraded.databases[2])
-    until(lambda: "shop" in node.reconciler._known)
+    until(lambda: "shop" in node.reconciler._reconciled)
     assert node.running("shop") is None
     with path.open("r+b") as file:  # while it is open, no other file gets its inode
         if fault == "a page":
@@ -316,7 +316,7 @@ def test_the_daily_check_repairs_a_sleeping_copy(
             file.truncate()
         else:
             path.unlink()
-        Scrubbing(node, upgraded.replications[2].placement).scrub()
+        ReplicaScrubber(node, upgraded.replications[2].placement).scrub()
         assert fault != "a page" or str(path) in caplog.text
         until(lambda: path.exists() and path.stat().st_ino != os.fstat(file.fileno()).st_ino)
     until(lambda: are_equal(upgraded, "shop"))
@@ -362,7 +362,7 @@ def test_a_start_and_a_status_open_only_the_sleeping_files_that_have_changed(
             return False
 
     until(is_renewed)
-    until(lambda: "unchanged" in node.reconciler._known)
+    until(lambda: "unchanged" in node.reconciler._reconciled)
     (store,) = overview(upgraded).describe("unchanged").stores
     assert [(copy.equal, copy.problem) for copy in store.copies] == [(True, "")] * 3
     assert stores / "outdated" in opened
@@ -372,7 +372,7 @@ def test_a_start_and_a_status_open_only_the_sleeping_files_that_have_changed(
 def test_the_state_of_a_new_replica_is_cached_as_its_file_has_it(upgraded: Nodes) -> None:
     upgraded.databases[0].create_store("shop")
     node: Any = node_of(upgraded.databases[1])
-    until(lambda: "shop" in node.reconciler._known)
+    until(lambda: "shop" in node.reconciler._reconciled)
     store, stamp = node.catalog.get("shop"), content_stamp(node.layout.file("shop"))
     cached = node.file_states.get(store.incarnation, stamp).of("shop", store.incarnation)
     assert cached == replica_files.idle_state(node, store, durable=True)

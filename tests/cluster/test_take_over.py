@@ -186,7 +186,7 @@ def test_the_stores_of_a_large_directory_begin_asleep(
         patch.setattr(take_over, "STREAMS_MAX", 2)
         with pytest.raises(Unavailable):
             make_logs(base, cast("Any", interrupted))
-    take_over._give_back(base, database := cast("Any", directory.read_marker(base)).database)
+    take_over._undo_take_over(base, database := cast("Any", directory.read_marker(base)).database)
     with pyesdb.open(base) as db:
         db.store("shop").append("s", NewEvent("E", 4))
     TakeOver(base, None).finish()

@@ -29,7 +29,7 @@ from pyesdb.engine.log.periods import LogRecord, Period
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.periods.periods import log_of
 from pyesdb.engine.node.replicas import abandoning
-from pyesdb.engine.node.replicas.files import check_copy, create_replica
+from pyesdb.engine.node.replicas.files import check_replica, create_replica
 from pyesdb.model.administration import AbandonStream
 from pyesdb.model.errors import RequestError
 from pyesdb.model.results import CopyState
@@ -261,7 +261,7 @@ def test_a_file_under_a_former_id_does_not_count_as_no_replica(
         nodes.catch_up()
         assert late.catalog.get(new_ids[-1]).ready
         assert late.layout.file("shop").exists()
-        check_copy(late, new_ids[-1])  # it would send calls away if it had no replica
+        check_replica(late, new_ids[-1])  # it would send calls away if it had no replica
         with pytest.raises(Unavailable, match="cannot be read"):
             shop.abandon(2)
     finally:

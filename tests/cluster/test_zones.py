@@ -260,7 +260,7 @@ def five(
     yield Five(nodes, servers)
     nodes.discard()
     for server in servers:
-        server.take_no_logs(yes=False)
+        server.set_draining(yes=False)
 
 
 @pytest.mark.slow

@@ -108,9 +108,9 @@ def test_an_end_in_a_child_takes_no_lock_of_the_parents(sub: Any) -> None:
     hands = consumer._steps.in_flight
     with hands._mutex:  # as another thread had it when the process forked
         runtime = consumer._steps.store.runtime
-        runtime.ended = pyesdb.Forked()
+        runtime.end_error = pyesdb.Forked()
         consumer.__exit__(None, None, None)
-        runtime.ended = None
+        runtime.end_error = None
 
 
 def test_a_frozen_store_is_logged_once(

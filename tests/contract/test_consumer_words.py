@@ -160,7 +160,7 @@ def test_flush_says_again_what_could_not_be_sent_meanwhile(
         flushing = threading.Thread(target=lambda: (looked.set(), consumer.flush()))
         flushing.start()
         assert looked.wait(SOON_S)
-        assert hands.unsent == 0
+        assert hands.unsent_count == 0
         posted[0].error = pyesdb.Unavailable("not now")
         posted[0].on_done(posted[0])
         flushing.join(SOON_S)
@@ -184,7 +184,7 @@ def test_without_a_thread_for_acknowledgements_they_go_later(
             raise RuntimeError("can't start new thread")
         real(thread)
 
-    until(lambda: not timer().running)
+    until(lambda: not timer().is_running)
     with sub.consume("sub", window=2) as consumer:
         monkeypatch.setattr(threading.Thread, "start", start)
         first, second = taken(consumer, 2)
@@ -370,7 +370,7 @@ def test_flush_and_the_end_have_a_deadline(
     monkeypatch.setattr(runtime, "config", replace(runtime.config, timeout=0.03))
     consumer.ack(event)  # not before: it could be stored already
     hands = getattr(consumer._steps, "_target", consumer._steps).in_flight
-    until(lambda: hands.unstored()[1])
+    until(lambda: hands.pending_acks()[1])
     with pytest.raises(pyesdb.DeadlineExceeded, match="none is lost"):
         consumer.flush()
     consumer.__exit__(None, None, None)

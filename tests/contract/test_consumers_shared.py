@@ -184,10 +184,10 @@ def test_pages_fit_into_memory(sub: Any) -> None:
     (event,) = sub.read("a", limit=1)
     small, large = PageSize(), PageSize()
     for _ in range(20):
-        small.received([event] * small.events)
-        small.delivered(30.0)
-        large.received([_sized(event, 1 << 20)] * large.events)
-        large.delivered(30.0)
+        small.on_received([event] * small.events)
+        small.on_delivered(30.0)
+        large.on_received([_sized(event, 1 << 20)] * large.events)
+        large.on_delivered(30.0)
     assert small.events == 1000
     assert large.events == 4
 

@@ -44,9 +44,9 @@ def test_the_timer_has_no_thread_when_nothing_is_to_be_said(
     monkeypatch.setattr(background, "TIMER_MAX_S", 0.05)
     with sub.consume("sub", window=1) as consumer:
         consumer.ack(consumer.get(0))
-        assert timer().running
+        assert timer().is_running
         consumer.flush()
-        until(lambda: not timer().running)
+        until(lambda: not timer().is_running)
 
 
 def test_what_could_not_be_stored_is_said_again(

@@ -13,7 +13,7 @@ import pydantic
 import pytest
 
 from pyesdb import Decider, EventTypes, NewEvent
-from pyesdb.deciders.decider import keeping_of
+from pyesdb.deciders.decider import codec_of
 
 
 @dataclass
@@ -244,7 +244,7 @@ def test_with_a_version_code_may_change(db: Any, own_store: Any) -> None:
 def former(kept: Any) -> str:
     """The same snapshot as 0.1.0 kept it."""
     (made,) = kept.list_snapshots(stream="a")
-    source = keeping_of(ACCOUNT, None).former[-1]
+    source = codec_of(ACCOUNT, None).legacy_sources[-1]
     kept.delete_snapshot(made.source, "a")
     kept.record_snapshot(source, "a", 2, {"kind": "int", "state": 7})
     return source

@@ -97,7 +97,7 @@ class RunningStore(Protocol):
         ...
 
     @property
-    def ended(self) -> PyesdbError | None:
+    def end_error(self) -> PyesdbError | None:
         """The error that all calls raise from now on, or None while the store is running."""
         ...
 

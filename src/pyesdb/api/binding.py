@@ -48,7 +48,7 @@ class Binding(Generic[S]):
 
         The incarnation does not reveal this, because an older copy has the same incarnation.
         """
-        if self.store is not None and isinstance(ended := self.store.ended, HistoryChanged):
+        if self.store is not None and isinstance(ended := self.store.end_error, HistoryChanged):
             raise ended.with_traceback(None)
 
     def _replaced_error(self) -> StoreRemoved:

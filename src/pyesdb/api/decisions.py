@@ -17,7 +17,7 @@ from pyesdb.model.appends import Append
 from pyesdb.model.checks import check_optional_int, check_uuid
 from pyesdb.model.config import StoreConfig
 from pyesdb.model.errors import DeadlineExceeded, RequestError
-from pyesdb.model.event_classes import listed_or_one
+from pyesdb.model.event_classes import to_events
 from pyesdb.model.event_ids import is_id_used
 from pyesdb.model.events import NewEvent, Store, with_id
 from pyesdb.model.ids import derived_id, uuid7_bytes
@@ -46,7 +46,7 @@ class DecideCall(msgspec.Struct, Generic[S]):
     """The registered event types. They determine what `evolve` gets, and so the state."""
 
 
-def order_of(
+def check_handle(
     decider: Decider[S],
     target: str | Selector,
     decide: Callable[[S], Any],
@@ -73,11 +73,9 @@ def order_of(
     return DecideCall(decider, target, decide, retries, snapshot_every, id_, repeated, types)
 
 
-def load_order_of(
-    decider: Decider[S], target: str | Selector, types: Types | None
-) -> DecideCall[S]:
+def check_load(decider: Decider[S], target: str | Selector, types: Types | None) -> DecideCall[S]:
     """Validate the arguments of `state`, and return a `DecideCall` that decides nothing."""
-    return order_of(decider, target, lambda _: None, None, None, None, types)
+    return check_handle(decider, target, lambda _: None, None, None, None, types)
 
 
 def call_decide(decide: Callable[[S], Any], state: S) -> Any:
@@ -96,7 +94,7 @@ def decision_of(answer: Any) -> list[Any]:
         raise RequestError(
             "decide is asynchronous: use AsyncStore.handle, because Store.handle cannot await it."
         )
-    return listed_or_one(answer, NewEvent, Append)
+    return to_events(answer, NewEvent, Append)
 
 
 _PAUSE_ATTEMPTS_MAX = 32
@@ -136,13 +134,13 @@ class Deadline:
         return pause_s
 
     @contextmanager
-    def queueing(self) -> Generator[float]:
+    def queue_wait(self) -> Generator[float]:
         """Yield how long the call may wait in a queue. The remaining time is for its attempts."""
         yield max(0.0, self._end - time.monotonic()) * _QUEUE_SHARE
         self._attempt_began = time.monotonic()
 
     @property
-    def left(self) -> float:
+    def remaining_s(self) -> float:
         """The remaining time in seconds. Raises DeadlineExceeded if the deadline has passed."""
         left_s = self._end - time.monotonic()
         if left_s <= 0:
@@ -165,7 +163,7 @@ def build_append(
     appends = _with_new_ids(order, [item for item in events if isinstance(item, Append)], place)
     plain = [item for item in events if not isinstance(item, Append)]
     plain = _renew_ids(order, plain, stream if isinstance(stream, str) else None, place)
-    options: dict[str, Any] = {"command_id": order.command_id, "timeout": deadline.left}
+    options: dict[str, Any] = {"command_id": order.command_id, "timeout": deadline.remaining_s}
     expected: Any = at
     if isinstance(stream, Selector):
         options["condition"] = AppendCondition(stream, after=_position(at))

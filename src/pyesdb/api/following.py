@@ -49,7 +49,7 @@ def check_not_past(after: object, head: int, store_id: str) -> None:
         )
 
 
-class Following:
+class FollowState:
     """A follower's state. Not thread-safe. If `after` is None, the follower starts at `head`."""
 
     def __init__(
@@ -87,11 +87,11 @@ class Following:
 
     def check(self) -> None:
         """Raise the error that ended the store."""
-        if self.store.ended is not None:
-            raise self.store.ended.with_traceback(None)
+        if self.store.end_error is not None:
+            raise self.store.end_error.with_traceback(None)
 
     @property
-    def behind(self) -> bool:
+    def is_behind(self) -> bool:
         """Whether the store may have events that were not fetched yet."""
         changes = self.store.changes
         return changes.head.position > self.scanned or changes.failures != self._failures
@@ -113,7 +113,7 @@ class Following:
     def put(self, part: q.Examined, failures: int) -> None:
         """Record a query's result.
 
-        The result may be empty although later parts of the store have events (see `behind`).
+        The result may be empty although later parts of the store have events (see `is_behind`).
         """
         self.store.changes.head.on_read(part.position)
         self.outage.on_answer()
@@ -139,7 +139,7 @@ class Following:
     @property
     def caught_up(self) -> bool:
         """True if the follower has returned every event known to this process."""
-        return self._next >= len(self._events) and not self.behind
+        return self._next >= len(self._events) and not self.is_behind
 
     @property
     def lag(self) -> int:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from pyesdb.api import decisions, requests
 from pyesdb.api.decisions import Deadline, DecideCall, Result, part_of
-from pyesdb.deciders.decider import CurrentState, Handled, keeping_of
+from pyesdb.deciders.decider import CurrentState, Handled, codec_of
 from pyesdb.deciders.folding import Fold
 from pyesdb.deciders.queueing import Ticket
 from pyesdb.deciders.snapshots import SnapshotCodec
@@ -37,7 +37,7 @@ class DecisionCall(ABC, Generic[S]):
 
     def __init__(self, store: Any, order: DecideCall[S], timeout_s: float) -> None:
         self._store, self._order, self._deadline = store, order, Deadline(timeout_s)
-        self._keeping: SnapshotCodec[S] | None = None
+        self._codec: SnapshotCodec[S] | None = None
         self._retries = 0
 
     @abstractmethod
@@ -68,7 +68,7 @@ class DecisionCall(ABC, Generic[S]):
         order = self._order
         if isinstance(order.target, str):
             with suppress(e.RequestError):  # a state that cannot be stored has no snapshots
-                self._keeping = keeping_of(order.decider, order.types)
+                self._codec = codec_of(order.decider, order.types)
         fold, version = await self._load()
         return CurrentState(fold.state, version)
 
@@ -76,7 +76,7 @@ class DecisionCall(ABC, Generic[S]):
         """Load, decide and append."""
         order = self._order
         if order.snapshot_every is not None:
-            self._keeping = keeping_of(order.decider, order.types)
+            self._codec = codec_of(order.decider, order.types)
         if order.repeated and (handled := await self._find_earlier()):
             return handled
         ticket = self._ticket((self._store._place, order.target))
@@ -89,7 +89,7 @@ class DecisionCall(ABC, Generic[S]):
         conflict: e.PyesdbError | None = None
         while True:
             if turn := ticket.join(conflicted=conflict is not None):
-                with self._deadline.queueing() as limit_s:
+                with self._deadline.queue_wait() as limit_s:
                     await self._wait(turn, limit_s)
             decision = await self._load_and_decide()
             if isinstance(decision, Handled):
@@ -125,7 +125,7 @@ class DecisionCall(ABC, Generic[S]):
             backend = await self._result(self._store._store())
             if not backend.may_lag:
                 raise
-            await self._result(backend.catch_up(self._deadline.left))
+            await self._result(backend.catch_up(self._deadline.remaining_s))
             refused_extent = fold.extent
             fold, version = await self._load()
             if self._order.repeated and (handled := await self._find_earlier()):
@@ -159,7 +159,7 @@ class DecisionCall(ABC, Generic[S]):
         """
         target = self._order.target
         for _ in range(_LOADS):
-            fold = Fold(self._order.decider, self._keeping)
+            fold = Fold(self._order.decider, self._codec)
             if not isinstance(target, str):
                 events = self._store.read_all(select=target)
                 await self._for_each(events, fold.add_selected)
@@ -222,21 +222,27 @@ class DecisionCall(ABC, Generic[S]):
 
     async def _record_snapshot(self, fold: Fold[S], version: StreamVersion, result: Result) -> None:
         """Record a snapshot if one is due. It is an optimisation: the events are stored already."""
-        keeping, stream, every = self._keeping, self._order.target, self._order.snapshot_every
-        if keeping is None or not every or not isinstance(stream, str):
+        codec, stream, every = self._codec, self._order.target, self._order.snapshot_every
+        if codec is None or not every or not isinstance(stream, str):
             return
         part = part_of(result, stream)
-        last = fold.base if fold.source == keeping.source else -1
+        last = fold.base if fold.source == codec.source else -1
         if part is None or part.version is None or part.version - last < every:
             return
         if fold.stored_count != part.count:  # a scavenge removed events, so the state is incomplete
             return
         try:
-            if fold.old and isinstance(version, int) and await self._is_deleted(fold, version):
+            if (
+                fold.has_old_events
+                and isinstance(version, int)
+                and await self._is_deleted(fold, version)
+            ):
                 return  # a deleted state must not return as a snapshot
-            metadata, data = keeping.metadata(fold.types), keeping.data(fold.state)
-            command = requests.snapshot(keeping.source, stream, part.version, data, metadata)
-            await self._submit_snapshot(command, fold.loaded_at if fold.old else part.position or 0)
+            metadata, data = codec.metadata(fold.types), codec.data(fold.state)
+            command = requests.snapshot(codec.source, stream, part.version, data, metadata)
+            await self._submit_snapshot(
+                command, fold.loaded_at if fold.has_old_events else part.position or 0
+            )
         except Exception as error:  # noqa: BLE001  (the command has succeeded in any case)
             logger.warning(
                 "No snapshot was stored for stream %r at version %d: %s",

@@ -390,7 +390,7 @@ def reset_subscription(name: object, after: object) -> c.ResetSubscription:
     )
 
 
-class Unparking:
+class UnparkSteps:
     """Produces the commands that replay or discard parked events, one batch at a time."""
 
     def __init__(self, name: object, positions: object, *, replay: bool) -> None:

@@ -19,7 +19,7 @@ import click
 import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.options.settings import current
-from pyesdb.cli.output import text as people
+from pyesdb.cli.output import text as formats
 from pyesdb.model.access import mask_secrets
 from pyesdb.model.error_text import message_of
 
@@ -160,12 +160,12 @@ def report_usage(error: click.ClickException, *, as_json: bool) -> int:
         output = StringIO()
         error.show(output)
         lines = mask_secrets(output.getvalue()).rstrip("\n").split("\n")
-        click.echo("\n".join(map(people.printable, lines)), err=True)
+        click.echo("\n".join(map(formats.printable, lines)), err=True)
     return error.exit_code
 
 
 def _one_line(text: str) -> str:
-    return people.printable(" ".join(text.split()))
+    return formats.printable(" ".join(text.split()))
 
 
 def _to_json(value: object) -> Any:

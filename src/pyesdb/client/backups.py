@@ -93,7 +93,7 @@ def back_up(
     """
     if not own:
         check_store_id(operation.store_id)
-    target = new_file.checked_path(operation.path)
+    target = new_file.check_path(operation.path)
     new_file.check_new(target)
     if not own:
         _check_outside_database(target)
@@ -153,7 +153,7 @@ def restore(
     ask: Ask, begin: Begin, operation: RestoreBackup, on_progress: OnProgress | None
 ) -> str:
     """Upload a backup to the server, which restores it as a store. Return the store's id."""
-    source = new_file.checked_path(operation.path)
+    source = new_file.check_path(operation.path)
     manifest = read_manifest(source)
     if operation.as_ is not None:
         check_store_id(operation.as_)
@@ -203,7 +203,7 @@ def _check_outside_database(target: Path) -> None:
             raise RequestError(f"{target} is among a database's own files. Choose another path.")
 
 
-def carry_out(ask: Ask, begin: Begin, request: Any, on_progress: OnProgress | None) -> Any:
+def run_transfer(ask: Ask, begin: Begin, request: Any, on_progress: OnProgress | None) -> Any:
     """Run a backup or restore request, whose path refers to the client's machine."""
     if isinstance(request, BackUpStore):
         return back_up(ask, begin, request, on_progress)

@@ -214,7 +214,7 @@ class BlockingConnection:
         sock = self._socket
         if sock is None:
             return
-        if not self._link.forked:  # otherwise the connection belongs to the parent process
+        if not self._link.is_forked:  # otherwise the connection belongs to the parent process
             with suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)
             if self._mutex.acquire(blocking=False):  # otherwise the waiting call closes it

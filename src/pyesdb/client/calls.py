@@ -41,7 +41,7 @@ class AwaitedAnswer:
         self.over = True
         self._waiter.wake()
 
-    def progressed(self, done: int, total: int) -> None:
+    def record_progress(self, done: int, total: int) -> None:
         """Record a progress report. Called on the link's thread."""
         if self._steps is None:
             self._steps = deque(maxlen=_REPORTS_MAX)
@@ -92,7 +92,7 @@ def call(
                 raise timeout_error(sent)
             sent = sent.within(max(left, _BRIEF_S))
     reply = AwaitedAnswer()
-    report = reply.progressed if on_progress else None
+    report = reply.record_progress if on_progress else None
     if ahead is None:
         cancel = connection.call(sent, reply.done, report, again=was_sent)
     else:

@@ -43,7 +43,7 @@ The limit matters only for stores without handles, because a handle keeps its ow
 
 
 @dataclass(slots=True)
-class Seen:
+class LastEntry:
     """The last log entry of a store that a server has reported. No read may see an older state."""
 
     entry: int = 0
@@ -57,7 +57,7 @@ class StoreHistory:
         store_id: str,
         found: m.Found,
         welcome: m.Welcome | None,
-        seen: Seen,
+        seen: LastEntry,
         watch: Callable[[StoreHistory], None],
     ) -> None:
         self.store_id = store_id
@@ -68,7 +68,7 @@ class StoreHistory:
         self.seen = seen
         self._newest = 0, b""
         """Position and id of the newest event that this client has seen."""
-        self.ended: PyesdbError | None = None
+        self.end_error: PyesdbError | None = None
         self.watched = False
         """Whether the server was asked to report changes."""
         self.link: Link | None = None
@@ -81,7 +81,7 @@ class StoreHistory:
         """Return the numbers of the subscriptions that have consumers in this client."""
         return tuple(self.changes.groups.numbers())
 
-    def saw(self, position: int, event_id: bytes) -> None:
+    def record_event(self, position: int, event_id: bytes) -> None:
         """Record the newest event seen.
 
         A race between two threads is harmless, because both events belong to this history.
@@ -103,8 +103,8 @@ class StoreHistory:
     def mark_for(self, welcome: m.Welcome) -> m.Mark | None:
         """Return the mark for the server to check after a reconnect. Raises HistoryChanged."""
         self.check_database(welcome)
-        if isinstance(self.ended, HistoryChanged):
-            raise self.ended.with_traceback(None)
+        if isinstance(self.end_error, HistoryChanged):
+            raise self.end_error.with_traceback(None)
         if welcome is self.welcome:
             return None
         position, event_id = self._newest
@@ -115,7 +115,7 @@ class StoreHistory:
         """Invalidate this history with an error, and wake all waiters."""
         if isinstance(error, HistoryChanged):
             self.seen.entry = 0  # new handles must not wait for entries that are lost
-        self.ended = self.ended or error
+        self.end_error = self.end_error or error
         self.changes.notify_all()
 
 
@@ -163,7 +163,7 @@ class RemoteConnection:
         self._watches_all = False
         _open[id(self)] = self
         self._histories: WeakValueDictionary[tuple[str, int], StoreHistory] = WeakValueDictionary()
-        self._seen: OrderedDict[tuple[str, int], Seen] = OrderedDict()
+        self._seen: OrderedDict[tuple[str, int], LastEntry] = OrderedDict()
         """The last seen log entry of each store.
 
         Entries are kept after the handles are gone, because many programs create a handle per call.
@@ -210,8 +210,9 @@ class RemoteConnection:
         key, welcome = (store_id, found.incarnation), self.homes.of(store_id).welcome
         with self._mutex:
             history = self._histories.get(key)
-            if history is None or history.ended is not None:  # the store may have been recovered
-                self._seen[key] = seen = self._seen.pop(key, None) or Seen()
+            # the store may have been recovered
+            if history is None or history.end_error is not None:
+                self._seen[key] = seen = self._seen.pop(key, None) or LastEntry()
                 if len(self._seen) > SEEN_MAX:
                     self._seen.popitem(last=False)
                 self._histories[key] = history = StoreHistory(
@@ -291,7 +292,7 @@ class RemoteConnection:
         """Wake all waiters. Their next read raises the error that ended the link."""
         if link is self.link:
             for other in self.homes.links[1:]:
-                other.reconnector.give_up(error)
+                other.reconnector.shut_down(error)
             self._renew_watch_of_all()
         for history in live_values(self._histories):
             history.changes.notify_all()
@@ -311,7 +312,7 @@ class RemoteConnection:
         history.changes.head.on_read(message.position)
         history.changes.external.notify()
         for number in message.subscriptions:
-            history.changes.groups.changed(number)
+            history.changes.groups.on_change(number)
 
     def close_members(self) -> None:
         """Make this client's consumers release their events, and wait briefly for them."""
@@ -323,7 +324,7 @@ class RemoteConnection:
 def _on_exit() -> None:
     """At exit, make unclosed consumers send their acks and release their events."""
     for connection in live_values(_open):
-        if connection.link.ended is None:
+        if connection.link.end_error is None:
             connection.close_members()
 
 

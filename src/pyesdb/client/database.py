@@ -83,7 +83,7 @@ class RemoteDatabase:
         return welcome.database
 
     def __str__(self) -> str:
-        return "closed" if self.connection.link.ended else str(self.connection.address)
+        return "closed" if self.connection.link.end_error else str(self.connection.address)
 
     def check(self) -> None:
         """Raise DatabaseClosed or Forked if the database cannot be used."""
@@ -117,12 +117,12 @@ class RemoteDatabase:
     def _administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
         """Send a request, and block until it is answered."""
         if request.ROUTE == "client":
-            from pyesdb.client.backups import carry_out
+            from pyesdb.client.backups import run_transfer
 
             if request.CHANGES:
                 self.check_writable()
-            with self.connection.link.moving.postponed():
-                return cast(T, carry_out(self._administer, self._begin, request, on_progress))
+            with self.connection.link.moving.postpone():
+                return cast(T, run_transfer(self._administer, self._begin, request, on_progress))
         with self._invalidate_if_removed(request):
             return self._answer(request, call(self.connection, self._request(request), on_progress))
 
@@ -174,9 +174,9 @@ class RemoteDatabase:
 
         if homes.is_due(store_id) and not connection.histories_of(store_id):
             homes.forget(store_id)
-        if homes.knows(store_id):
+        if homes.is_cached(store_id):
             answer = yield from find()
-            if homes.knows(store_id, answer.incarnation):
+            if homes.is_cached(store_id, answer.incarnation):
                 return connection.history(store_id, answer)
         asked_link = homes.of(store_id)
         answer = yield from find(m.encode(m.Find(connection.address.hosts)))
@@ -249,18 +249,18 @@ class SyncRemoteDatabase(RemoteDatabase):
         link = self.connection.link
         for blocking in self.connection.blocking.values():
             blocking.close()
-        if link.forked:  # the thread belongs to the parent process
+        if link.is_forked:  # the thread belongs to the parent process
             return
-        if self._thread.ended:
+        if self._thread.has_ended:
             return
         # a garbage collection may run on the loop's thread, which must not wait for itself
         if self._thread.is_current or self._thread.is_blocked:
             self._thread.end_after(self.connection.close())
             return
         with self._close_lock:
-            if self._thread.ended:
+            if self._thread.has_ended:
                 return
-            if link.ended is None:
+            if link.end_error is None:
                 self.connection.close_members()
             self._thread.run(self.connection.close())
             self._thread.stop()
@@ -269,7 +269,7 @@ class SyncRemoteDatabase(RemoteDatabase):
 
     def warn_if_open(self) -> None:
         """Warn that the database was not closed, and close it."""
-        if self.connection.link.ended is None:
+        if self.connection.link.end_error is None:
             _warn(self)
         if not self._is_finalizing():  # during interpreter shutdown, the link's thread cannot run
             self.close()
@@ -286,7 +286,9 @@ class AsyncRemoteDatabase(RemoteDatabase):
         An ended event loop is not reported here; calls then raise WrongEventLoop.
         """
         link = self.connection.link
-        if link.ended is not None and (self._closed or link.forked or not link.loop.is_closed()):
+        if link.end_error is not None and (
+            self._closed or link.is_forked or not link.loop.is_closed()
+        ):
             link.check()
 
     @property
@@ -331,7 +333,7 @@ class AsyncRemoteDatabase(RemoteDatabase):
         """Release the events that consumers hold, and close the connection."""
         self._closed = True
         connection = self.connection
-        if connection.link.ended is not None:
+        if connection.link.end_error is not None:
             return
         try:
             await on_thread(asyncio.get_running_loop(), None, connection.close_members)
@@ -340,7 +342,7 @@ class AsyncRemoteDatabase(RemoteDatabase):
 
     def warn_if_open(self) -> None:
         """Warn if the database is still open. Do not close it, because its loop may be gone."""
-        if self.connection.link.ended is None:
+        if self.connection.link.end_error is None:
             _warn(self)
 
 

@@ -65,7 +65,7 @@ class Homes:
         home = self._by_store.get(store_id)
         return self.links[0] if home is None else home.link
 
-    def knows(self, store_id: str, incarnation: int | None = None) -> bool:
+    def is_cached(self, store_id: str, incarnation: int | None = None) -> bool:
         """True if the store's home is cached (for `incarnation`), or if there is only one link."""
         home = self._by_store.get(store_id)
         if home is None:
@@ -101,6 +101,6 @@ class Homes:
             if len(self._by_store) >= STORES_MAX:
                 used = set(self._stores_in_use())
                 self._by_store = {id_: home for id_, home in self._by_store.items() if id_ in used}
-            if not self.knows(store_id, incarnation):
+            if not self.is_cached(store_id, incarnation):
                 self._by_store[store_id] = _Home(incarnation, link, time.monotonic() + ASK_AGAIN_S)
             return self.of(store_id)

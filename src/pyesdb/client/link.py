@@ -22,7 +22,7 @@ from uuid import UUID
 
 import msgspec
 
-from pyesdb.client.moving import Moving
+from pyesdb.client.moving import LinkMover
 from pyesdb.client.reconnecting import MakeReconnector, Reconnector
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import (
@@ -174,7 +174,7 @@ class Link:
         self.reconnector = (
             reconnector(address, self) if reconnector else Reconnector(address, self, caller)
         )
-        self.moving = Moving(self.reconnector, self)
+        self.moving = LinkMover(self.reconnector, self)
         self._on_changed = on_changed
         self._on_connected = on_connected
         self._on_ended = on_ended
@@ -205,12 +205,12 @@ class Link:
     # -- calls
 
     @property
-    def forked(self) -> bool:
+    def is_forked(self) -> bool:
         """Whether this process was forked from the process that owns the connection."""
         return not self._mark[0]
 
     @property
-    def ended(self) -> PyesdbError | None:
+    def end_error(self) -> PyesdbError | None:
         """The error that all calls raise from now on; None while the database is open."""
         if not self._mark[0]:
             return Forked("This database was opened before a fork. Open it in the child process.")
@@ -231,12 +231,12 @@ class Link:
 
     def check(self) -> None:
         """Raise DatabaseClosed or Forked."""
-        if (ended := self.ended) is not None:
+        if (ended := self.end_error) is not None:
             raise ended.with_traceback(None)
 
     def call(self, call: PendingCall) -> None:
         """Send a call. Any thread may call this."""
-        if (ended := self.ended) is not None:
+        if (ended := self.end_error) is not None:
             raise (
                 _unknown_outcome(call.sent, str(ended))
                 if call.doubtful
@@ -397,7 +397,7 @@ class Link:
         """Start to use a new connection."""
         self.welcome, self.connected = welcome, True
         self._is_draining, self._out = False, []
-        self.moving.note_health(welcome)
+        self.moving.record_health(welcome)
         self._on_connected(self)
         self._send_waiting()
 
@@ -437,7 +437,7 @@ class Link:
                 case m.Changed():
                     self._on_changed(message)
                 case m.Welcome():
-                    self.moving.note_health(message)
+                    self.moving.record_health(message)
                 case _:  # for a call that has already ended
                     pass
         self._send_waiting()
@@ -487,12 +487,12 @@ class Link:
             with self._mutex:
                 self.closed = self.closed or DatabaseClosed()
             with suppress(RuntimeError):  # the loop may be closed or idle, so do not wait for it
-                self.loop.call_soon_threadsafe(self.reconnector.give_up, DatabaseClosed())
+                self.loop.call_soon_threadsafe(self.reconnector.shut_down, DatabaseClosed())
             return
-        self.reconnector.give_up(DatabaseClosed())
+        self.reconnector.shut_down(DatabaseClosed())
         if self.reconnector.task is not None:
             await asyncio.wait([self.reconnector.task])
-        await self.moving.stopped()
+        await self.moving.wait_stopped()
 
     def end(self, error: PyesdbError) -> None:
         """Fail all current and future calls with an error."""

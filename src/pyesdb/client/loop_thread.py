@@ -85,7 +85,7 @@ class LoopThread:
         return threading.current_thread() is self._thread
 
     @property
-    def ended(self) -> bool:
+    def has_ended(self) -> bool:
         """Whether the thread has ended."""
         return not self._thread.is_alive()
 

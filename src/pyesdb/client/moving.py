@@ -29,7 +29,7 @@ The link returns after two successful probes in a row, which gives the node time
 """
 
 
-class Moving:
+class LinkMover:
     """Decides when a link moves to another node. Runs on the link's event loop."""
 
     def __init__(self, reconnector: Reconnector, calls: Calls) -> None:
@@ -59,7 +59,7 @@ class Moving:
         elif self._reconnector.socket is not None:
             self._probe()
 
-    def note_health(self, welcome: Welcome) -> None:
+    def record_health(self, welcome: Welcome) -> None:
         """Record the health of the current node, and probe for a better node."""
         self._unreachable, self.outage = welcome.unheard, welcome.outage
         if self._reconnector.can_move:
@@ -75,14 +75,14 @@ class Moving:
         if count and others:
             self._start_task(self._find_better_node(count, others))
         if self._is_home and current != hosts[0]:
-            self._start_task(self._go_home(count, hosts[0]))
+            self._start_task(self._move_home(count, hosts[0]))
 
     def _start_task(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _go_home(self, unreachable: int, home: HostPort) -> None:
+    async def _move_home(self, unreachable: int, home: HostPort) -> None:
         was_healthy = False
         while True:
             await asyncio.sleep(HOME_S)
@@ -130,7 +130,7 @@ class Moving:
             return None
 
     @contextmanager
-    def postponed(self) -> Generator[None]:
+    def postpone(self) -> Generator[None]:
         """Postpone moves during a transfer, because the current node holds the file.
 
         Thread-safe.
@@ -146,7 +146,7 @@ class Moving:
         for task in self._tasks:
             task.cancel()
 
-    async def stopped(self) -> None:
+    async def wait_stopped(self) -> None:
         """After `stop`: wait until the probes have closed their connections."""
         if self._tasks:
             await asyncio.wait(self._tasks)

@@ -42,7 +42,7 @@ class _Prefetch:
         if done is not None:
             done(value, applied, error)
 
-    def give_to(self, done: OnDone) -> None:
+    def when_done(self, done: OnDone) -> None:
         """Call `done` with the answer, either now or when the answer arrives."""
         with self._mutex:
             answer, self._answer = self._answer, None
@@ -85,7 +85,7 @@ class ReadAhead:
             end = -inf
             cancel_call()
 
-        prefetch.give_to(on_answer)
+        prefetch.when_done(on_answer)
         return cancel
 
     def _deliver(self, done: OnDone, value: bytes, applied: int, error: PyesdbError | None) -> None:

@@ -150,7 +150,7 @@ class Reconnector:
         if self.socket is not None:
             self.socket.transport.close()
 
-    def give_up(self, error: PyesdbError) -> None:
+    def shut_down(self, error: PyesdbError) -> None:
         """Start closing the connection permanently. Calls in flight raise `error`."""
         self._calls.end(error)
         if self.task is not None and not self.task.cancelling():

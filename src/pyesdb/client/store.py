@@ -57,9 +57,9 @@ class RemoteStore:
         self._origin = Origin(history.store_id, history.incarnation, types)
 
     @property
-    def ended(self) -> PyesdbError | None:
+    def end_error(self) -> PyesdbError | None:
         """The error that ended the store; None while it runs."""
-        return self.history.ended or self.connection.link.ended
+        return self.history.end_error or self.connection.link.end_error
 
     @property
     def may_lag(self) -> bool:
@@ -184,14 +184,14 @@ class RemoteStore:
         if isinstance(command, AppendEvents) and command.appends and not outcome.duplicate:
             events = command.appends[-1].events
             if events and not command.keys:  # with keys, the last event may have been skipped
-                self.history.saw(outcome.results[-1][3], events[-1][1])
+                self.history.record_event(outcome.results[-1][3], events[-1][1])
 
     def _record_read(self, answer: q.Page | q.Examined | q.PollResult) -> None:
         """Record the newest event of an answer, whose events may be in reverse order."""
         for event in answer.events[:1] + answer.events[-1:]:
-            self.history.saw(event.position, event._id)  # pyright: ignore[reportPrivateUsage]
+            self.history.record_event(event.position, event._id)  # pyright: ignore[reportPrivateUsage]
         if isinstance(answer, q.Examined) and answer.scanned_id:
-            self.history.saw(answer.scanned, answer.scanned_id)
+            self.history.record_event(answer.scanned, answer.scanned_id)
 
     def _result(self, job: Job[T], value: Value) -> T:
         """Decode a job's result, and correct `erased`, which older nodes set wrongly."""

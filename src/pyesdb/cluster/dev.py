@@ -165,11 +165,11 @@ class LocalCluster:
         node.process.wait()
         node.process.stdout.close()
 
-    def start_again(self, node: LocalNode) -> None:
+    def restart(self, node: LocalNode) -> None:
         """Restart a node that has exited. Call `wait_until_ready` to wait for it."""
         self.nodes[self.nodes.index(node)] = self._launch(node.name)
 
-    def ended(self) -> Iterator[LocalNode]:
+    def iter_exits(self) -> Iterator[LocalNode]:
         """Yield each node as it exits, until no node is running."""
         while self._events.get_map():
             yield from self._wait()

@@ -48,17 +48,17 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.private_files import write_private
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.cluster.upkeep.checks import CLOCK_EVERY_S, EVERY_S, Checks
-from pyesdb.cluster.upkeep.copy_scrubbing import Scrubbing
 from pyesdb.cluster.upkeep.damaged_server import check_others_have_logs
 from pyesdb.cluster.upkeep.duplicates import check_only_one
 from pyesdb.cluster.upkeep.health_watch import HealthWatch
 from pyesdb.cluster.upkeep.leadership import Leadership
 from pyesdb.cluster.upkeep.log_generation import LogGeneration
-from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
+from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber
 from pyesdb.cluster.upkeep.missing_replicas import MissingReplicas
 from pyesdb.cluster.upkeep.moving_logs import EVERY_S as MOVE_EVERY_S
 from pyesdb.cluster.upkeep.moving_logs import MovingLogs
-from pyesdb.cluster.upkeep.sleeping import Sleeping
+from pyesdb.cluster.upkeep.replica_scrubbing import ReplicaScrubber
+from pyesdb.cluster.upkeep.sleeping import PeriodCloser
 from pyesdb.cluster.upkeep.trash import Trash
 from pyesdb.cluster.upkeep.truncation import Truncation
 from pyesdb.cluster.upkeep.zones import EVERY_S as ZONE_EVERY_S
@@ -76,7 +76,7 @@ FORMING_S = 600.0
 _CONNECT_S = 30.0
 
 
-class Joined(NamedTuple):
+class JoinedNode(NamedTuple):
     """The parts of a node that has joined its cluster."""
 
     database: Database
@@ -105,7 +105,7 @@ class DirectoryOwner(msgspec.Struct):
 @contextmanager
 def join(
     cluster: Cluster, place: str | PathLike[str], config: Config | None = None
-) -> Generator[Joined]:
+) -> Generator[JoinedNode]:
     """Join a cluster and open this node's stores, for the duration of a block.
 
     Raises InvalidConfig, InvalidTarget (the directory belongs to something else), Unavailable.
@@ -129,7 +129,7 @@ def join(
         generation = LogGeneration(base, server, peers)
         generation.follow()
         _start(server, peers, base, stack)
-        stack.enter_context(generation.following())
+        stack.enter_context(generation.running())
         checks = Checks(server, generation.follow)
         checks.wait()
         connection = _connect(server, stack)
@@ -186,15 +186,15 @@ def join(
             truncation.running(node.periodic_tasks),
             leadership.running(),
             erasure.running(),
-            Sleeping(node, replication, peers, cluster.others).running(),
+            PeriodCloser(node, replication, peers, cluster.others).running(),
             VanishedStreams(node, replication, peers, cluster.others).running(),
-            LogScrubbing(node, replication, truncation).running(node.periodic_tasks),
-            Scrubbing(node, placement).running(),
+            LogScrubber(node, replication, truncation).running(node.periodic_tasks),
+            ReplicaScrubber(node, placement).running(),
             Trash(node, placement, peers).running(),
             overview.running(),
         ):
             _register_node(node, replication, zones, is_new=marker is None)
-            yield Joined(database, overview, peers, recovery, health, placement)
+            yield JoinedNode(database, overview, peers, recovery, health, placement)
         catalog.raise_reason()
 
 

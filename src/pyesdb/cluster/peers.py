@@ -131,7 +131,7 @@ class Peers:
             "when the other nodes are running."
         )
 
-    def have_all(self, copy: CopyState, hosts: Collection[str]) -> bool:
+    def are_caught_up(self, copy: CopyState, hosts: Collection[str]) -> bool:
         """True if every other node in `hosts` keeps a replica with all entries of `copy`.
 
         Each node must confirm that, by its own placement, it should keep the store. Otherwise the
@@ -196,7 +196,7 @@ class Peers:
             raise Unavailable(f"Node {member.name} does not answer: see its log.")
         try:
             remote = self._open.get(member.name)
-            if remote is None or remote.connection.link.ended:
+            if remote is None or remote.connection.link.end_error:
                 if remote is not None:  # the link gave up, but the cause may be gone by now
                     remote.close()
                 remote = open_server(self._address(member), _TIMEOUT_S, read_only=False)
@@ -232,7 +232,7 @@ class Peers:
         members = sorted(self._cluster.others, key=lambda peer: order.get(peer.name, last))
         return [self._address(member) for member in members]
 
-    def places(self, incarnation: int) -> list[tuple[str, int]]:
+    def addresses_of(self, incarnation: int) -> list[tuple[str, int]]:
         """Return the client addresses of a store's nodes, in the same order on every node."""
         members = {member.name: member for member in self._cluster.members}
         hosts = self._placement.hosts(incarnation) if incarnation else ()

@@ -33,11 +33,11 @@ class Decider(Generic[S]):
     state.
     """
 
-    __slots__ = ("_keepings", "evolve", "initial", "version")
+    __slots__ = ("_codecs", "evolve", "initial", "version")
     initial: Callable[[], S]
     evolve: Callable[[S, Any], S]
     version: int | None
-    _keepings: "dict[Shapes | None, SnapshotCodec[S]]"
+    _codecs: "dict[Shapes | None, SnapshotCodec[S]]"
 
     def __init__(
         self,
@@ -57,7 +57,7 @@ class Decider(Generic[S]):
         self.initial = initial
         self.evolve = evolve
         self.version = check_optional_int(version, "version", least=1)
-        self._keepings = {}
+        self._codecs = {}
 
     def __repr__(self) -> str:
         return f"Decider(initial={self.initial!r}, evolve={self.evolve!r})"
@@ -72,21 +72,21 @@ def _is_deferred(function: Any) -> bool:
     return any(check(candidate) for check in checks for candidate in (function, call))
 
 
-def keeping_of(decider: Decider[S], types: "Shapes | None") -> "SnapshotCodec[S]":
+def codec_of(decider: Decider[S], types: "Shapes | None") -> "SnapshotCodec[S]":
     """Return the codec that stores the decider's states as snapshots, for these event types.
 
     Raises RequestError if the states cannot be stored.
     """
-    keepings = decider._keepings  # pyright: ignore[reportPrivateUsage]
-    keeping = keepings.get(types)
-    if keeping is None:
+    keepings = decider._codecs  # pyright: ignore[reportPrivateUsage]
+    codec = keepings.get(types)
+    if codec is None:
         from pyesdb.deciders.snapshots import SnapshotCodec
 
-        keeping = SnapshotCodec(decider.initial, decider.evolve, decider.version, types)
+        codec = SnapshotCodec(decider.initial, decider.evolve, decider.version, types)
         if len(keepings) >= _KEEPINGS:  # the program creates new types for every call
             keepings.clear()
-        keepings[types] = keeping
-    return keeping
+        keepings[types] = codec
+    return codec
 
 
 class Handled(msgspec.Struct, Generic[S], frozen=True):

@@ -19,13 +19,13 @@ logger = logging.getLogger("pyesdb")
 class Fold(Generic[S]):
     """A state, and the events folded into it."""
 
-    def __init__(self, decider: Decider[S], keeping: SnapshotCodec[S] | None) -> None:
+    def __init__(self, decider: Decider[S], codec: SnapshotCodec[S] | None) -> None:
         self._decider = decider
-        self._keeping = keeping
+        self._codec = codec
         self.state = decider.initial()
         self.base = -1
         """The version of the snapshot that the fold started from, or -1."""
-        self.source = "" if keeping is None else keeping.source
+        self.source = "" if codec is None else codec.source
         """The source of that snapshot."""
         self.types: set[str] | None = set()
         """The types of all folded events, or None if the snapshot does not record them."""
@@ -41,13 +41,13 @@ class Fold(Generic[S]):
 
     def start(self, snapshot: Snapshot | None) -> bool:
         """Start from a snapshot. Returns False if it cannot be used; then start without it."""
-        keeping = self._keeping
-        if snapshot is None or keeping is None:
+        codec = self._codec
+        if snapshot is None or codec is None:
             return True
-        if not keeping.fits(snapshot):  # it has just replaced a snapshot that was usable
+        if not codec.fits(snapshot):  # it has just replaced a snapshot that was usable
             return False
         try:
-            self.state = keeping.state(snapshot)
+            self.state = codec.state(snapshot)
         except RequestError as error:
             logger.warning("Snapshot of %r is ignored: %s", snapshot.stream, error)
             return False
@@ -63,14 +63,14 @@ class Fold(Generic[S]):
         The stream has no snapshot under the decider's own source. The substitute must cover the
         missing events, and must hold the state that the decider would compute from them today.
         """
-        keeping = self._keeping
+        codec = self._codec
         candidates = [s for s in snapshots if s.version + 1 >= first]
-        if keeping is None or not candidates:
+        if codec is None or not candidates:
             return None
         candidates.sort(key=lambda snapshot: snapshot.version, reverse=True)
-        usable = next((s for s in candidates if keeping.fits(s)), None)
+        usable = next((s for s in candidates if codec.fits(s)), None)
         if usable is not None:
-            if usable.source in keeping.former:
+            if usable.source in codec.legacy_sources:
                 logger.warning(
                     "The state of %r starts from a snapshot of pyesdb 0.1.0 at version %d, because "
                     "the events before version %d are gone: this snapshot does not record its "
@@ -80,7 +80,7 @@ class Fold(Generic[S]):
                     first,
                 )
             return usable.source
-        if outdated := next((s for s in candidates if keeping.is_namesake(s)), None):
+        if outdated := next((s for s in candidates if codec.is_namesake(s)), None):
             logger.warning(
                 "The state of %r is computed from its events from version %d on: those before are "
                 "gone, and the snapshot %r at version %d was computed with another evolve, "
@@ -129,7 +129,7 @@ class Fold(Generic[S]):
         return self._has_gap or (self._next is not None and self._next - 1 != at)
 
     @property
-    def old(self) -> bool:
+    def has_old_events(self) -> bool:
         """Whether the state contains events from before this call."""
         return self.base >= 0 or self._next is not None
 

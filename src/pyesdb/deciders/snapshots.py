@@ -13,7 +13,7 @@ from typing import Any, Generic, Protocol, TypeVar, Union, get_args, get_origin,
 
 import msgspec
 
-from pyesdb.deciders.former import former_sources, function_of
+from pyesdb.deciders.legacy import function_of, legacy_sources
 from pyesdb.model import encoding
 from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.event_classes import name_of
@@ -81,9 +81,9 @@ class SnapshotCodec(Generic[S]):
     # -- matching snapshots
 
     @cached_property
-    def former(self) -> list[str]:
+    def legacy_sources(self) -> list[str]:
         """The sources under which 0.1.0 stored snapshots of the same states."""
-        return former_sources(self._evolve, self._kinds)
+        return legacy_sources(self._evolve, self._kinds)
 
     def metadata(self, types: Iterable[str] | None) -> dict[str, Any]:
         """Return the metadata for a state folded from these event types, which may be unknown."""
@@ -94,7 +94,7 @@ class SnapshotCodec(Generic[S]):
 
     def fits(self, snapshot: Snapshot) -> bool:
         """Return True if the snapshot's events would produce the same state today."""
-        if snapshot.source == self.source or snapshot.source in self.former:
+        if snapshot.source == self.source or snapshot.source in self.legacy_sources:
             return True
         types: Any = snapshot.metadata.get("types")
         if not isinstance(types, list) or not snapshot.source.startswith(f"{self._name}/"):

@@ -10,12 +10,12 @@ from pyesdb.api.typed import Types
 from pyesdb.config.validation import validate
 from pyesdb.embedded.handlers import HANDLERS, refuse_without_cluster
 from pyesdb.embedded.store import EmbeddedStore
-from pyesdb.embedded.target import Opened, default_store, open_target
-from pyesdb.engine.node.figures import StoreSampler
+from pyesdb.embedded.target import OpenNode, default_store, open_target
 from pyesdb.engine.node.lifecycle.handlers import RequestContext
-from pyesdb.engine.node.lifecycle.listing import Visible, everything
+from pyesdb.engine.node.lifecycle.listing import Visible, all_visible
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.registry import release
+from pyesdb.engine.node.statistics import StoreSampler
 from pyesdb.model import administration as a
 from pyesdb.model.errors import DatabaseClosed, OutcomeUnknown, RequestError
 from pyesdb.model.results import StoreFigures
@@ -49,7 +49,7 @@ def node_of(database: Database) -> Node:
 class EmbeddedDatabase:
     """One handle of a node, with its defaults for new stores; see `api.backend.DatabaseBackend`."""
 
-    def __init__(self, opened: Opened, default: str) -> None:
+    def __init__(self, opened: OpenNode, default: str) -> None:
         self._node: Node | None = opened.node
         """None after this handle was closed."""
         self._shared = opened.node
@@ -103,7 +103,7 @@ class EmbeddedDatabase:
         self,
         request: a.Request[T],
         on_progress: OnProgress | None = None,
-        visible: Visible = everything,
+        visible: Visible = all_visible,
     ) -> T:
         """Run an administrative request. Lists include only the stores that `visible` accepts."""
         context, handler = self.context(on_progress, visible), self.handlers.get(type(request))
@@ -126,7 +126,7 @@ class EmbeddedDatabase:
         options = self.default, self._server, self._max_stores
         return RequestContext(self.node, *options, on_progress, visible)
 
-    def figures(self, visible: Visible) -> list[StoreFigures]:
+    def statistics(self, visible: Visible) -> list[StoreFigures]:
         """The statistics of the stores that `visible` accepts. Other stores are not read."""
         return self.administer(a.ListFigures(), None, visible)
 

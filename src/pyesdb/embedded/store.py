@@ -47,9 +47,9 @@ class TypedSource:
         """The store's names of streams and types. The store replaces them when it was idle."""
         return self._runtime.names
 
-    def ask_briefly(self, question: Callable[[Reader], Any]) -> Any:
+    def ask_short(self, question: Callable[[Reader], Any]) -> Any:
         """Run a function with a read connection."""
-        return self._runtime.ask_briefly(question)
+        return self._runtime.ask_short(question)
 
 
 class LocalStore:
@@ -63,9 +63,9 @@ class LocalStore:
         self.changes: Changes = runtime.changes
 
     @property
-    def ended(self) -> PyesdbError | None:
+    def end_error(self) -> PyesdbError | None:
         """The error that ended the store; None while it runs."""
-        return self.runtime.ended
+        return self.runtime.end_error
 
     @property
     def timeout_s(self) -> float:
@@ -139,7 +139,7 @@ class EmbeddedStore(LocalStore):
         if query.__class__ is Sql:
             return cast(T, self.sql(cast(Sql, query), timeout_s))
         runtime = self.runtime
-        ask = runtime.ask_briefly if query.__class__ in BRIEF else runtime.ask
+        ask = runtime.ask_short if query.__class__ in BRIEF else runtime.ask
         result = ask(partial(answer, self._source, runtime.clock, query))
         if query.__class__ is Poll and result is not None:
             # The file may still have an older machine version. The claim will raise it.
@@ -211,8 +211,8 @@ class EmbeddedStore(LocalStore):
         identity = {"database": self.node.database, "incarnation": runtime.incarnation}
 
         def report_progress(done: int, total: int) -> None:
-            if runtime.ended is not None:
-                raise runtime.ended
+            if runtime.end_error is not None:
+                raise runtime.end_error
             check_cancelled()
             if on_progress is not None:
                 on_progress(done, total)

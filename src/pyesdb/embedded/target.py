@@ -46,7 +46,7 @@ def parse(target: str | PathLike[str] | None) -> str:
     return target
 
 
-class Opened(NamedTuple):
+class OpenNode(NamedTuple):
     """A shared node, and the settings of one handle."""
 
     node: Node
@@ -68,7 +68,7 @@ def open_target(
     config: Config | None,
     replication: Replication | None = None,
     taking_over: bool = False,
-) -> Opened:
+) -> OpenNode:
     """The node of a target, and the defaults for stores that are created through this handle.
 
     `taking_over`: the settings belong to a cluster that is about to take over the directory.
@@ -116,7 +116,7 @@ def open_target(
         node.periods.awake_max = loaded.process("max_awake_stores")
         if "raft_group" in loaded.given:
             node.periods.raft_group = loaded.process("raft_group")
-    return Opened(node, keys, server, max_stores)
+    return OpenNode(node, keys, server, max_stores)
 
 
 def closed_target(

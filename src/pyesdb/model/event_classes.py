@@ -59,7 +59,7 @@ def to_event_list(events: object) -> list[Any]:
     return list(cast("Iterable[Any]", events))
 
 
-def listed_or_one(answer: object, *one: type) -> list[Any]:
+def to_events(answer: object, *one: type) -> list[Any]:
     """Like `to_event_list`, but None is no event; an instance of a class in `one` is one event."""
     if answer is None:
         return []

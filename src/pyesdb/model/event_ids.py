@@ -77,7 +77,7 @@ def derive_ids(
     ]
 
 
-def _places(event: NewEvent) -> dict[Place, list[bytes]]:
+def _append_targets(event: NewEvent) -> dict[Place, list[bytes]]:
     """The streams of an event's appends, with the ids of failed appends."""
     reuse = event._reuse
     if isinstance(reuse, dict):
@@ -91,7 +91,7 @@ def _next_id(event: NewEvent, place: Place, *, same: bool) -> bytes | None:
     """The id for an event's next append; None: its own id."""
     if isinstance(event._reuse, UUID):
         return None
-    places = _places(event)
+    places = _append_targets(event)
     failed_ids = places.get(place)
     if failed_ids is None:
         is_full = len(places) >= _PLACES_MAX
@@ -113,7 +113,7 @@ def is_id_used(event: NewEvent, place: Place) -> bool:
     if reuse is None or isinstance(reuse, UUID):
         return False
     with _lock:
-        places = _places(event)
+        places = _append_targets(event)
         failed_ids = places.get(place)
         if failed_ids is None:
             return len(places) >= _PLACES_MAX
@@ -128,4 +128,4 @@ def record_failure(events: list[Any], records: list[Record], place: Place) -> No
         }
         for event, id_ in attempts.values():
             if isinstance(event, NewEvent) and not isinstance(event._reuse, UUID):
-                _places(event).setdefault(place, []).append(id_)
+                _append_targets(event).setdefault(place, []).append(id_)

@@ -41,7 +41,7 @@ class Clause(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
         )
 
     @property
-    def impossible(self) -> bool:
+    def matches_none(self) -> bool:
         """Whether no event can match (the intersection of two name lists was empty)."""
         return self.streams == () or self.types == ()
 
@@ -117,7 +117,7 @@ def _selector(clauses: Iterable[Clause]) -> Selector:
     unique: dict[Clause, None] = {}
     name_count = 0
     for clause in clauses:
-        if clause.impossible or clause in unique:
+        if clause.matches_none or clause in unique:
             continue
         unique[clause] = None
         name_count += len(clause.streams or ()) + len(clause.types or ()) + len(clause.tags)

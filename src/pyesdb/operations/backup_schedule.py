@@ -30,7 +30,7 @@ RETRY_S = 600.0
 _STOP_S = 10.0
 
 
-class _Stopped(Exception):
+class _ShutdownError(Exception):
     """The server is shutting down during a backup. No file is left."""
 
 
@@ -134,13 +134,13 @@ class BackupSchedule:
 
     def _check_running(self, _: int, __: int) -> None:
         if self._stop.is_set():
-            raise _Stopped
+            raise _ShutdownError
 
     def _run(self) -> None:
         while not self._stop.is_set():
             try:
                 self.back_up_due()
-            except _Stopped:
+            except _ShutdownError:
                 return
             except (pyesdb.DatabaseClosed, pyesdb.Forked):
                 return

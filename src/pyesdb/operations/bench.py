@@ -255,18 +255,18 @@ def scratch(place: Path) -> Generator[Path]:
     with typed_errors(place):
         for leftover in place.glob(f"{PREFIX}*"):
             # Skip a directory that is in use, belongs to another user, or is gone.
-            with suppress(OSError), _locked(leftover):
+            with suppress(OSError), _lock_directory(leftover):
                 shutil.rmtree(leftover)
         folder = Path(tempfile.mkdtemp(prefix=PREFIX, dir=place))
         try:
-            with _locked(folder):
+            with _lock_directory(folder):
                 yield folder
         finally:
             shutil.rmtree(folder)
 
 
 @contextmanager
-def _locked(folder: Path) -> Generator[None]:
+def _lock_directory(folder: Path) -> Generator[None]:
     """Lock a directory with flock(2). Raises OSError, BlockingIOError if it is locked."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:

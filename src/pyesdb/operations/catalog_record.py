@@ -106,13 +106,13 @@ def read(directory: Path, database: str) -> CatalogRecord | None:
                 f"version {VERSION}. Upgrade pyesdb."
             )
         if sha256(envelope.record).hexdigest() != envelope.sha256:
-            raise _damaged(path, "its checksum is wrong")
+            raise _damage_error(path, "its checksum is wrong")
         return msgspec.json.decode(envelope.record, type=CatalogRecord)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise _damaged(path, str(error)) from None
+        raise _damage_error(path, str(error)) from None
 
 
-def _damaged(path: Path, reason: str) -> pyesdb.Corrupt:
+def _damage_error(path: Path, reason: str) -> pyesdb.Corrupt:
     return pyesdb.Corrupt(
         f"The record of templates and access tokens, {path}, is damaged ({reason}). Nothing was "
         "restored. Replace the file with an intact copy. Alternatively, move the file away to "

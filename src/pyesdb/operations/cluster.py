@@ -120,7 +120,7 @@ def open_stopped_node(
     They may be older than other nodes' replicas, so `pyesdb.open` refuses the directory. Raises
     AccessDenied while the node runs. The node cannot start until the database is closed.
     """
-    from pyesdb.embedded.target import Opened, closed_target, default_store
+    from pyesdb.embedded.target import OpenNode, closed_target, default_store
     from pyesdb.engine.node.registry import open_node
 
     base, keys = closed_target(directory, config)
@@ -134,7 +134,7 @@ def open_stopped_node(
             f"{base} belongs to a cluster node that is running. Use its server, pyesdb://HOST. "
             "To read the replicas of this node, stop it first."
         ) from None
-    return pyesdb.Database(EmbeddedDatabase(Opened(node, keys, {}, None), default))
+    return pyesdb.Database(EmbeddedDatabase(OpenNode(node, keys, {}, None), default))
 
 
 def copies(db: pyesdb.Database) -> list[CopyState]:

@@ -28,7 +28,7 @@ class Diagnosis(msgspec.Struct, frozen=True):
         return all(finding.level != "problem" for finding in self.findings)
 
 
-def first_few(names: Iterable[str], most: int = 5) -> str:
+def name_list(names: Iterable[str], most: int = 5) -> str:
     """Format names for a message: the first ones, and how many more there are."""
     ordered = sorted(names)
     more = f" and {len(ordered) - most:,} more" if len(ordered) > most else ""

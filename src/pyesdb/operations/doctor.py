@@ -16,7 +16,7 @@ from pyesdb.model.error_text import Message, message_of
 from pyesdb.model.system_entries import is_system_entry
 from pyesdb.opening import is_address
 from pyesdb.operations.catalog import verify_catalog
-from pyesdb.operations.diagnosis import Diagnosis, Finding, first_few
+from pyesdb.operations.diagnosis import Diagnosis, Finding, name_list
 from pyesdb.operations.environment import disk, environment, permissions
 from pyesdb.operations.keys import check_keys
 
@@ -96,7 +96,7 @@ def _check_foreign_files(base: Path) -> Iterator[Finding]:
     ]
     if names:
         yield Finding(
-            "database", "hint", f"these files do not belong to pyesdb: {first_few(names)}",
+            "database", "hint", f"these files do not belong to pyesdb: {name_list(names)}",
             "keep other files elsewhere: a database's directory may be moved or erased as a whole",
         )  # fmt: skip
 
@@ -108,7 +108,7 @@ def _check_litestream(base: Path) -> Iterator[Finding]:
     if names:
         yield Finding(
             "stores", "hint",
-            f"Litestream replicates or has replicated {first_few(names)}: it writes pages without "
+            f"Litestream replicates or has replicated {name_list(names)}: it writes pages without "
             "checksums, so calls raise Corrupt while it runs",
             f"stop Litestream, delete its folders {folder}, and use `pyesdb store backup`",
         )  # fmt: skip
@@ -151,14 +151,14 @@ def _check_directories(
     unknown = [name for name in names if name not in stores and not name.startswith(".")]
     if unknown:
         yield Finding(
-            "database", "hint", f"the catalog does not know stores/{first_few(unknown)}",
+            "database", "hint", f"the catalog does not know stores/{name_list(unknown)}",
             "open the database once for writing: it moves remains of a crash to the trash; if they "
             "stay, move them away",
         )  # fmt: skip
     drafts = [name for name in names if name.startswith(".")] + _names(base / "drafts")
     if drafts:
         yield Finding(
-            "database", "hint", f"{len(drafts):,} drafts of stores: {first_few(drafts)}",
+            "database", "hint", f"{len(drafts):,} drafts of stores: {name_list(drafts)}",
             "a process is creating, restoring or copying stores; otherwise the next open removes "
             "them",
         )  # fmt: skip
@@ -167,13 +167,13 @@ def _check_directories(
     aside = [name for name in names if ".unknown." in name]
     if aside:
         yield Finding(
-            "database", "hint", f"set aside, from another history: {first_few(aside)}",
+            "database", "hint", f"set aside, from another history: {name_list(aside)}",
             "pyesdb never deletes these: check their contents, then delete them yourself",
         )  # fmt: skip
     expired = [name for name in names if name not in recoverable and name not in aside]
     if expired:
         yield Finding(
-            "database", "hint", f"expired in the trash: {first_few(expired)}",
+            "database", "hint", f"expired in the trash: {name_list(expired)}",
             "open the database for writing: it erases them and frees their space",
         )  # fmt: skip
 
@@ -191,7 +191,7 @@ def _check_spellings(stores: Iterable[str]) -> Iterator[Finding]:
     for names in by_spelling.values():
         if len(names) > 1:
             yield Finding(
-                "stores", "hint", f"{first_few(names)} differ only by - and _",
+                "stores", "hint", f"{name_list(names)} differ only by - and _",
                 "choose one spelling: events written to the wrong one go unnoticed",
             )  # fmt: skip
 

@@ -19,7 +19,7 @@ from pathlib import Path
 import pyesdb
 from pyesdb.engine.node.file_systems import file_system
 from pyesdb.model.system_entries import is_system_entry
-from pyesdb.operations.diagnosis import Finding, first_few
+from pyesdb.operations.diagnosis import Finding, name_list
 
 SAFE_SQLITE = (3, 51, 3)
 """The first SQLite without the defect that can lose commits when a write-ahead log restarts."""
@@ -172,17 +172,17 @@ def permissions(base: Path) -> Iterator[Finding]:
             open_to_others.append(str(path))
     if owned_by_others:
         yield Finding(
-            "permissions", "problem", f"these belong to another user: {first_few(owned_by_others)}",
+            "permissions", "problem", f"these belong to another user: {name_list(owned_by_others)}",
             "use the database as one user: chown -R, while no process has it open",
         )  # fmt: skip
     if open_to_others:
         yield Finding(
-            "permissions", "problem", f"other users can read {first_few(open_to_others)}",
+            "permissions", "problem", f"other users can read {name_list(open_to_others)}",
             f"chmod -R go-rwx {base}",
         )  # fmt: skip
     if unwritable and not owned_by_others:
         yield Finding(
-            "permissions", "problem", f"this user cannot write {first_few(unwritable)}",
+            "permissions", "problem", f"this user cannot write {name_list(unwritable)}",
             f"chmod -R u+w {base}, or mount the disk for writing",
         )  # fmt: skip
     if not owned_by_others and not open_to_others and not unwritable:

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 
 import pyesdb
 from pyesdb.embedded.database import node_of
-from pyesdb.operations.diagnosis import Finding, first_few
+from pyesdb.operations.diagnosis import Finding, name_list
 
 
 def check_keys(db: pyesdb.Database, store_ids: Iterable[str]) -> Iterator[Finding]:
@@ -24,7 +24,7 @@ def check_keys(db: pyesdb.Database, store_ids: Iterable[str]) -> Iterator[Findin
             yield Finding("settings", "problem", str(error), "correct the key")
     if plain:
         yield Finding(
-            "stores", "hint", f"not encrypted, although there are keys: {first_few(plain)}",
+            "stores", "hint", f"not encrypted, although there are keys: {name_list(plain)}",
             "create keys for them (`pyesdb key new`), then encrypt them with `pyesdb store rekey`; "
             "encryption.required = false marks this as intended",
         )  # fmt: skip

@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager
 import pyesdb
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.scavenging import is_worthwhile, scavenge
-from pyesdb.runtime.concurrency.background import repeating
+from pyesdb.runtime.concurrency.background import run_periodic
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
@@ -42,7 +42,7 @@ class ScavengeSchedule:
     def running(self) -> AbstractContextManager[None]:
         """Scavenge in the background until the end of the block."""
         check_s = min(CHECK_S, self._every_s)
-        return repeating(self.scavenge_due, "pyesdb-scavenges", check_s, self._stop)
+        return run_periodic(self.scavenge_due, "pyesdb-scavenges", check_s, self._stop)
 
     def scavenge_due(self) -> list[str]:
         """Run a round, or repeat failed scavenges, if due. Returns the scavenged stores' ids."""
@@ -88,7 +88,7 @@ class ScavengeSchedule:
         logger.info("Scavenged store %s: %d events removed", store_id, result.events)
         periods = node.periods if result.kept_by_cluster else None
         # Age retires a shared stream, so repeating the scavenge would gain nothing there.
-        if periods and periods.is_on and not periods.records.traced(runtime.incarnation):
+        if periods and periods.is_on and not periods.records.traced_streams(runtime.incarnation):
             self._failed.add(runtime.incarnation)
         if result.held_by:
             names = ", ".join(result.held_by)

@@ -50,7 +50,7 @@ class _Origin:
             yield follower
 
 
-class _Uninterrupted:
+class _ShieldedSteps:
     """Finishes steps even if the caller is cancelled.
 
     The next step needs their result, and a driver that is interrupted in a step may keep a lock.
@@ -91,7 +91,7 @@ class _Uninterrupted:
             future.exception()  # mark it as retrieved, so that asyncio does not log it
 
 
-class _Thread(_Uninterrupted):
+class _Thread(_ShieldedSteps):
     """Runs blocking steps on one thread, one after the other."""
 
     def __init__(self) -> None:
@@ -99,7 +99,7 @@ class _Thread(_Uninterrupted):
         self._pool = ThreadPoolExecutor(1, thread_name_prefix="pyesdb-projection")
 
     def start(self, step: Coroutine[Any, Any, T]) -> "asyncio.Future[T]":
-        """See `_Uninterrupted.start`."""
+        """See `_ShieldedSteps.start`."""
         return asyncio.get_running_loop().run_in_executor(self._pool, finish, step)
 
     def close(self) -> None:
@@ -114,7 +114,7 @@ def _accessing(
     """Create the work of one call, whose steps run in the way that the target's driver needs."""
     model = read_model(target, is_async=True)
     if not model.blocking:
-        shield = _Uninterrupted(SERVER_S)
+        shield = _ShieldedSteps(SERVER_S)
         # a connection cancelled in a statement locks SQLite until it is garbage-collected
         run_step = shield if model.dialect is SQLITE else run_inline
         shield.work = work = create(model, run_step, shield)

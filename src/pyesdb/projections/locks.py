@@ -21,7 +21,7 @@ _OFFSETS = 1 << 62
 _mutex = new_lock()
 
 
-class _Held:
+class _OpenLockFile:
     """An open lock file of this process, and the owner of each locked byte."""
 
     def __init__(self, descriptor: int) -> None:
@@ -29,7 +29,7 @@ class _Held:
         self.owners: dict[int, FileLock] = {}
 
 
-_open: dict[str, _Held] = {}
+_open: dict[str, _OpenLockFile] = {}
 
 
 def lock_key(*words: str) -> int:
@@ -52,7 +52,7 @@ class FileLock:
         with _mutex:
             file = _open.get(self._path)
             if file is None:
-                file = _open[self._path] = _Held(self._open_lock_file())
+                file = _open[self._path] = _OpenLockFile(self._open_lock_file())
             if self._key in file.owners:
                 return False
             file.owners[self._key] = self  # before locking, so that `free` always finds it
@@ -76,7 +76,7 @@ class FileLock:
                 fcntl.lockf(file.descriptor, fcntl.LOCK_UN, 1, self._key)
                 self._release(file)
 
-    def _release(self, file: _Held) -> None:
+    def _release(self, file: _OpenLockFile) -> None:
         del file.owners[self._key]
         if not file.owners:
             del _open[self._path]

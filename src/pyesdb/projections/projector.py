@@ -120,7 +120,7 @@ class Work(ModelAccess):
                     try:
                         await self._retry_outages(self._follow)
                     except pyesdb.ProjectionBusy:
-                        if not await self._do(self._take_back()):
+                        if not await self._do(self._reclaim()):
                             raise
 
     async def _retry_outages(self, step: Callable[[], Coroutine[Any, Any, T]]) -> T:
@@ -161,13 +161,13 @@ class Work(ModelAccess):
                     await self._take_over_release()
                     return await self._catch_up(on_progress)
                 except pyesdb.ProjectionBusy:
-                    if not await self._do(self._take_back()):
+                    if not await self._do(self._reclaim()):
                         raise
 
     async def rebuild(self, on_progress: OnProgress | None) -> ProjectionStatus:
         """Empty the read model and fill it again, in one transaction; then catch up.
 
-        A running projector continues after it: see `_take_back`.
+        A running projector continues after it: see `_reclaim`.
         """
         self._declared.reset_hook()  # raises RequestError if there is none
         self._checkpoint.owner = REBUILD + self._checkpoint.owner
@@ -196,7 +196,7 @@ class Work(ModelAccess):
         history = await self._origin.history()
         if mark is not None:
             self._check_history(mark, history)
-        head = await self._checked_head(history, 0 if mark is None else mark.position)
+        head = await self._check_head(history, 0 if mark is None else mark.position)
         return ProjectionStatus(
             self._name,
             self._origin.id,
@@ -270,7 +270,7 @@ class Work(ModelAccess):
         try:
             await self._do(self._open(rebuilding=rebuilding))
             if not rebuilding:  # read the head after the checkpoint, which may just have moved
-                await ask(lambda: self._checked_head(self._history, self._position))
+                await ask(lambda: self._check_head(self._history, self._position))
             yield
         finally:
             await self.close()
@@ -318,7 +318,7 @@ class Work(ModelAccess):
             self._previous_release = release if checkpoint.records_releases else None
         return mark
 
-    async def _take_back(self) -> bool:
+    async def _reclaim(self) -> bool:
         """Take the checkpoint back after a rebuild. Returns False if another owner has it.
 
         A rebuild needs no lock: its transaction locks the row. As this projector has the lock,
@@ -353,7 +353,7 @@ class Work(ModelAccess):
                 "or created again): rebuild() the projection."
             )
 
-    async def _checked_head(self, history: History, position: int) -> int:
+    async def _check_head(self, history: History, position: int) -> int:
         """The last position of the store. Raises HistoryChanged if the checkpoint is past it."""
         head = await self._origin.head()
         if position <= head:

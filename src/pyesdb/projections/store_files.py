@@ -22,7 +22,7 @@ open under another name of the same file."""
 def refuse_store_file(path: str) -> None:
     """Raise RequestError if a file belongs to a store: its own file, a copy or a backup."""
     real = os.path.realpath(path)
-    if _in_a_database(Path(real)) or _has_tables_of_a_store(real):
+    if _is_in_database(Path(real)) or _has_tables_of_a_store(real):
         raise pyesdb.RequestError(
             f"{path!r} is the file of an event store, or a backup of one, and a projection would "
             "damage it. Nothing was written. Use another file for the read model."
@@ -37,7 +37,7 @@ def file_of(target: Any) -> str:
     return getattr(url, "database", None) or ""
 
 
-def _in_a_database(path: Path) -> bool:
+def _is_in_database(path: Path) -> bool:
     """Whether the path is that of a store's file inside a database directory."""
     if path.name != "store.db" or len(path.parents) < 3:
         return False

@@ -12,7 +12,7 @@ from urllib.parse import parse_qs
 from pyesdb.api.sync.database import backend_of
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.model.errors import AccessDenied, PyesdbError, RequestError
-from pyesdb.server.access.origins import checked_origins
+from pyesdb.server.access.origins import check_origins
 from pyesdb.server.access.tokens import Access
 from pyesdb.server.asgi import Receive, Scope, Send, status_of
 from pyesdb.server.calls.service import Service
@@ -47,7 +47,7 @@ class App:
             )
         self.database = database
         """This reference keeps the database open: a garbage-collected database is closed."""
-        self._origins = checked_origins(options.access.get("origins", ()))
+        self._origins = check_origins(options.access.get("origins", ()))
         self._site: Site | None = None
         self.service = Service(backend, options)
         self._health = self.service.shared.health

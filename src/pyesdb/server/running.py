@@ -25,7 +25,7 @@ from pyesdb.wire.messages import FRAME_BYTES_MAX
 
 if TYPE_CHECKING:
     from pyesdb.api.sync.database import Database
-    from pyesdb.cluster.join import Joined
+    from pyesdb.cluster.join import JoinedNode
     from pyesdb.server.kurrent.service import KurrentService
     from pyesdb.server.tls import Certificate
 
@@ -51,7 +51,7 @@ class Server:
         listener: Listener,
         options: ServiceOptions,
         certificate: Certificate | None,
-        joined: Joined | None,
+        joined: JoinedNode | None,
         *,
         kurrent: bool = False,
     ) -> None:
@@ -60,7 +60,7 @@ class Server:
             overview=joined and joined.overview,
             recovery=joined and joined.recovery,
             nodes=joined and joined.peers.addresses,
-            places=joined and joined.peers.places,
+            places=joined and joined.peers.addresses_of,
         )
         self._application = App(database, options)
         self._listener, self._certificate = listener, certificate
@@ -85,7 +85,7 @@ class Server:
         _receive_on_the_heap()
         gc.freeze()  # else each full collection stops all clients while it examines the modules
         server = _Uvicorn(config, self._application, on_ready, self._certificate, self._kurrent)
-        server.run_beside(self._listener)
+        server.run_on_thread(self._listener)
 
     def close(self) -> None:
         """Stop the threads, and write pending refusals to the audit."""
@@ -111,7 +111,7 @@ class _Uvicorn(uvicorn.Server):
         self._main_work: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         """Work for the main thread. None means that the server has stopped."""
 
-    def run_beside(self, listener: Listener) -> None:
+    def run_on_thread(self, listener: Listener) -> None:
         """Serve on another thread, and handle signals on this one until the server has stopped.
 
         Python handles signals only on the main thread. The thread of the event loop commits for a

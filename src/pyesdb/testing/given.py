@@ -16,7 +16,7 @@ from typing import Any, Generic, NoReturn, TypeVar
 from pyesdb import Append, Decider, EventTypes, NewEvent, RecordedEvent, StreamState
 from pyesdb.model.durations import to_us
 from pyesdb.model.encoding import is_json
-from pyesdb.model.event_classes import listed_or_one
+from pyesdb.model.event_classes import to_events
 from pyesdb.model.events import Origin, body_or_event, to_recorded, with_types
 from pyesdb.testing.clock import START
 from pyesdb.types.registry import resolve
@@ -60,7 +60,7 @@ class Given(Generic[S]):
             answer = decide(self.state)
             if isawaitable(answer) or isasyncgen(answer):
                 answer = _run(_await_decision(answer))
-            return When(listed_or_one(answer, NewEvent, Append), None)
+            return When(to_events(answer, NewEvent, Append), None)
         except Exception as error:  # noqa: BLE001  (`raises` and `then` handle it)
             return When([], error)
 

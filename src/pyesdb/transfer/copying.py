@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pyesdb
 from pyesdb.transfer import engine
 from pyesdb.transfer.results import ImportResult
-from pyesdb.transfer.supply import StoreEvents
+from pyesdb.transfer.sources import StoreEvents
 
 
 def copy_events(

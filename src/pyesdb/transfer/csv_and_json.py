@@ -109,7 +109,7 @@ class Records:
 
     def _to_file_error(self, error: Exception, raw: bytes) -> InvalidExport:
         if not raw.endswith(b"\n") and not self.lines.has_line_end and "truncated" in str(error):
-            return self.lines.truncated("its last line is incomplete")
+            return self.lines.truncated_error("its last line is incomplete")
         _decode_utf8(self.lines, raw)  # a wrong encoding is the more useful error
         is_pg_copy = b'\\\\"' in raw or b"\\\\\\\\x" in raw
         return self.lines.invalid(
@@ -389,7 +389,7 @@ def _read_csv_rows(lines: Lines, header: _Header) -> Iterator[tuple[int, bytes]]
             fields = next(rows, None)
         except csv.Error as error:
             if "unexpected end" in str(error):
-                raise lines.truncated("a quoted field has no closing quote") from None
+                raise lines.truncated_error("a quoted field has no closing quote") from None
             raise lines.invalid(f"this is not a row of CSV: {error}") from None
         if fields is None:
             return
@@ -400,7 +400,7 @@ def _read_csv_rows(lines: Lines, header: _Header) -> Iterator[tuple[int, bytes]]
         if not row:
             continue
         if len(fields) < count and not lines.has_line_end:
-            raise lines.truncated("its last row is incomplete")
+            raise lines.truncated_error("its last row is incomplete")
         number += 1
         yield number, msgspec.json.encode(row)
 

@@ -12,7 +12,7 @@ from pyesdb.runtime.telemetry.tracing import untraced
 from pyesdb.transfer import export_format
 from pyesdb.transfer.errors import InvalidExport, SourceConflict
 from pyesdb.transfer.results import ImportResult
-from pyesdb.transfer.supply import EventSource, SkippedEvent, SourceEvent
+from pyesdb.transfer.sources import EventSource, SkippedEvent, SourceEvent
 
 BATCH = 2_000
 """Maximum events per append. It takes tens of milliseconds, so other writers do not wait long."""

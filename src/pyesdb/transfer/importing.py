@@ -11,7 +11,7 @@ from pyesdb.transfer.files import PathOrFile
 from pyesdb.transfer.reading import Lines
 from pyesdb.transfer.repeats import DeduplicatedFile, SealMismatch, conflict, refuse_changed_start
 from pyesdb.transfer.results import ImportResult
-from pyesdb.transfer.supply import EventSource, ExportFile
+from pyesdb.transfer.sources import EventSource, ExportFile
 
 
 def import_events(
@@ -49,19 +49,19 @@ def import_events(
     rewind = _rewind_function(source)
     for thorough in (False, True):
         with Lines(source, encoding) as lines:
-            supply = _open_supply(lines, store, allow_partial=allow_partial, thorough=thorough)
-            if keep_versions and not isinstance(supply, ExportFile):
+            events = _open_source(lines, store, allow_partial=allow_partial, thorough=thorough)
+            if keep_versions and not isinstance(events, ExportFile):
                 raise pyesdb.RequestError(
                     "Versions can be kept only for an export of pyesdb. Nothing was stored. Import "
                     "this file without that option."
                 )
             try:
                 return engine.run(
-                    store, supply, source_id, batch, on_progress, keep_versions=keep_versions
+                    store, events, source_id, batch, on_progress, keep_versions=keep_versions
                 )
             except SealMismatch:
                 if rewind is None:
-                    name = source_id or supply.names[0]
+                    name = source_id or events.names[0]
                     raise conflict(name, store.tracked(name) or 0, _CHANGED) from None
         rewind()
     raise AssertionError("Unreachable: an import with thorough=True cannot raise SealMismatch.")
@@ -95,11 +95,11 @@ def _check_file(
     Also refuse a file without a source name if the store has all its events except the first.
     """
     with Lines(path, encoding) as lines:
-        supply = _detect_format(lines, allow_partial=True)
-        if isinstance(supply, ExportFile):
-            supply.check()
+        events = _detect_format(lines, allow_partial=True)
+        if isinstance(events, ExportFile):
+            events.check()
         elif store is not None:
-            refuse_changed_start(store, supply)
+            refuse_changed_start(store, events)
 
 
 def _detect_format(lines: Lines, *, allow_partial: bool) -> ExportFile | Records:
@@ -112,7 +112,7 @@ def _detect_format(lines: Lines, *, allow_partial: bool) -> ExportFile | Records
     return Records(lines, detect_format(lines, first) if first else None)
 
 
-def _open_supply(
+def _open_source(
     lines: Lines, store: pyesdb.Store, *, allow_partial: bool, thorough: bool
 ) -> EventSource:
     file = _detect_format(lines, allow_partial=allow_partial)

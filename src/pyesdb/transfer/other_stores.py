@@ -177,20 +177,22 @@ class ForeignFormat(NamedTuple):
         return self.read(Cells(raw, new))
 
 
-def _other(name: str, fields: str, read: Callable[[Cells], Row]) -> ForeignFormat:
+def _foreign_format(name: str, fields: str, read: Callable[[Cells], Row]) -> ForeignFormat:
     return ForeignFormat(name, frozenset(fields.split()), read)
 
 
 FOREIGN_FORMATS = (
-    _other("eventsourcing", "originator_id originator_version topic state", _eventsourcing),
-    _other("Axon", "aggregate_identifier sequence_number payload_type payload", _axon),
-    _other("Marten", "seq_id stream_id type data", _marten),
-    _other("KurrentDB", "stream_id event_type event_number data", _kurrent),
-    _other("KurrentDB", "event_stream_id event_type event_number data", _kurrent),
-    _other("KurrentDB", "stream_id type revision data", _kurrent),
-    _other("KurrentDB", "stream_name type stream_position data", _kurrent),
-    _other("message-db", "stream_name type position data", _message_db),
-    _other("message-db", "stream_name type global_position data", _message_db),
+    _foreign_format(
+        "eventsourcing", "originator_id originator_version topic state", _eventsourcing
+    ),
+    _foreign_format("Axon", "aggregate_identifier sequence_number payload_type payload", _axon),
+    _foreign_format("Marten", "seq_id stream_id type data", _marten),
+    _foreign_format("KurrentDB", "stream_id event_type event_number data", _kurrent),
+    _foreign_format("KurrentDB", "event_stream_id event_type event_number data", _kurrent),
+    _foreign_format("KurrentDB", "stream_id type revision data", _kurrent),
+    _foreign_format("KurrentDB", "stream_name type stream_position data", _kurrent),
+    _foreign_format("message-db", "stream_name type position data", _message_db),
+    _foreign_format("message-db", "stream_name type global_position data", _message_db),
 )
 
 

@@ -102,7 +102,7 @@ class _Blocks(io.RawIOBase):
         return size
 
 
-def _buffered(source: Any) -> io.BufferedReader:
+def _to_buffered(source: Any) -> io.BufferedReader:
     return io.BufferedReader(_Blocks(source), _BLOCK)
 
 
@@ -154,21 +154,21 @@ class Lines(Iterator[bytes]):
         self._compression_errors: tuple[type[Exception], ...] = (gzip.BadGzipFile, zlib.error)
         self.size = os.fstat(self._raw.fileno()).st_size if self._owns_file else 0
         try:
-            self._file = _buffered(self._raw)
+            self._file = _to_buffered(self._raw)
             self._convert_errors(self._decompress)
             self._file = self._convert_errors(lambda: self._as_utf8(encoding))
             start = self._convert_errors(self._peek)
             if b"\r" in start[:-1] and b"\n" not in start:
-                self._file = _buffered(_CarriageReturnConverter(self._file))
+                self._file = _to_buffered(_CarriageReturnConverter(self._file))
         except BaseException:
             self.__exit__()
             raise
 
     def _decompress(self) -> None:
         if self._peek().startswith(b"\x1f\x8b"):
-            self._file = _buffered(gzip.GzipFile(fileobj=self._file))
+            self._file = _to_buffered(gzip.GzipFile(fileobj=self._file))
         elif self._peek().startswith(b"\x28\xb5\x2f\xfd"):
-            self._file = _buffered(self._zstd())
+            self._file = _to_buffered(self._zstd())
         for magic, description in _UNSUPPORTED_FORMATS.items():
             if self._peek().startswith(magic):
                 raise self.invalid(f"not a file of events but {description}", 1)
@@ -190,7 +190,9 @@ class Lines(Iterator[bytes]):
             if start.startswith(mark):
                 self._file.read(len(mark))
                 return (
-                    self._file if name == "utf-8" else _buffered(_Utf8Transcoder(self._file, name))
+                    self._file
+                    if name == "utf-8"
+                    else _to_buffered(_Utf8Transcoder(self._file, name))
                 )
         if encoding is None:  # JSON and CSV begin with ASCII characters
             zeros = bytes(byte == 0 for byte in start[:2])
@@ -203,7 +205,7 @@ class Lines(Iterator[bytes]):
             ) from None
         if codecs.lookup(encoding).name == "utf-8":
             return self._file
-        return _buffered(_Utf8Transcoder(self._file, encoding))
+        return _to_buffered(_Utf8Transcoder(self._file, encoding))
 
     def _peek(self) -> bytes:
         return self._file.peek()
@@ -212,7 +214,7 @@ class Lines(Iterator[bytes]):
         try:
             return read()
         except EOFError:
-            raise self.truncated("the compressed data ends early") from None
+            raise self.truncated_error("the compressed data ends early") from None
         except self._compression_errors as error:
             raise self.invalid(f"the compressed data is damaged ({error})") from None
         except UnicodeDecodeError as error:
@@ -247,7 +249,7 @@ class Lines(Iterator[bytes]):
             match text.next():
                 case "":
                     if in_array:
-                        raise self.truncated("its array has no closing bracket")
+                        raise self.truncated_error("its array has no closing bracket")
                     return
                 case "[" if not in_array:
                     in_array, needs_comma = True, False
@@ -281,7 +283,7 @@ class Lines(Iterator[bytes]):
             "(Windows in Western Europe: cp1252)"
         )
 
-    def truncated(self, why: str) -> TruncatedExport:
+    def truncated_error(self, why: str) -> TruncatedExport:
         """The error of a file that ends too early."""
         text = f"{self.name} was cut off at line {self.number}: {why}"
         return TruncatedExport(text, file=self.name, line=self.number)
@@ -357,7 +359,7 @@ class _JsonScanner:
                     f"this is not JSON: {error.msg}{PG_COPY_HINT if is_pg_copy else ''}", number
                 ) from None
         if self._ended:
-            raise self._lines.truncated("its last event is incomplete")
+            raise self._lines.truncated_error("its last event is incomplete")
         if len(self._text) - self._offset > LINE_BYTES_MAX:
             raise self._lines.invalid(f"an event is longer than {LINE_BYTES_MAX:,} bytes")
         return 0

@@ -23,7 +23,7 @@ from pyesdb.model.redaction import is_original
 from pyesdb.transfer import export_format
 from pyesdb.transfer.cells import Row
 from pyesdb.transfer.errors import SourceConflict
-from pyesdb.transfer.supply import SkippedEvent, SourceEvent
+from pyesdb.transfer.sources import SkippedEvent, SourceEvent
 
 _DIGEST_BITS = 31
 _SEALED_MAX = 1 << 31
@@ -206,23 +206,23 @@ class DeduplicatedFile:
                 self._tail_name = self._tail.add(item.raw) or self._tail_name
             if item.position > past:
                 if past:
-                    self._prove(sealed, look_up)
+                    self._verify_seal(sealed, look_up)
                     past = 0
                 row = self._records.row(item, source)
                 self._last = item
                 yield SourceEvent(item.position, row.stream, row.event, 2 * len(item.raw))
                 continue
             if item.position > sealed:
-                self._prove(sealed)
+                self._verify_seal(sealed)
                 look_up.add(item, self._records.row(item, source))
             elif item.position == sealed and _seal(item) != self._seal:
                 raise SealMismatch
             self._last = item
             self.skipped += 1
         if past:
-            self._prove(sealed, look_up)
+            self._verify_seal(sealed, look_up)
 
-    def _prove(self, sealed: int, look_up: "_LookUp | None" = None) -> None:
+    def _verify_seal(self, sealed: int, look_up: "_LookUp | None" = None) -> None:
         """Check that the file had the sealed event, and that the store has all later ones."""
         if sealed and (self._last is None or self._last.position < sealed):
             raise SealMismatch  # the file has fewer events than were stored

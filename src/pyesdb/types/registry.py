@@ -16,7 +16,7 @@ from pyesdb.model.events import RecordedEvent
 from pyesdb.model.mutexes import new_rlock
 from pyesdb.model.names import check_type
 from pyesdb.types.codecs import Codec, NoCodec, Upcaster, function_name
-from pyesdb.types.resolved import Resolved
+from pyesdb.types.resolved import ResolvedTypes
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
@@ -33,7 +33,7 @@ class EventTypes:
     def __init__(self) -> None:
         self._classes: dict[tuple[str, type, int], None] = {}
         self._upcasters: list[tuple[str, int, Upcaster]] = []
-        self._resolved: Resolved | None = None
+        self._resolved: ResolvedTypes | None = None
         self._lock = new_rlock()  # any thread may import a module that registers, at any time
 
     def add(self, type: _Class[T], *, name: str | None = None, version: int = 1) -> _Class[T]:  # noqa: A002
@@ -92,14 +92,14 @@ def restored(
     return types
 
 
-def resolve(types: object) -> Resolved:
+def resolve(types: object) -> ResolvedTypes:
     """Check what was registered so far. Raises RequestError with all problems."""
     if not isinstance(types, EventTypes):
         raise RequestError(f"types must be an EventTypes, not {type(types).__name__}.")
     with types._lock:  # pyright: ignore[reportPrivateUsage]
         resolved = types._resolved  # pyright: ignore[reportPrivateUsage]
         if resolved is None:
-            resolved = _Resolver(types).resolved()
+            resolved = _Resolver(types).resolve()
             types._resolved = resolved  # pyright: ignore[reportPrivateUsage]
         return resolved
 
@@ -168,7 +168,7 @@ class _Resolver:
             self._classes.setdefault(name, []).append((cls, version))
         self._problems: list[str] = []
 
-    def resolved(self) -> Resolved:
+    def resolve(self) -> ResolvedTypes:
         for name, entries in self._classes.items():
             if len(entries) > 1:
                 listing = ", ".join(f"{name_of(cls)} at version {n}" for cls, n in entries)
@@ -193,7 +193,7 @@ class _Resolver:
             count = len(self._problems)
             summary = "a problem" if count == 1 else f"{count} problems"
             raise RequestError(f"These EventTypes have {summary}: {'; '.join(self._problems)}")
-        return Resolved(codecs, partial(_pickle_types, self._types.__reduce__()[1]))
+        return ResolvedTypes(codecs, partial(_pickle_types, self._types.__reduce__()[1]))
 
     def _problem(self, text: str) -> None:
         self._problems.append(text)

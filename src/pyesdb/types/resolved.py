@@ -1,4 +1,4 @@
-"""`Resolved`: the registered types of a handle. They never change."""
+"""`ResolvedTypes`: the registered types of a handle. They never change."""
 
 from collections.abc import Callable
 from typing import Any
@@ -12,7 +12,7 @@ from pyesdb.model.ids import derived_id
 from pyesdb.types.codecs import Codec, version_in
 
 
-class Resolved:
+class ResolvedTypes:
     """Converts objects into new events, and recorded events into objects."""
 
     def __init__(self, codecs: list[Codec], carried: Callable[[], object]) -> None:
@@ -138,10 +138,10 @@ class Resolved:
             self._reduced = self._carried().__reduce__()
         return self._reduced
 
-    def __copy__(self) -> "Resolved":
+    def __copy__(self) -> "ResolvedTypes":
         return self
 
-    def __deepcopy__(self, memo: object) -> "Resolved":
+    def __deepcopy__(self, memo: object) -> "ResolvedTypes":
         return self
 
 

@@ -19,7 +19,7 @@ from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.target import Target, read_model
 
 if TYPE_CHECKING:
-    from pyesdb.types.resolved import Resolved
+    from pyesdb.types.resolved import ResolvedTypes
 
 CONCURRENCY_MAX = 1_000
 
@@ -187,7 +187,7 @@ class Declaration:
         return register
 
     def _select_classes(self, classes: tuple[type, ...]) -> pyesdb.Selector:
-        types, names = cast("Resolved | None", resolve_types(self.types)), list[str]()
+        types, names = cast("ResolvedTypes | None", resolve_types(self.types)), list[str]()
         for cls in classes:
             if types is None or not types.names_of(cls):
                 raise RequestError(

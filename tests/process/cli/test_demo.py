@@ -46,7 +46,7 @@ class Ran:
 
     sample: Path
     data: Path
-    expected: independent_count.Expected
+    expected: independent_count.ExpectedCounts
     first: list[dict[str, Any]]
     listed: list[str]
     second: list[dict[str, Any]]
@@ -116,17 +116,17 @@ def test_what_it_leaves_in_the_directory(ran: Ran) -> None:
     assert len(set(days)) == 2
 
 
-def altered_types(expected: independent_count.Expected) -> None:
+def altered_types(expected: independent_count.ExpectedCounts) -> None:
     expected.types["UA"]["FlightArrived"] += 1
     expected.types["UA"]["FlightDiverted"] -= 1
 
 
-def altered_delays(expected: independent_count.Expected) -> None:
+def altered_delays(expected: independent_count.ExpectedCounts) -> None:
     for key in expected.delay_minutes:
         expected.delay_minutes[key] += 1
 
 
-def altered_legs(expected: independent_count.Expected) -> None:
+def altered_legs(expected: independent_count.ExpectedCounts) -> None:
     for key in expected.legs:
         expected.legs[key] += 1
 
@@ -139,7 +139,7 @@ def test_a_mismatch_is_told_and_exits_1(
 ) -> None:
     count = independent_count.count
 
-    def other(path: Path) -> independent_count.Expected:
+    def other(path: Path) -> independent_count.ExpectedCounts:
         expected = count(path)
         alter(expected)
         return expected

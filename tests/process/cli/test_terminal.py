@@ -16,7 +16,7 @@ import pyesdb
 from pyesdb.cli import failures, main
 from pyesdb.cli.options.settings import Settings
 from pyesdb.cli.output import show
-from pyesdb.cli.output import text as people
+from pyesdb.cli.output import text as formats
 from tests.support.cli.fixtures import Shell, run_here
 
 
@@ -112,10 +112,10 @@ def test_a_narrow_table_breaks_what_is_long(
 
 def test_a_word_has_its_colour(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("NO_COLOR", raising=False)
-    assert people.coloured("problem", 8) == "\x1b[31m\x1b[1mproblem \x1b[0m"
-    assert people.coloured("else", 6) == "else  "
+    assert formats.colourise("problem", 8) == "\x1b[31m\x1b[1mproblem \x1b[0m"
+    assert formats.colourise("else", 6) == "else  "
     monkeypatch.setenv("NO_COLOR", "1")
-    assert people.coloured("ok", 3) == "ok "
+    assert formats.colourise("ok", 3) == "ok "
 
 
 def test_a_table_for_a_pipe(capsys: pytest.CaptureFixture[str]) -> None:
@@ -131,10 +131,10 @@ def test_a_table_for_a_pipe(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_settings_are_spelled_as_they_are_given() -> None:
-    spelled = [people.setting("max_age", 2592000.0), people.setting("timeout", 1.5)]
+    spelled = [formats.setting("max_age", 2592000.0), formats.setting("timeout", 1.5)]
     assert spelled == ["30d", "1.5s"]
-    assert people.setting("max_events", None) == "none"
-    assert people.setting("tags", ["eu"]) == '["eu"]'
+    assert formats.setting("max_events", None) == "none"
+    assert formats.setting("tags", ["eu"]) == '["eu"]'
 
 
 def test_no_terminal_obeys_an_event(shell: Shell) -> None:

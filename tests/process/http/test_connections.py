@@ -172,7 +172,7 @@ def test_an_endless_body_is_refused(shop: Shop, monkeypatch: pytest.MonkeyPatch)
         pytest.raises(ConnectionError),
     ):
         sent.sendall(chunk * 64)
-    until(lambda: shop.traffic.share.taken == 0)
+    until(lambda: shop.traffic.share.bytes_in_flight == 0)
     assert shop.store.stats().events == 0
 
 
@@ -217,11 +217,11 @@ def test_bodies_count_in_the_share_of_their_token(
     monkeypatch.setattr(limits, "TOKEN_BYTES_MAX", 1500)
     with shop.request("POST /append", "Content-Length: 2000") as first:
         first.sendall(bytes(1000))
-        until(lambda: shop.traffic.share.taken == 1000)
+        until(lambda: shop.traffic.share.bytes_in_flight == 1000)
         for token, expected in (shop.token, "rate_limited"), (shop.other, "0"):
             with http_client(shop.port, token, "") as client:
                 assert client.post("/append", content=bytes(1000)).text == expected
-    until(lambda: shop.traffic.share.taken == 0)
+    until(lambda: shop.traffic.share.bytes_in_flight == 0)
 
 
 @pytest.mark.parametrize("path", ["/read", "/follow"])

@@ -18,7 +18,7 @@ from websockets.sync.client import connect
 
 import pyesdb
 from pyesdb.server import app
-from pyesdb.server.access.origins import checked_origins
+from pyesdb.server.access.origins import check_origins
 from pyesdb.server.access.rights import Identity
 from tests.support.server.fixtures import database, own_state
 from tests.support.server.http import http_client, http_server
@@ -34,13 +34,13 @@ ALLOW = "access-control-allow-origin"
 
 def test_origins_get_the_form_that_a_browser_sends() -> None:
     given = ["HTTPS://App.Example:443/", "http://localhost:3000", "http://[::1]:80"]
-    assert checked_origins(given) == {APP, "http://localhost:3000", "http://[::1]"}
+    assert check_origins(given) == {APP, "http://localhost:3000", "http://[::1]"}
 
 
 @pytest.mark.parametrize("origin", ["*", "null", "", "app.example", f"{APP}/a", "https://*.a.b"])
 def test_other_values_are_refused(origin: str) -> None:
     with pytest.raises(pyesdb.RequestError, match="is not an origin"):
-        checked_origins([origin])
+        check_origins([origin])
 
 
 def test_an_allowed_origin_may_use_only_the_api(database: Any) -> None:

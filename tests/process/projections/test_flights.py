@@ -112,7 +112,7 @@ def test_what_ends_the_demos_keeper_is_told(monkeypatch: pytest.MonkeyPatch) -> 
     def full(*_: object) -> None:
         raise sqlite3.OperationalError("database or disk is full")
 
-    run: Any = SimpleNamespace(flying=["UA"])
+    run: Any = SimpleNamespace(airline_codes=["UA"])
     monkeypatch.setattr(Updater, "_project", full)
     updater = Updater(run)
     updater.run_until_stopped()

@@ -84,7 +84,7 @@ def test_a_closed_event_loop(served: Serving) -> None:
 
     db = asyncio.run(opened())
     backend = db._backend
-    assert isinstance(backend.connection.link.ended, pyesdb.DatabaseClosed)
+    assert isinstance(backend.connection.link.end_error, pyesdb.DatabaseClosed)
 
     async def used() -> None:
         with pytest.raises(pyesdb.PyesdbError):
@@ -217,7 +217,7 @@ def test_a_refused_client_leaves_no_thread(served: Serving, database: Any) -> No
         operations.add_token(
             database, "first", stores=["*"], may=["read"]
         )  # from now on a token is needed
-        until(lambda: refused._backend.connection.link.ended)
+        until(lambda: refused._backend.connection.link.end_error)
     left = set(threading.enumerate()) - before
     assert not [thread for thread in left if thread.name == "pyesdb-client"]
 

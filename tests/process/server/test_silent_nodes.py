@@ -107,7 +107,7 @@ def test_a_ping_behind_large_calls_gets_more_time(
     urgent: bool, unanswered: int, ticks: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(websocket, "TICK_S", 0)
-    silent, is_awaited = Mock(_heard=False, _is_open=True), Mock(return_value=urgent)
+    silent, is_awaited = Mock(_has_received=False, _is_open=True), Mock(return_value=urgent)
     asyncio.run(websocket.WebSocket.end_when_silent(silent, is_awaited, lambda: unanswered))
     assert (is_awaited.call_count, silent.transport.abort.call_count) == (ticks, 1)
 

@@ -94,7 +94,10 @@ def test_a_store_is_reported_again_when_its_lock_is_released(
         watch._watch_files("default")
         monkeypatch.setattr(LockFile, "holder", lambda _: None)
         with closing(watch._detector) as files:
-            assert [list(files.changed(time.monotonic())) for _ in range(2)] == [["default"], []]
+            assert [list(files.iter_changed(time.monotonic())) for _ in range(2)] == [
+                ["default"],
+                [],
+            ]
 
 
 def test_nothing_is_missed_while_the_connection_is_lost(local: Harness) -> None:

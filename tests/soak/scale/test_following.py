@@ -18,7 +18,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.api.following import Following
+from pyesdb.api.following import FollowState
 from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.engine.node.upkeep import poller
 from pyesdb.engine.node.upkeep.stamps import content_stamp
@@ -71,20 +71,20 @@ def waiting(follower: Any, action: Any) -> list[Any]:
     return found
 
 
-def following(store: Any, select: Any = None, *, system: bool = False) -> Following:
-    return Following(store, 0, select, store.ask(queries.Head()), system=system)
+def following(store: Any, select: Any = None, *, system: bool = False) -> FollowState:
+    return FollowState(store, 0, select, store.ask(queries.Head()), system=system)
 
 
-def fill(follow: Following) -> None:
+def fill(follow: FollowState) -> None:
     """Fetch the next part, as a follower does."""
     store: Any = follow.store
     query, failures = follow.next_part()
     follow.put(store.ask(query), failures)
 
 
-def drained(follow: Following, into: list[Any] | None = None) -> list[Any]:
+def drained(follow: FollowState, into: list[Any] | None = None) -> list[Any]:
     found: list[Any] = [] if into is None else into
-    while follow.behind:
+    while follow.is_behind:
         fill(follow)
         while (event := follow.take()) is not None:
             found.append(event)
@@ -257,7 +257,7 @@ def test_a_page_is_bounded(store: pyesdb.Store) -> None:
         store.append("a", new_events(1000))
     follow = following(store._store())
     sizes = []
-    while follow.behind:
+    while follow.is_behind:
         fill(follow)
         sizes.append(sum(1 for _ in iter(follow.take, None)))
     assert sum(sizes) == 5000
@@ -273,7 +273,7 @@ def test_an_interrupted_read_passes_nothing_over(
         store.append("a", new_events(1000))
     runtime = runtime_of(store)
     follow = following(store._store())
-    ask, calls = runtime.ask_briefly, iter(range(100))
+    ask, calls = runtime.ask_short, iter(range(100))
 
     def interrupted(question: Any) -> Any:
         count = next(calls)
@@ -282,7 +282,7 @@ def test_an_interrupted_read_passes_nothing_over(
             raise KeyboardInterrupt
         return ask(question) if found is None else found
 
-    monkeypatch.setattr(runtime, "ask_briefly", interrupted)
+    monkeypatch.setattr(runtime, "ask_short", interrupted)
     found: list[Any] = []
     with pytest.raises(KeyboardInterrupt):
         drained(follow, found)
@@ -308,7 +308,7 @@ def test_a_rare_event_is_looked_for_in_short_reads(
     follow = following(store._store(), select.event_type("Rare"))
     examined = []
     found = []
-    while follow.behind:
+    while follow.is_behind:
         fill(follow)
         found += iter(follow.take, None)
         examined.append(follow.position)

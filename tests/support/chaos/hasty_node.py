@@ -13,19 +13,19 @@ from typing import Any
 
 from pyesdb.cli.app import main
 from pyesdb.cluster.upkeep import log_scrubbing, rotation, truncation
-from pyesdb.cluster.upkeep.log_scrubbing import LogScrubbing
+from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber
 
 
 def scrub_only(store: str) -> None:
     """Without the other logs a pass takes a moment, also on a busy machine."""
-    scrub_own = LogScrubbing._scrub_own
+    scrub_own = LogScrubber._scrub_own
 
-    def scrub_if_wanted(self: LogScrubbing, stream: dict[str, Any]) -> None:
+    def scrub_if_wanted(self: LogScrubber, stream: dict[str, Any]) -> None:
         if any(log.store_id == store for log in self._replication.streams.sizes([stream])):
             scrub_own(self, stream)
 
-    LogScrubbing._scrub_own = scrub_if_wanted
-    LogScrubbing._scrub_shared = lambda self, stream: None
+    LogScrubber._scrub_own = scrub_if_wanted
+    LogScrubber._scrub_shared = lambda self, stream: None
     log_scrubbing.CHECK_S = 0.5
     log_scrubbing.EVERY_S = log_scrubbing.REPAIR_RETRY_S = log_scrubbing.PAUSE_S = 0.0
 

@@ -36,7 +36,7 @@ def last_entry(nodes: Nodes, store_id: str) -> int:
     A node adds an entry to the log after it has made its copy, so equal copies may still go on.
     """
     followers: list[Any] = [node_of(database).reconciler for database in nodes.databases]
-    until(lambda: all(store_id in follower._known for follower in followers))
+    until(lambda: all(store_id in follower._reconciled for follower in followers))
     until(lambda: are_equal(nodes, store_id))
     return int(copies(nodes, store_id)[0][0])
 

@@ -25,7 +25,7 @@ class Server:
     def __init__(self, *times: int) -> None:
         self.stored = [stored(number, time) for number, time in enumerate(times, 1)]
 
-    def soon(self, function: Callable[..., None], *args: Any) -> None:
+    def call_soon(self, function: Callable[..., None], *args: Any) -> None:
         asyncio.get_running_loop().call_soon(function, *args)
 
     async def ask(self, _: str) -> dict[str, Any]:
@@ -68,7 +68,7 @@ class Store:
         async def ask(_: Question) -> dict[str, Progress]:
             return self.others
 
-        fakes: Any = server, SimpleNamespace(own="a", voters=lambda _: "a", ask=ask)
+        fakes: Any = server, SimpleNamespace(own_name="a", voters=lambda _: "a", ask=ask)
         check = StreamCheck(*fakes, Question("stream", "shop", 7), 0, lambda: None)
         made: Any = server, Pool()
         self.closed = asyncio.Event()

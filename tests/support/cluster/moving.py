@@ -12,7 +12,9 @@ from pyesdb.cluster.upkeep.moving_logs import MovingLogs
 def moving(placement: Placement, streams: Any) -> tuple[MovingLogs, Mock, Mock]:
     """The duty of node a, its node, and what it asks JetStream."""
     others = {f"{name}-1" for name in placement.nodes[1:]}
-    server = Mock(server_name="a-1", group=Mock(connected=lambda: others, emptied=frozenset()))
+    server = Mock(
+        server_name="a-1", group=Mock(connected_names=lambda: others, emptied=frozenset())
+    )
     server.cluster.node = "a"
     node, connection = Mock(), Mock()
     node.catalog.placement = lambda: placement.rules

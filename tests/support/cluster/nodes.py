@@ -26,7 +26,7 @@ from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.upkeep.sleeping import Sleeping
+from pyesdb.cluster.upkeep.sleeping import PeriodCloser
 from pyesdb.embedded.database import node_of, open_directory
 from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.node import directory
@@ -95,7 +95,7 @@ class Nodes:
         self.renewals: list[None] = []
         """One item for each copy that is being replaced. Its calls may be told to try again."""
         self._ends: list[Any] = []
-        self.sleeping: list[Sleeping] = []
+        self.sleeping: list[PeriodCloser] = []
         self._threads = ExitStack()
 
     def open(self, **options: Any) -> None:
@@ -122,7 +122,7 @@ class Nodes:
             others, peers = [one for one in members if one.name != name], cast("Any", self)
             if chosen.sleeping:
                 cast("Any", node_of(database)).periods.awake_max = 0
-            self.sleeping.append(Sleeping(node_of(database), logs, peers, others))
+            self.sleeping.append(PeriodCloser(node_of(database), logs, peers, others))
             self._threads.enter_context(self.sleeping[-1].running())
 
     def raise_machine(self) -> None:
@@ -211,7 +211,7 @@ class Nodes:
             assert time.monotonic() < end
             time.sleep(0.01)
 
-    def have_all(self, copy: CopyState, hosts: Collection[str]) -> bool:
+    def are_caught_up(self, copy: CopyState, hosts: Collection[str]) -> bool:
         wanted = ListCopies(copy.store_id, durable=True, marks=True)
         for name, database in zip(self.names, self.databases, strict=True):
             backend: Any = database._backend

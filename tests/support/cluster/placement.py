@@ -22,7 +22,7 @@ def wait_for_followers(nodes: Nodes, *store_ids: str) -> None:
     followers: list[Any] = [node_of(database).reconciler for database in nodes.databases]
     until(
         lambda: all(
-            getattr(follower._known.get(store_id), "ready", False)
+            getattr(follower._reconciled.get(store_id), "ready", False)
             for follower in followers
             for store_id in store_ids
         )

@@ -35,7 +35,7 @@ def reconfigure(application: Any, **options: Any) -> None:
 
 
 def name_homes(nodes: Nodes, servers: list[Any]) -> None:
-    """Let servers tell their clients where each store is, as `cluster.peers.Peers.places` does."""
+    """Let servers tell their clients where each store is, as `Peers.addresses_of` does."""
     ports = {name: server.port for name, server in zip(nodes.names, servers, strict=True)}
 
     def places(placement: Any, incarnation: int) -> list[tuple[str, int]]:
@@ -82,7 +82,7 @@ class Served:
 
 
 class _Others:
-    """The other nodes of one, as `cluster.peers.Peers.addresses` lists them."""
+    """The other nodes of one, as `Peers.addresses` lists them."""
 
     def __init__(self, served: Served, own: int) -> None:
         self._served = served

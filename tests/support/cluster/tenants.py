@@ -86,7 +86,7 @@ class Tenants:
         """The nodes notice that at once, as they would with the next write."""
         self.logs.streams.delete_stream(self.key)
         for logs in self.nodes.replications:
-            logs._connection.soon(logs._receiver._on_reconnected)
+            logs._connection.call_soon(logs._receiver._on_reconnected)
 
     def open(self) -> None:
         self.nodes.open()

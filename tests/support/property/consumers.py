@@ -178,7 +178,7 @@ class Consumers(RuleBasedStateMachine):
     def check_before(self, key: str, event: Any, position: int, other: Seen) -> None:
         if other.state == DEFERRED:
             return
-        if other.state == SAID and any(self.consumers[key]._steps.in_flight.unstored()):
+        if other.state == SAID and any(self.consumers[key]._steps.in_flight.pending_acks()):
             return  # a consumer continues with claimed events before its acks are stored
         left = other.state in (OPEN, "dead") or (other.state in KEYS and self.late(other))
         if other.state == SAID or (other.acked and left):  # else it would not have come

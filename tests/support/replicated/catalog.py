@@ -55,7 +55,7 @@ class Node:
             self.applier.close()
             shutil.copy(source.disk, self.path)
         world, applier = self._world, self.applier
-        self.log = CatalogLog(lambda: applier.end, world.follow, world.later)
+        self.log = CatalogLog(lambda: applier.end, world.follow, world.call_later)
         self.proposer = Proposer(applier, self.log, run_here, Internal, world.applied, now_us)
         self.runs = True
         self.proposer.follow()
@@ -148,7 +148,7 @@ class World:
             self.streams[period.stream] = found
         return _Member(found)
 
-    def later(self, _: float, function: Callable[[], None]) -> None:
+    def call_later(self, _: float, function: Callable[[], None]) -> None:
         self._later.append(function)
 
     def applied(self, entry: c.Entry) -> None:
@@ -194,7 +194,7 @@ class World:
     def _delete_streams(self, node: Node) -> None:
         needs_all = self.random.random() < 0.3
         if node.runs:
-            node.log.delete_former_streams(self, lambda at: self.is_synced(at, needs_all=needs_all))
+            node.log.delete_old_streams(self, lambda at: self.is_synced(at, needs_all=needs_all))
 
     def _stop_or_start(self, node: Node) -> None:
         if not node.runs:

@@ -15,7 +15,7 @@ from typing import Any
 
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.upkeep.sleeping import Sleeping
+from pyesdb.cluster.upkeep.sleeping import PeriodCloser
 from pyesdb.config import settings
 from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.periods import FIRST, Period, PeriodLog
@@ -107,7 +107,7 @@ class SimulatedNode:
         self.periods.awake_max = 0
         self.system._on_commit = [lambda _: self.periods.records.refresh()]
         source: Any = self.periods.source()
-        source.later = lambda _, function: self.cluster.timers.append(function)
+        source.call_later = lambda _, function: self.cluster.timers.append(function)
         entries = self.cluster.entries[:store_entry]
         self.store = new_runtime(folder / "store.db", STORE, entries, PeriodLog(source))
         self.periods.attach(source, self.store)
@@ -115,7 +115,7 @@ class SimulatedNode:
         self.periods.records.refresh()
         peers: Any = self.cluster
         others = [Member(name, "", 0, 0) for name in NAMES if name != self.name]
-        self.sleeping = Sleeping(this, this, peers, others)
+        self.sleeping = PeriodCloser(this, this, peers, others)
         self.system.follow()
         self.store.follow()
 

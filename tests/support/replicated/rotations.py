@@ -17,7 +17,7 @@ import msgspec
 
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.upkeep.sleeping import Sleeping
+from pyesdb.cluster.upkeep.sleeping import PeriodCloser
 from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.parts import Part
 from pyesdb.engine.log.periods import Period, PeriodLog
@@ -76,14 +76,14 @@ class SharingNode:
         self.stores: dict[int, Any] = {}
         for store, entry in entries.items():
             source: Any = self.periods.source()
-            source.later = lambda _, function: cluster.timers.append(function)
+            source.call_later = lambda _, function: cluster.timers.append(function)
             history, log = cluster.entries[store][:entry], PeriodLog(source)
             self.stores[store] = new_runtime(folder / f"{store}.db", store, history, log)
             self.stores[store].queue._on_applied = lambda e, store=store: cluster.note(store, e)
             self.periods.attach(source, self.stores[store])
         self.records.refresh()
         others = [Member(name, "", 0, 0) for name in NAMES if name != self.name]
-        self.sleeping = Sleeping(this, this, this.cluster, others)
+        self.sleeping = PeriodCloser(this, this, this.cluster, others)
         for runtime in self.system, *self.stores.values():
             runtime.follow()
 
@@ -238,7 +238,7 @@ class SharingCluster:
         for key in filter(is_shared, self.named):
             self._require(key in self.streams, "the catalog names a deleted stream")
             for store in self.stores_with_bytes(key):
-                self._require(key in records.traced(store), "a store's bytes have no trace")
+                self._require(key in records.traced_streams(store), "a store's bytes have no trace")
         self.retired |= self.listed - listed
         self.listed, self.periods = listed, periods
 

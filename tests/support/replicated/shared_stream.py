@@ -116,7 +116,7 @@ class Node:
 
     def _apply(self, jobs: Iterable[Callable[[], None]]) -> None:
         for job in jobs:
-            self.connection.soon(job)
+            self.connection.call_soon(job)
 
     def _read_file(self, _: str, store: int) -> Progress:
         return self.replicas[store].progress() if store in self.replicas else Progress()

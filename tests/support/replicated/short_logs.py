@@ -86,7 +86,7 @@ class Connection:
         self.subscriptions: dict[str, Any] = {}
         self._is_blocking = False
 
-    def soon(self, function: Callable[..., None], *args: Any) -> None:
+    def call_soon(self, function: Callable[..., None], *args: Any) -> None:
         asyncio.get_running_loop().call_soon(function, *args)
 
     def call(self, work: Coroutine[Any, Any, Any], _: float) -> Any:
@@ -218,7 +218,7 @@ class Cluster:
         self.stream.messages.append(message)
         for node in self.running():
             if self.random.random() > 0.1:
-                node.connection.soon(node.log.arrived, message)
+                node.connection.call_soon(node.log.on_message, message)
         return message.number
 
     def elect(self, leader: Node | None = None) -> None:
@@ -226,7 +226,7 @@ class Cluster:
         self.stream.elected = now_us()
         self.stream.leader = f"{(leader or self.running()[0]).name}-1"
         for node in self.running():
-            node.connection.soon(node.log.resend)
+            node.connection.call_soon(node.log.resend)
 
     async def pass_time(self, seconds: int) -> None:
         """Run the periodic tasks of the nodes, and check that no two have applied other entries."""

@@ -318,7 +318,7 @@ class SimulatedCarrier:
         for message in messages:
             if message.seq > logs.index.messages:
                 logs.add(message.time, message.commands[0])
-        for log, progress in logs.held().items():
+        for log, progress in logs.unconfirmed_logs().items():
             if progress.entry <= logs.index.last_entry(log.period):
                 log.decide(progress, State.OPEN)
         for job in jobs:
@@ -332,14 +332,14 @@ class SimulatedCarrier:
     def withdraw(self, flight: Flight) -> None:
         self._member.settle(self._flights.pop(flight))
 
-    def later(self, delay_s: float, job: Job) -> None:
+    def call_later(self, delay_s: float, job: Job) -> None:
         self._jobs.append(job)
         if job != self.logs.sender._expire:  # it repeats itself, so `settle` would not return
             self._member.remind(delay_s)
 
     def apply(self, jobs: Sequence[Job]) -> None:
         for job in jobs:
-            self.later(0.0, job)
+            self.call_later(0.0, job)
 
     def confirm(self) -> None:
         self._member.remind(0.0)
@@ -351,4 +351,4 @@ class SimulatedCarrier:
             message: Any = self._shared.entries[location.message - 1]
             index.restore(message.seq, message.time, message.commands[0])
             batches[location] = index.batch_at(location)
-        self.later(0.0, partial(log.on_fetched, index, batches))
+        self.call_later(0.0, partial(log.on_fetched, index, batches))

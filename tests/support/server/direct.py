@@ -97,7 +97,7 @@ class Direct:
     def progress(self, call: Any, done: int, total: int) -> None:
         pass
 
-    def changed(self, report: Any) -> None:
+    def on_change(self, report: Any) -> None:
         self.changes.put_nowait(report)
 
     def flush(self) -> None:

@@ -16,7 +16,7 @@ from pyesdb.model import administration as a
 from pyesdb.model import queries as q
 from pyesdb.server.gateway.bodies import read_body
 from pyesdb.server.gateway.handles import Handle, Handles
-from pyesdb.server.gateway.streamed import Streamed
+from pyesdb.server.gateway.streamed import StreamedResponse
 from tests.support.server.tools import Serving
 
 
@@ -72,7 +72,7 @@ class SmallSite:
             except PyesdbError as error:
                 yield error.code.encode()
 
-        return Streamed(lines(), "text/plain")
+        return StreamedResponse(lines(), "text/plain")
 
     async def wait(self, handle: Handle, _: Request) -> None:
         await asyncio.Event().wait()

@@ -103,14 +103,14 @@ def test_removal_ends_it_with_an_error(shell: Shell, monkeypatch: pytest.MonkeyP
 def test_a_stream_that_never_was_is_named_before_it_is_waited_for(
     filled: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    note = tail._note_missing_stream
+    note = tail._warn_if_no_stream
 
     def append_after_the_note(source: pyesdb.Store, name: str) -> None:
         note(source, name)
         with pyesdb.open(filled.data) as db:
             db.store().append(name, pyesdb.NewEvent("E"))
 
-    monkeypatch.setattr(tail, "_note_missing_stream", append_after_the_note)
+    monkeypatch.setattr(tail, "_warn_if_no_stream", append_after_the_note)
     answer = filled("tail", "typo", "--limit", "1")
     assert answer.err == "stream 'typo' has no events yet; waiting for one\n"
     assert "typo@0" in answer.out

@@ -35,12 +35,12 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
 
 def remain(missing: MissingReplicas, reachable: str = "bc") -> bool:
     missing.check(reachable.__contains__)
-    return missing.remain
+    return missing.has_any
 
 
 def test_a_node_waits_for_its_own_stores_once(node: Mock) -> None:
     missing = MissingReplicas(node, OTHERS, Mock(), is_new=False)
-    assert missing.remain
+    assert missing.has_any
     assert remain(missing)
     node.layout.file("shop").touch()
     assert not remain(missing)

@@ -78,10 +78,10 @@ def test_a_silent_node_is_left_alone_for_a_while(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(peers, "database", database)
     monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: now[0]))
     for _ in range(100):
-        assert not peers.have_all(CopyState("shop", 3, 6, ""), "b")
+        assert not peers.are_caught_up(CopyState("shop", 3, 6, ""), "b")
     assert len(tried) == 1
     now[0] += 60
-    assert not peers.have_all(CopyState("shop", 3, 6, ""), "b")
+    assert not peers.are_caught_up(CopyState("shop", 3, 6, ""), "b")
     assert len(tried) == 2
 
 
@@ -99,7 +99,7 @@ def test_a_copy_is_needed_until_all_others_keep_all_of_it(monkeypatch: pytest.Mo
 
     def needed(**of_c: Any) -> bool:
         answers.update(b={"entry": 7, "marks": marks | {7: b"7"}}, c=of_c)
-        return not peers.have_all(own, "bc")
+        return not peers.are_caught_up(own, "bc")
 
     monkeypatch.setattr(peers, "ask", ask)
     assert not needed()
@@ -110,4 +110,4 @@ def test_a_copy_is_needed_until_all_others_keep_all_of_it(monkeypatch: pytest.Mo
     assert needed(problem="the disk is gone")
     assert needed(kept=False)  # it is about to delete its own
     answers["c"] = None
-    assert not peers.have_all(own, "bc")
+    assert not peers.are_caught_up(own, "bc")

@@ -134,12 +134,12 @@ def test_sources_go_with_their_handles(data_dir: Path, monkeypatch: pytest.Monke
         ]
         several = [opened(**table) for table in tables * 3]
         asked.clear()
-        assert ring.offered("x") == ()
+        assert ring.keys_for("x") == ()
         assert asked == ["x"]
         for handle in several[:-1]:
             handle.close()
             handle.close()
-        assert ring.offered("x") == ()
+        assert ring.keys_for("x") == ()
         assert asked == ["x"]
         assert len(ring._sources) == 1
         several[-1].close()

@@ -145,7 +145,7 @@ def test_a_directory_on_its_way_arrives_before_its_store_is_removed(
         db.create_store("x").append("s", NewEvent("Old"))
         db.remove_store("x")
     others: list[threading.Thread] = []
-    asked, locked = threading.Event(), reconcile.locked
+    asked, locked = threading.Event(), reconcile.run_locked
 
     def asking(*args: Any) -> Any:
         if others and threading.current_thread() is others[0]:
@@ -162,7 +162,7 @@ def test_a_directory_on_its_way_arrives_before_its_store_is_removed(
             others[0].start()
             assert asked.wait(60)  # it is on the heels of this thread now
 
-    monkeypatch.setattr(reconcile, "locked", asking)
+    monkeypatch.setattr(reconcile, "run_locked", asking)
     monkeypatch.setattr(reconcile, "hook", hook)
     if place == "unsealed":
         db.recover_store("x")
@@ -316,7 +316,7 @@ def test_a_lock_file_passes_the_gate_and_gives_both_back(tmp_path: Path) -> None
     assert lock.try_acquire(owner)
     assert not lock.try_acquire(other)
     lock.release(other)
-    assert lock.owned(owner)
+    assert lock.is_owned_by(owner)
     assert holders(tmp_path / "a.lock") == 1
     lock.release(owner)
     lock.release(owner)
@@ -352,7 +352,7 @@ def test_a_thread_that_waits_for_a_lock_file_is_not_overtaken(tmp_path: Path) ->
     lock.release(scavenge)
     thread.join()
     assert not overtaken
-    assert lock.owned(writer)
+    assert lock.is_owned_by(writer)
     lock.release(writer)
     assert lock.try_acquire(scavenge)
     lock.close()
@@ -370,7 +370,7 @@ def test_who_needs_a_busy_store_for_itself_has_its_turn(db: Any) -> None:
 
     assert lock.try_acquire(writer)
     with ThreadPoolExecutor(1) as pool:
-        turn = pool.submit(reconcile.locked, node, "x", deadline, wait)
+        turn = pool.submit(reconcile.run_locked, node, "x", deadline, wait)
         while not lock._queue and not turn.done():
             assert time.monotonic() < deadline, "it does not wait in the queue"
             time.sleep(0.001)
@@ -395,7 +395,7 @@ def test_who_gives_up_its_turn_keeps_no_lock(db: Any) -> None:
         lock.release(writer)
 
     def use(wait_s: float) -> None:
-        reconcile.locked(node, "x", time.monotonic() + wait_s, lambda: None)
+        reconcile.run_locked(node, "x", time.monotonic() + wait_s, lambda: None)
 
     def free() -> bool:
         return lock.try_acquire(writer)

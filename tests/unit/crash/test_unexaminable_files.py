@@ -17,7 +17,7 @@ def test_an_error_is_raised(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cod
         raise OSError(code, os.strerror(code))
 
     layout = Layout(tmp_path)
-    file, folder = layout.file("shop"), layout.trashed("shop", 1).parent
+    file, folder = layout.file("shop"), layout.trash_dir("shop", 1).parent
     assert (file.exists(), layout.base.is_dir(), layout.base.is_file()) == (False, True, False)
     with monkeypatch.context() as patch:
         patch.setattr(os, "stat", fail)

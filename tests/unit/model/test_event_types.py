@@ -290,7 +290,7 @@ def test_what_is_registered_while_a_handle_is_made_reaches_the_next(
     types = EventTypes()
     types.add(Outer)
     late = threading.Thread(target=lambda: types.add(Inner))
-    proven = registry._Resolver.resolved
+    proven = registry._Resolver.resolve
 
     def meanwhile(resolving: Any) -> Any:
         found = proven(resolving)
@@ -299,7 +299,7 @@ def test_what_is_registered_while_a_handle_is_made_reaches_the_next(
         return found
 
     with monkeypatch.context() as patch:
-        patch.setattr(registry._Resolver, "resolved", meanwhile)
+        patch.setattr(registry._Resolver, "resolve", meanwhile)
         db.store(types=types)
     late.join()
     store = db.store(types=types)

@@ -15,9 +15,9 @@ import msgspec
 import pytest
 
 from pyesdb import Decider
-from pyesdb.deciders import former
-from pyesdb.deciders.decider import keeping_of
-from pyesdb.deciders.former_schema import former_schema
+from pyesdb.deciders import legacy
+from pyesdb.deciders.decider import codec_of
+from pyesdb.deciders.legacy_schema import legacy_schema
 from pyesdb.model.fingerprints import digest, of_shape, of_value
 from tests.support.model import accounts, states
 
@@ -73,12 +73,12 @@ def test_snapshots_of_0_1_0_are_found_by_their_names() -> None:
         Decider(initial=accounts.Account, evolve=accounts.evolve),
         Decider(initial=int, evolve=accounts.times(3)),
     ]
-    found = [keeping_of(decider, None).former[0].rpartition("/")[2] for decider in deciders]
+    found = [codec_of(decider, None).legacy_sources[0].rpartition("/")[2] for decider in deciders]
     assert tuple(found) == FORMER[sys.version_info[:2]]
 
 
 def test_the_schema_in_those_names_is_that_of_msgspec_0_22() -> None:
-    written = msgspec.json.encode(former_schema(states.Order))
+    written = msgspec.json.encode(legacy_schema(states.Order))
     assert sha256(written).hexdigest()[:16] == "0f520fa456b18c27", written
 
 
@@ -86,9 +86,9 @@ def test_snapshots_that_0_1_0_made_with_a_later_msgspec_are_found_too(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     kinds = {"Account": accounts.Account}
-    earlier, later = former.former_sources(accounts.evolve, kinds)
-    monkeypatch.setattr(former, "former_schema", msgspec.json.schema)
-    assert former.former_sources(accounts.evolve, kinds)[0] == later != earlier
+    earlier, later = legacy.legacy_sources(accounts.evolve, kinds)
+    monkeypatch.setattr(legacy, "legacy_schema", msgspec.json.schema)
+    assert legacy.legacy_sources(accounts.evolve, kinds)[0] == later != earlier
 
 
 def made(text: str, name: str = "made.py") -> Callable[..., Any]:

@@ -9,20 +9,20 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.engine.node import figures
+from pyesdb.engine.node import statistics
 from pyesdb.operations.activity import sample
 
 
 def reads(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The stores whose figures are read from now on."""
     found: list[str] = []
-    read: Any = figures._read
+    read: Any = statistics._read
 
     def noted(reader: Any, store_id: str, status: Any) -> Any:
         found.append(store_id)
         return read(reader, store_id, status)
 
-    monkeypatch.setattr(figures, "_read", noted)
+    monkeypatch.setattr(statistics, "_read", noted)
     return found
 
 

@@ -27,7 +27,7 @@ def test_all_catalogs_keep_one_history_while_periods_end(tmp_path: Path, seed: i
     assert all(call.answers for node in world.nodes for call in node.calls)
 
     log = world.nodes[0].log
-    assert log.delete_former_streams(world, lambda at: world.is_synced(at, needs_all=True))
+    assert log.delete_old_streams(world, lambda at: world.is_synced(at, needs_all=True))
     assert log.end.entry
     candidates = f"c{log.end.entry}x"
     left = [name for name in world.streams if not name.startswith(candidates)]

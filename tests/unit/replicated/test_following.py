@@ -82,9 +82,9 @@ def test_a_busy_store_does_not_keep_erased_events_in_the_others(
         tried.add(emptying._runtime.store_id)
         raise Unavailable("the store is busy")
 
-    monkeypatch.setattr(scavenging, "cleaned_here", lambda _: -1)
+    monkeypatch.setattr(scavenging, "local_cleaned_count", lambda _: -1)
     monkeypatch.setattr(scavenging._FileCleaner, "run", run)
-    scavenging.clean_copies(node_of(database))
+    scavenging.clean_replicas(node_of(database))
     assert stores.keys() <= tried
 
 

@@ -35,8 +35,8 @@ def test_two_threads_may_seal_a_store(ended: bool) -> None:
         peek=lambda _: 0,
         submit=submit,
         path=path,
-        halted=False,
-        ended=StoreRemoved() if ended else None,
+        is_halted=False,
+        end_error=StoreRemoved() if ended else None,
     )
     with nullcontext() if ended else pytest.raises(OutcomeUnknown):
         replica_files.seal(cast(Any, node), runtime, cast(Any, record), 0)

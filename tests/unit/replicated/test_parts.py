@@ -228,7 +228,7 @@ def test_no_part_after_the_first_close_is_applied(stream: SharedLog) -> None:
         chain=lambda _: b"",
         end=End,
         due=list,
-        later=node.later,
+        call_later=node.call_later,
     )
     log = PeriodLog(source)
     log.start(0, 0, file.extend)

@@ -268,7 +268,7 @@ def test_settings_are_due_also_while_the_file_is_closed(cluster: Cluster) -> Non
     while_open = applier.required_commands()
     assert [type(command) for command in while_open] == [c.Configure]
     assert member.proposer.run_if_idle(applier.close)
-    assert not applier.loaded
+    assert not applier.is_loaded
     assert applier.required_commands() == while_open
     member.post(appending(1))
     cluster.log.settle()

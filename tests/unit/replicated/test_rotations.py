@@ -190,7 +190,7 @@ def test_a_store_leaves_a_stream_of_the_wrong_kind_or_replica_count(
     cluster: SharingCluster,
 ) -> None:
     first, records = write(cluster, *STORES)[0], cluster.nodes[0].records
-    assert cluster.nodes[0].periods.needing_upkeep() == {}
+    assert cluster.nodes[0].periods.due_for_upkeep() == {}
     cluster.raft_groups, cluster.replicas, cluster.count = {1: "own", 2: "shared"}, {2: 5}, 3
     cluster.upkeep_until(lambda: records.stores_in(first) == {3})
     own, larger, same = write(cluster, *STORES)
@@ -258,7 +258,7 @@ def test_a_trace_survives_a_new_record_until_nothing_names_its_stream(
     cluster.upkeep_until(lambda: records.stores_in(key) == {2})
     records.write(1, LogRecord(records.of(1).version, (), 2), nothing)
     cluster.settle()
-    assert records.traced(1) == {key}
+    assert records.traced_streams(1) == {key}
     records.retire([key], nothing)
     cluster.upkeep_until(lambda: not cluster.streams)
     write(cluster, 1)

@@ -11,7 +11,7 @@ from pyesdb.model.errors import RateLimited
 from pyesdb.runtime.telemetry import clock
 from pyesdb.server.access.audit import record_for
 from pyesdb.server.access.rights import Identity
-from pyesdb.server.console import audited
+from pyesdb.server.console import audit_log
 
 
 def test_an_entry_needs_version_4_and_keeps_the_placement(
@@ -30,9 +30,9 @@ def test_an_entry_needs_version_4_and_keeps_the_placement(
 
 
 def test_the_entries_of_a_token_are_limited_each_day(monkeypatch: pytest.MonkeyPatch) -> None:
-    allowance = audited.AuditQuota()
+    allowance = audit_log.AuditQuota()
     monkeypatch.setattr(clock, "now_us", lambda: 86_399_000_000)
-    for _ in range(audited.ENTRIES_PER_DAY_MAX):
+    for _ in range(audit_log.ENTRIES_PER_DAY_MAX):
         allowance.check("app")
         allowance.count("app")
     allowance.check("other")

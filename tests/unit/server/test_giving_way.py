@@ -15,7 +15,7 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.model import limits
 from pyesdb.server.calls import shares
-from pyesdb.server.calls.shares import Recent, Share
+from pyesdb.server.calls.shares import RecentTokens, Share
 from pyesdb.server.gateway import traffic
 from tests.support.server.tools import Serving
 
@@ -47,7 +47,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 @pytest.fixture
 def tokens(clock: Clock) -> tuple[Share, Share]:
     """One that has sent megabytes, and one whose small call is in flight."""
-    pool, recent = ThreadPoolExecutor(1), Recent()
+    pool, recent = ThreadPoolExecutor(1), RecentTokens()
     noisy, quiet = Share(pool, recent), Share(pool, recent)
     for share, sizes in ((noisy, [30_000] * 50), (quiet, [300])):
         for size in sizes:
@@ -81,7 +81,7 @@ def test_a_step_does_not_wait_for_long(clock: Clock, tokens: tuple[Share, Share]
 
 
 def test_equal_tokens_do_not_wait_for_each_other(clock: Clock) -> None:
-    pool, recent = ThreadPoolExecutor(1), Recent()
+    pool, recent = ThreadPoolExecutor(1), RecentTokens()
     pair = Share(pool, recent), Share(pool, recent)
     for _ in range(1000):
         for share in pair:
@@ -127,11 +127,11 @@ def test_a_server_sets_the_pace_and_counts_calls(database: Any, server: Serving)
         share = session.caller.client.share
         assert database._backend.node.runtime("default").queue.batch_size == share.batch_size
         assert share._cost > 0.01
-    assert (share.small, share.taken) == (0, 0)
+    assert (share.small, share.bytes_in_flight) == (0, 0)
 
 
 def test_a_token_is_lone_while_no_calls_overlap_and_no_other_token_is_active(clock: Clock) -> None:
-    pool, recent = ThreadPoolExecutor(1), Recent()
+    pool, recent = ThreadPoolExecutor(1), RecentTokens()
     share, other = Share(pool, recent), Share(pool, recent)
 
     def call_in_turn() -> None:
@@ -155,7 +155,7 @@ def test_a_token_is_lone_while_no_calls_overlap_and_no_other_token_is_active(clo
 @pytest.mark.usefixtures("clock")
 @pytest.mark.parametrize("other", ["another store", None])
 def test_overlapping_calls_are_lone_only_as_commands_for_one_store(other: str | None) -> None:
-    share, many = Share(ThreadPoolExecutor(1), Recent()), [300] * (shares.LONE_CALLS + 1)
+    share, many = Share(ThreadPoolExecutor(1), RecentTokens()), [300] * (shares.LONE_CALLS + 1)
     for _ in range(2):
         share.on_calls_started(*many, written="orders")
     assert share.is_lone()
@@ -170,7 +170,7 @@ def test_work_that_was_refused_for_lack_of_a_thread_never_runs(
 ) -> None:
     ran: list[str] = []
     with ThreadPoolExecutor(1) as pool:
-        share = Share(pool, Recent())
+        share = Share(pool, RecentTokens())
         with monkeypatch.context() as patch:
             patch.setattr("threading.Thread.start", Mock(side_effect=RuntimeError))
             with pytest.raises(RuntimeError):

@@ -16,12 +16,12 @@ from tests.support.server.direct import append_command
 def client_with(count: int, withdraw: Any, passed: list[int], *, is_forwarded: bool) -> Any:
     """A client with queued commands. `passed` gets the numbers of those that leave this node."""
     client = Mock(calls=[], identity=Mock(is_forwarded=is_forwarded))
-    store = Mock(runtime=Mock(halted=False, queue=Mock(withdraw=withdraw)))
+    store = Mock(runtime=Mock(is_halted=False, queue=Mock(withdraw=withdraw)))
     for number in range(count):
         call: Any = SimpleNamespace(message=SimpleNamespace(n=number))
         call.refuse = lambda *_, number=number: passed.append(number)
         call.forward = None if is_forwarded else call.refuse
-        call.pending = commands._Queued(call, store, append_command("s"), print)
+        call.pending = commands._QueuedCommand(call, store, append_command("s"), print)
         client.calls.append(call)
     return client
 
@@ -58,6 +58,6 @@ def test_commands_that_arrive_together_keep_their_order_if_the_catalog_halts_bet
     caller = Mock(_is_halted=Mock(side_effect=[False, True, True]))
     caller._history.holds.return_value = False
     caller._commands = Mock(start=steps.extend, forward_halted=lambda: steps.append("passed on"))
-    caller._router.forwards_at_once = lambda call, is_halted: is_halted and not steps.append(call)
+    caller._router.try_forward = lambda call, is_halted: is_halted and not steps.append(call)
     Caller._begin(caller, calls)
     assert steps == [calls[0], "passed on", *calls[1:]]

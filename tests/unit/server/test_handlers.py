@@ -8,7 +8,7 @@ import pyesdb
 from pyesdb.cluster.admin.lost_logs import Recovery
 from pyesdb.cluster.admin.status import Overview
 from pyesdb.embedded.handlers import HANDLERS
-from pyesdb.engine.node.figures import StoreSampler
+from pyesdb.engine.node.statistics import StoreSampler
 from pyesdb.model import administration as a
 from pyesdb.wire import files
 

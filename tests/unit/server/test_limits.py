@@ -149,9 +149,9 @@ def test_a_client_that_does_not_read_is_held_and_then_ended(
         with raw(server, token, sock=narrow, max_queue=1, ping_interval=None) as client:
             client.send(m.frame([HELLO]))
             client.send(reads(1, 500))
-            until(lambda: any(each.caller.client._held for each in server.sessions))
+            until(lambda: any(each.caller.client._deferred for each in server.sessions))
             assert polite.stats().events == 1000
-            assert max(each.sender._owed for each in server.sessions) < 10 << 20
+            assert max(each.sender._unread_bytes for each in server.sessions) < 10 << 20
             monkeypatch.setattr(limits, "CLIENT_READ_MAX_S", 0.0)
             until(lambda: len(server.sessions) == 1)
             client.close_socket()
@@ -166,7 +166,7 @@ def test_a_client_that_reads_late_gets_all_answers(
     with raw(server, token, max_queue=1) as client:
         client.send(m.frame([HELLO]))
         client.send(reads(1, 500))
-        until(lambda: any(each.caller.client._held for each in server.sessions))
+        until(lambda: any(each.caller.client._deferred for each in server.sessions))
         answered: set[int] = set()
         while len(answered) < 500:
             found = m.from_server(client.recv(decode=False))
@@ -236,7 +236,7 @@ def test_a_token_keeps_to_its_calls_per_second(database: Any, server: Serving) -
 
 def test_queries_of_one_token_leave_threads_for_others(server: Serving) -> None:
     """Work of one token blocks its own threads only."""
-    pool, recent = server.app.service.shared.pool, shares.Recent()
+    pool, recent = server.app.service.shared.pool, shares.RecentTokens()
     slow, quick = shares.Share(pool, recent), shares.Share(pool, recent)
     gate, done = threading.Event(), threading.Event()
     finished: list[int] = []

@@ -187,7 +187,7 @@ def test_overlapping_large_appends_are_not_checked_on_the_thread_of_the_loop(
 def test_a_stalled_query_stops_no_other_call(
     database: Any, server: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    real, entered, go_on = StoreRuntime.ask_briefly, threading.Event(), threading.Event()
+    real, entered, go_on = StoreRuntime.ask_short, threading.Event(), threading.Event()
 
     def ask(runtime: StoreRuntime, question: Any) -> Any:
         if threading.current_thread().name == "test-server" and not entered.is_set():
@@ -195,7 +195,7 @@ def test_a_stalled_query_stops_no_other_call(
             assert go_on.wait(30)
         return real(runtime, question)
 
-    monkeypatch.setattr(StoreRuntime, "ask_briefly", ask)
+    monkeypatch.setattr(StoreRuntime, "ask_short", ask)
     with pyesdb.open(server.url(token_of(database, "lone"))) as db:
         store = db.store()
         store.append("s", NewEvent("E"))

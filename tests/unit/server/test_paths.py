@@ -228,6 +228,6 @@ def test_a_follower_learns_no_path_when_its_store_ends(
     base = database._backend.node.layout.base
     store = database._backend.find("tenant-7", None, None)
     gone = pyesdb.StoreFailed(f"store 'tenant-7': {base}/stores/tenant-7/store.db is missing")
-    monkeypatch.setattr(type(store), "ended", property(lambda _: gone))
+    monkeypatch.setattr(type(store), "end_error", property(lambda _: gone))
     store.changes.notify_all()
     assert "the file of store 'tenant-7' is missing" in message(lambda: follower.get(SOON_S))

@@ -112,7 +112,7 @@ def test_files_and_command_lines(
     quoting.__context__ = late
     damaged = translate(apsw.CorruptError(), node.layout.file(OTHER))
     for error in (late, quoting, damaged, locking._timeout(HELD_LOCK)):
-        monkeypatch.setattr(listing, "existing", raising(error))
+        monkeypatch.setattr(listing, "get_record", raising(error))
         check_hidden(lambda db: db.get_store_status(MINE))
 
 
@@ -136,7 +136,7 @@ def test_errors_from_nodes_of_earlier_releases(
         "deadline_exceeded": f"it was queued (process 12 (f({OTHER})) holds the store's lock)",
     }.items():
         error = decode_error(messages.Failed(1, code, text))
-        monkeypatch.setattr(listing, "existing", raising(error))
+        monkeypatch.setattr(listing, "get_record", raising(error))
         check_hidden(lambda db: db.get_store_status(MINE))
 
 

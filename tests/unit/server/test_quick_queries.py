@@ -121,7 +121,7 @@ def test_many_queries_do_not_make_one_turn_of_the_loop_long(
         now[0] += 0.4 * queries.TURN_S
         return 0
 
-    runtime, quick = Mock(ask_at_once=ask_at_once), queries.QuickQueries()
+    runtime, quick = Mock(ask_nowait=ask_at_once), queries.QuickQueries()
     monkeypatch.setattr(queries, "perf_counter", lambda: now[0])
 
     async def turn() -> int:

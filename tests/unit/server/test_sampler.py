@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.engine.node import figures
+from pyesdb.engine.node import statistics
 from pyesdb.model import monitoring as m
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import visible
@@ -227,7 +227,7 @@ def test_a_sample_opens_only_changed_stores_and_closes_them(
     assert served.ask(m.SumUpStores()).events == 1
     assert set(node.open_stores.all()) <= before
     assert node.open_stores._closed <= before  # else the next expiry run would open them all
-    monkeypatch.setattr(figures, "status_of", None)  # an idle store costs not even that
+    monkeypatch.setattr(statistics, "status_of", None)  # an idle store costs not even that
     assert served.sample(60) == "idle"
 
 

@@ -61,7 +61,7 @@ def on_loop(connection: Any, function: Any) -> Any:
 def test_a_client_keeps_a_connection_while_bytes_arrive(monkeypatch: pytest.MonkeyPatch) -> None:
     """No ping is ever answered. The client still sends them, as its own signs of life."""
     monkeypatch.setattr(websocket, "TICK_S", 0)
-    connection, ticks = Mock(_heard=False, _is_open=True), iter(range(1000))
+    connection, ticks = Mock(_has_received=False, _is_open=True), iter(range(1000))
 
     def unanswered_bytes() -> int:
         connection._has_received = next(ticks) < 200

@@ -77,7 +77,7 @@ def test_a_periodic_task_evicts_no_store(
     clock.move(seconds=61)
     match task:
         case "figures":
-            assert sum(row.events for row in database._backend.figures(lambda _: True)) == 4
+            assert sum(row.events for row in database._backend.statistics(lambda _: True)) == 4
         case "expiry":
             node.open_stores.expire()
         case "backups":

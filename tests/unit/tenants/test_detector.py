@@ -19,7 +19,7 @@ WRITTEN_S = 1_000_000_000
 
 
 class FakeStore:
-    store_id, ended, may_be_written, watched = "shop", None, False, True
+    store_id, end_error, may_be_written, is_watched = "shop", None, False, True
 
     def __init__(self, lab: "Lab") -> None:
         self.path, self.changes = lab.path, self
@@ -174,7 +174,7 @@ def test_a_store_with_a_commit_in_progress_waits_for_no_notice(lab: Lab) -> None
 
 
 def test_a_store_is_forgotten_when_no_call_waits(lab: Lab) -> None:
-    lab.watch().watched = False
+    lab.watch().is_watched = False
     lab.run(2 * LINGER_S)
     lab.write()
     assert (lab.run(2 * POLL_ALL_S), lab.poller._watched) == ([], set())

@@ -67,7 +67,7 @@ def test_a_store_that_another_process_removed_is_not_read(quiet: Any, data_dir: 
 
 
 def test_an_unfinished_statement_keeps_no_old_state(quiet: Any, data_dir: Path) -> None:
-    cursor = runtime_of(quiet).ask_briefly(lambda reader: reader.execute("SELECT * FROM meta"))
+    cursor = runtime_of(quiet).ask_short(lambda reader: reader.execute("SELECT * FROM meta"))
     output_of(APPEND, str(data_dir))
     assert quiet.version("s") == 1
     assert quiet.append("s", NewEvent("E")).version == 2
@@ -79,7 +79,7 @@ def test_an_error_of_sqlite_is_typed(quiet: Any) -> None:
         raise apsw.IOError("disk I/O error")
 
     with pytest.raises(pyesdb.PyesdbError):
-        runtime_of(quiet).ask_briefly(fail)
+        runtime_of(quiet).ask_short(fail)
     assert quiet.append("s", NewEvent("E")).version == 1
 
 

@@ -57,7 +57,7 @@ def test_a_new_max_age_applies_although_the_close_could_not_read_it(
         str(data_dir),
     )
     with pytest.raises(KeyboardInterrupt):
-        runtime_of(store).ask_briefly(lambda _: interrupt())
+        runtime_of(store).ask_short(lambda _: interrupt())
     let_rest(store)
     clock.move(seconds=61)
     opened.expire()

@@ -158,7 +158,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
 
     def handling(self, event: DeliveredEvent) -> AsyncHandling:
         """See `Consumer.handling`. Use the result with `async with`."""
-        return AsyncHandling(self._require_steps(), self._require_steps().own(event))
+        return AsyncHandling(self._require_steps(), self._require_steps().check_delivered(event))
 
     def ack(self, event: DeliveredEvent | Iterable[DeliveredEvent]) -> None:
         """See `Consumer.ack`."""

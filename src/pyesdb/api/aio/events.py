@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Self
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamVersion
-from pyesdb.runtime.concurrency.loops import shielded
+from pyesdb.runtime.concurrency.loops import shield
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import AsyncRead
@@ -104,7 +104,7 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         if fetch is None:
             fetch = self._pending_fetch = asyncio.ensure_future(read.next_piece())
         try:
-            page = await shielded(fetch)
+            page = await shield(fetch)
         except BaseException:
             if fetch.done() and (fetch.cancelled() or fetch.exception() is not None):
                 self._pending_fetch = None

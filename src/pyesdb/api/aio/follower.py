@@ -6,17 +6,17 @@ from types import TracebackType
 from typing import Self
 
 from pyesdb.api.backend import AsyncStoreBackend
-from pyesdb.api.following import Following
+from pyesdb.api.following import FollowState
 from pyesdb.model import queries as q
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.versions import Cursor
-from pyesdb.runtime.concurrency.loops import Loop, shielded
+from pyesdb.runtime.concurrency.loops import Loop, shield
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
 
 Part = tuple[q.Examined, int]
-Started = tuple["AsyncStoreBackend", Following]
+Started = tuple["AsyncStoreBackend", FollowState]
 
 
 class AsyncFollower(AsyncIterator[RecordedEvent]):
@@ -35,12 +35,12 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         self._begin = start
         self._loop = loop
         self._check_open = check_open
-        self._started: tuple[AsyncStoreBackend, Following, AsyncWaiter] | None = None
+        self._started: tuple[AsyncStoreBackend, FollowState, AsyncWaiter] | None = None
         self._pending_fetch: asyncio.Future[Part] | None = None
         self._stopped = False
 
     @property
-    def _follow(self) -> Following:
+    def _follow(self) -> FollowState:
         if self._started is None:
             raise RuntimeError(
                 "The follower has not started: enter it with `async with`, or iterate over it."
@@ -87,7 +87,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         store, follow, waiter = self._started or await self._start()
         return follow.take() or await self._wait_for_event(store, follow, waiter, end)
 
-    async def _start(self) -> tuple[AsyncStoreBackend, Following, AsyncWaiter]:
+    async def _start(self) -> tuple[AsyncStoreBackend, FollowState, AsyncWaiter]:
         loop = self._loop.check()
         store, follow = await self._begin()
         if self._started is None:  # if two tasks started the follower, the first one wins
@@ -95,14 +95,14 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         return self._started
 
     async def _wait_for_event(
-        self, store: AsyncStoreBackend, follow: Following, waiter: AsyncWaiter, end: float | None
+        self, store: AsyncStoreBackend, follow: FollowState, waiter: AsyncWaiter, end: float | None
     ) -> RecordedEvent | None:
         loop = self._loop.check()
         head_at_deadline: int | None = None
         while not self._stopped:
             self._check_open()
             follow.check()
-            if follow.behind or self._pending_fetch is not None:
+            if follow.is_behind or self._pending_fetch is not None:
                 try:
                     await self._fill(store, follow, end)
                 except PyesdbError as error:
@@ -120,11 +120,11 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
                     store.changes.head.on_read(head_at_deadline)
                 if follow.scanned >= head_at_deadline:
                     return None
-            elif not follow.behind:
+            elif not follow.is_behind:
                 await self._wait(store, follow, waiter, None if end is None else end - loop.time())
         return None
 
-    async def _fill(self, store: AsyncStoreBackend, follow: Following, end: float | None) -> None:
+    async def _fill(self, store: AsyncStoreBackend, follow: FollowState, end: float | None) -> None:
         """Fetch the next range of events.
 
         If the caller is cancelled, the next call awaits the same fetch.
@@ -133,7 +133,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         if fetch is None:
             fetch = self._pending_fetch = asyncio.ensure_future(_fetch(store, follow, end))
         try:
-            part = await shielded(fetch)
+            part = await shield(fetch)
         except BaseException:
             failed = fetch.done() and (fetch.cancelled() or fetch.exception() is not None)
             if failed and self._pending_fetch is fetch:
@@ -146,14 +146,14 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
     async def _wait(
         self,
         store: AsyncStoreBackend,
-        follow: Following,
+        follow: FollowState,
         waiter: AsyncWaiter,
         timeout_s: float | None,
     ) -> None:
         head = store.changes.head
         try:
             head.add(waiter)
-            if not (self._stopped or follow.behind or store.ended is not None):
+            if not (self._stopped or follow.is_behind or store.end_error is not None):
                 await waiter.wait(timeout_s)
         finally:
             head.discard(waiter)
@@ -178,6 +178,6 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         self.stop()
 
 
-async def _fetch(store: AsyncStoreBackend, follow: Following, end: float | None) -> Part:
+async def _fetch(store: AsyncStoreBackend, follow: FollowState, end: float | None) -> Part:
     query, failures = follow.next_part()
     return await store.ask(query, follow.query_timeout_s(end)), failures

@@ -15,9 +15,9 @@ from pyesdb.api.aio.events import AsyncEvents, AsyncLoaded
 from pyesdb.api.aio.follower import AsyncFollower
 from pyesdb.api.binding import Binding
 from pyesdb.api.consuming.consumer import ConsumerSteps
-from pyesdb.api.following import Following, check_not_past, is_past
+from pyesdb.api.following import FollowState, check_not_past, is_past
 from pyesdb.api.redacting import redaction
-from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, Unparking
+from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, UnparkSteps
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
 from pyesdb.model.appends import Append
@@ -86,7 +86,7 @@ class AsyncStoreCalls:
     async def _store(self, timeout: object = None) -> "AsyncStoreBackend":
         binding = self._binding
         store = binding.store
-        if store is not None and store.ended is None:
+        if store is not None and store.end_error is None:
             return store
         limit = None if timeout is None else timeout_s(timeout)
         try:
@@ -104,7 +104,7 @@ class AsyncStoreCalls:
                 limit = None if timeout is None else timeout_s(timeout)
                 return await (await self._store(timeout)).submit(command, limit)
         store = self._binding.store
-        if store is None or store.ended is not None:
+        if store is None or store.end_error is not None:
             self._database.check_writable()
             store = await self._store(timeout)
         return await store.submit(command, None if timeout is None else timeout_s(timeout))
@@ -140,7 +140,7 @@ class AsyncStoreCalls:
             await asyncio.sleep(requests.CHECK_S)
 
 
-class AsyncSubscribing(AsyncStoreCalls):
+class AsyncSubscriptionCalls(AsyncStoreCalls):
     """Persistent subscriptions of one store. The methods behave like the methods of `Store`."""
 
     async def save_subscription(
@@ -247,20 +247,20 @@ class AsyncSubscribing(AsyncStoreCalls):
 
     async def replay_parked(self, name: str, positions: Iterable[int] | None = None) -> int:
         """See `Store.replay_parked`."""
-        return await self._unpark(Unparking(name, positions, replay=True))
+        return await self._unpark(UnparkSteps(name, positions, replay=True))
 
     async def discard_parked(self, name: str, positions: Iterable[int] | None = None) -> int:
         """See `Store.discard_parked`."""
-        return await self._unpark(Unparking(name, positions, replay=False))
+        return await self._unpark(UnparkSteps(name, positions, replay=False))
 
-    async def _unpark(self, unparking: Unparking) -> int:
+    async def _unpark(self, unparking: UnparkSteps) -> int:
         while (command := unparking.next()) is not None:
             outcome = await self._submit(command)
             unparking.done(outcome.value if isinstance(outcome, Done) else (0, None))
         return unparking.count
 
 
-class AsyncStore(AsyncSubscribing):
+class AsyncStore(AsyncSubscriptionCalls):
     """One event store, for asyncio. Created by `AsyncDatabase.store` and `create_store`.
 
     Its methods behave like the methods of `Store`.
@@ -582,17 +582,19 @@ class AsyncStore(AsyncSubscribing):
         at a time. If the call is cancelled before the append, nothing is stored.
         """
         from pyesdb.api.aio.handle import AsyncCall
-        from pyesdb.api.decisions import order_of
+        from pyesdb.api.decisions import check_handle
 
-        order = order_of(decider, target, decide, retries, snapshot_every, command_id, self._types)
+        order = check_handle(
+            decider, target, decide, retries, snapshot_every, command_id, self._types
+        )
         return await AsyncCall(self, order, await self._timeout_s(timeout)).handle()
 
     async def state(self, decider: "Decider[S]", target: str | Selector) -> "CurrentState[S]":
         """See `Store.state`."""
         from pyesdb.api.aio.handle import AsyncCall
-        from pyesdb.api.decisions import load_order_of
+        from pyesdb.api.decisions import check_load
 
-        order = load_order_of(decider, target, self._types)
+        order = check_load(decider, target, self._types)
         return await AsyncCall(self, order, await self._timeout_s(None)).state()
 
     def follow(
@@ -608,7 +610,7 @@ class AsyncStore(AsyncSubscribing):
         Call it without `await`; the follower starts when it is entered or first read.
         """
 
-        async def start() -> "tuple[AsyncStoreBackend, Following]":
+        async def start() -> "tuple[AsyncStoreBackend, FollowState]":
             selector, all_streams = requests.check_select(select), check_bool(system, "system")
             hidden_flag = requests.check_hidden(hidden)
             store = await self._store()
@@ -618,7 +620,7 @@ class AsyncStore(AsyncSubscribing):
                 await store.catch_up(store.timeout_s)
                 head = await store.ask(q.Head())
                 check_not_past(after, head, store.store_id)
-            return store, Following(
+            return store, FollowState(
                 store, first, selector, head, system=all_streams, hidden=hidden_flag
             )
 

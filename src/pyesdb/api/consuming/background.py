@@ -126,7 +126,7 @@ class BackgroundSender:
         If the timer has no thread, send the commands from the calling thread.
         """
         while not self.leave_attempted.is_set() and (left_s := end - time.monotonic()) > 0:
-            if timer().running:
+            if timer().is_running:
                 self.leave_attempted.wait(left_s)
             else:
                 self._on_timer()
@@ -143,7 +143,7 @@ class BackgroundSender:
         """Send what is due, on the timer's thread. Return the time of the next call, or None."""
         with self._mutex:
             self._fires_at = inf
-        if self.stopped or self._store.ended is not None:
+        if self.stopped or self._store.end_error is not None:
             self.leave_attempted.set()
             return None
         in_flight = self._in_flight
@@ -157,7 +157,7 @@ class BackgroundSender:
         in_flight.check_leases()
         has_left = self._left_at is not None
         is_due = has_left or now >= in_flight.since + in_flight.send_after_s
-        if in_flight.unsent and is_due and now >= self._not_before:
+        if in_flight.unsent_count and is_due and now >= self._not_before:
             self._post(lambda: in_flight.send(self._prepare_settle))
         elif has_left and now >= self._not_before:
             self._post(self._prepare_gone)

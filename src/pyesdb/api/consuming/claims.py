@@ -70,7 +70,7 @@ class PageSize:
         self._last_claim: tuple[int, int, float] | None = None
         """The last claim's number of events, their size in bytes, and its time (monotonic)."""
 
-    def received(self, events: Sequence[RecordedEvent]) -> None:
+    def on_received(self, events: Sequence[RecordedEvent]) -> None:
         """Record the events that a claim returned."""
         if events:
             size = sum([len(event.data) for event in events])
@@ -81,7 +81,7 @@ class PageSize:
         if taken >= self.events:
             self.events = min(CLAIM_EVENTS_MAX, self.events * 2)
 
-    def delivered(self, lease_s: float) -> None:
+    def on_delivered(self, lease_s: float) -> None:
         """Adapt the size to the time that it took to deliver the last claim's events."""
         if self._last_claim is None:
             return
@@ -107,7 +107,7 @@ class SentCommand(NamedTuple):
     created_at: float
 
 
-class Claimed(NamedTuple):
+class ClaimResult(NamedTuple):
     """The outcome of a claim."""
 
     has_events: bool = False
@@ -214,12 +214,12 @@ class Claims:
         self.unknown.remove(sent)
         return claim
 
-    def _on_claimed(self, sent: SentCommand, answer: Any) -> Generator[Step, Any, Claimed]:
+    def _on_claimed(self, sent: SentCommand, answer: Any) -> Generator[Step, Any, ClaimResult]:
         """Put the events of a committed claim into `InFlight`."""
         epoch, cursor, counted, redeliveries, taken, waiting, alone = answer
         if epoch != self.in_flight.lease.epoch:
             self.in_flight.mark_stored(sent.batch, len(sent.batch))
-            return Claimed()  # the subscription was reset meanwhile; the next poll detects that
+            return ClaimResult()  # the subscription was reset meanwhile; the next poll detects that
         self.in_flight.mark_stored(sent.batch, counted)
         blocked = set(waiting)
         lease = self.in_flight.lease
@@ -233,9 +233,9 @@ class Claims:
         self.in_flight.receive(deliveries, sent.created_at)
         if cursor != self.cursor:
             self.cursor = self.scanned = cursor
-        self.page.received(deliveries)
+        self.page.on_received(deliveries)
         self.background.arm()
-        return Claimed(bool(deliveries), taken, alone, bool(sent.batch))
+        return ClaimResult(bool(deliveries), taken, alone, bool(sent.batch))
 
     def _read_redeliveries(
         self, redeliveries: list[Any], lease: Lease

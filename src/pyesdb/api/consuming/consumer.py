@@ -23,7 +23,7 @@ from typing import Any
 from msgspec import UNSET, UnsetType
 
 from pyesdb.api.backend import RunningStore
-from pyesdb.api.consuming.claims import Ask, Claimed, Claims, Step, Steps, Submit, Wait
+from pyesdb.api.consuming.claims import Ask, ClaimResult, Claims, Step, Steps, Submit, Wait
 from pyesdb.api.consuming.in_flight import InFlight, Owner, Settlements
 from pyesdb.api.server_outage import Outage
 from pyesdb.model import commands as c
@@ -95,7 +95,7 @@ class ConsumerSteps(Claims):
         super().__init__(store, row.number, in_flight, row.cursor, self._on_background)
         self.name = name
         self.hidden = hidden
-        self.own = in_flight.check_delivered
+        self.check_delivered = in_flight.check_delivered
         self.settings = row.kept
         self._selector = restriction(row.select)
         self._share = share
@@ -136,7 +136,7 @@ class ConsumerSteps(Claims):
     def take(self, owner: Owner) -> DeliveredEvent | None:
         """Return the next claimed event for `owner`. Raises the error that ended the consumer."""
         in_flight = self.in_flight
-        if in_flight.closed or self._error is not None or self.store.ended is not None:
+        if in_flight.closed or self._error is not None or self.store.end_error is not None:
             self.check()
         return in_flight.take(owner)
 
@@ -212,7 +212,7 @@ class ConsumerSteps(Claims):
         in_flight = self.in_flight
         if self._capacity() <= 0:
             in_flight.check_leases()  # events with an expired lease do not count
-        full = self._capacity() <= 0 and not in_flight.ready and not in_flight.unsent
+        full = self._capacity() <= 0 and not in_flight.ready and not in_flight.unsent_count
         if full and in_flight.held and in_flight.all_held_by(self._waiting_owners):
             raise WindowFull(
                 f"All {len(in_flight.held)} events of this consumer's window are unsettled, and "
@@ -239,7 +239,7 @@ class ConsumerSteps(Claims):
     def _try_poll(self, end: float, grace_s: float | None = None) -> Generator[Step, Any, float]:
         """Poll and claim. Return 0 if events may be ready, otherwise the maximum time to wait."""
         left = max(_GRACE_S if grace_s is None else grace_s, end - time.monotonic())
-        self._outdated, is_storing = False, any(self.in_flight.unstored())
+        self._outdated, is_storing = False, any(self.in_flight.pending_acks())
         try:
             limit = yield from self._poll(min(self.timeout_s, left))
         except DeadlineExceeded as error:
@@ -277,13 +277,13 @@ class ConsumerSteps(Claims):
             return 0
         in_flight.check_leases()
         if not in_flight.ready:
-            self.page.delivered(in_flight.lease_s)
+            self.page.on_delivered(in_flight.lease_s)
         capacity = self._capacity()
-        if capacity <= 0 and not in_flight.unsent:
+        if capacity <= 0 and not in_flight.unsent_count:
             self._wake_on_settle = True
             return max(0.001, in_flight.next_lease_end - time.monotonic())
         page_size = min(capacity, self.page.events)
-        consumer, unsent = in_flight.lease.consumer, in_flight.unsent
+        consumer, unsent = in_flight.lease.consumer, in_flight.unsent_count
         fields = page_size, unsent, self.cursor, self.scanned, self.hidden, self.shows_after
         poll: q.PollResult | None = yield Ask(
             q.Poll(self.number, consumer, self._selector, *fields), timeout_s
@@ -300,7 +300,7 @@ class ConsumerSteps(Claims):
         selected = poll.events and (poll.more or not self._is_held_back(poll))
         if capacity > 0 and (poll.due or selected or self._must_store_cursor(poll)):
             return (yield from self._claim(poll, min(capacity, self.page.events), timeout_s))
-        if in_flight.unsent:
+        if in_flight.unsent_count:
             yield from self._settle(timeout_s)
             return 0
         if poll.more:
@@ -354,7 +354,7 @@ class ConsumerSteps(Claims):
             rest = positions, capacity, wants_batch, batch.acks, batch.nacks
             return c.with_digest(c.Claim, uuid7_bytes(), *fields, *rest)
 
-        claimed: Claimed | None = yield from self._send(claim, poll.events, timeout_s)
+        claimed: ClaimResult | None = yield from self._send(claim, poll.events, timeout_s)
         if claimed is None:  # the consumer is closing
             return inf
         if claimed.has_events or claimed.settled:
@@ -412,7 +412,7 @@ class ConsumerSteps(Claims):
     def defer(self, event: object, until: object) -> None:
         """Deliver an event again at a time, and do not count this attempt."""
         self._check_not_closed()
-        self.own(event)
+        self.check_delivered(event)
         until_us = time_us(until, "until", now_us())
         if not self._can_defer:  # an older server would refuse the whole batch, with its acks
             raise not_upgraded("defer events")
@@ -469,7 +469,7 @@ class ConsumerSteps(Claims):
             while True:
                 self.check()
                 yield from self._resolve(_remaining_s(end))
-                unsent, sent = self.in_flight.unstored()
+                unsent, sent = self.in_flight.pending_acks()
                 if unsent:
                     yield from self._settle(_remaining_s(end))
                     continue
@@ -513,7 +513,7 @@ class ConsumerSteps(Claims):
     def check(self) -> None:
         """Raise the error that ended this consumer."""
         self._check_open()
-        error = self.store.ended or self._error
+        error = self.store.end_error or self._error
         if error is not None:
             raise error.with_traceback(None)
 
@@ -529,9 +529,9 @@ class ConsumerSteps(Claims):
             self._error = SubscriptionRemoved(f"Subscription {self.name!r} was removed.")
 
     @property
-    def abandoned(self) -> bool:
+    def is_abandoned(self) -> bool:
         """Whether the consumer is still open and holds events."""
-        has_ended = self.closed or self._error or self.store.ended or self.in_flight.closed
+        has_ended = self.closed or self._error or self.store.end_error or self.in_flight.closed
         return not (has_ended or self.in_flight.empty)
 
     def close(self, waiter: Waiter, cause: BaseException | None = None) -> Steps:
@@ -545,11 +545,11 @@ class ConsumerSteps(Claims):
         try:
             self.closed = True
             self.stop()
-            if self.store.ended is not None or self._error is not None:
+            if self.store.end_error is not None or self._error is not None:
                 self.background.stop()  # takes no lock, so it is safe in a forked child
                 return
             self.in_flight.close()
-            if self.orphaned:  # its `Database` is closed, but others still use the store
+            if self.is_orphaned:  # its `Database` is closed, but others still use the store
                 self.leave()
                 return
             interrupted = cause is not None and not isinstance(cause, (Exception, GeneratorExit))
@@ -573,7 +573,7 @@ class ConsumerSteps(Claims):
 
     def _return_all(self, waiter: Waiter, end: float) -> Steps:
         has_events = (
-            bool(self.unknown) or not self.in_flight.empty or bool(self.in_flight.unstored()[1])
+            bool(self.unknown) or not self.in_flight.empty or bool(self.in_flight.pending_acks()[1])
         )
         yield from self.flush(waiter, end)
         self.flushing.append(waiter)
@@ -591,7 +591,7 @@ class ConsumerSteps(Claims):
     # -- closing the database; see `concurrency.groups.Member`
 
     @property
-    def orphaned(self) -> bool:
+    def is_orphaned(self) -> bool:
         """Whether the database that created this consumer is closed."""
         try:
             self._check_open()
@@ -608,7 +608,7 @@ class ConsumerSteps(Claims):
         self.in_flight.close()
         self.wake()
         has_events = (
-            bool(self.unknown) or not self.in_flight.empty or any(self.in_flight.unstored())
+            bool(self.unknown) or not self.in_flight.empty or any(self.in_flight.pending_acks())
         )
         if not has_events or self._error is not None or self.background.stopped:
             return False

@@ -49,7 +49,7 @@ class Settlements(NamedTuple):
         return len(self.acks) + len(self.nacks)
 
 
-class Held(NamedTuple):
+class LeasedEvent(NamedTuple):
     """An event that an owner is handling. Its lease expires at `until` (monotonic)."""
 
     owner: Owner
@@ -72,11 +72,11 @@ class InFlight:
         self._mutex = new_lock()
         self._has_ended = ended
         self.ready: deque[DeliveredEvent] = deque()
-        self.held: dict[int, Held] = {}
+        self.held: dict[int, LeasedEvent] = {}
         self._deliveries = 0
-        self._late: dict[int, Held] = {}
+        self._late: dict[int, LeasedEvent] = {}
         """Events whose lease expired before they were settled. They can still be settled."""
-        self._previous: dict[int, Held] = {}
+        self._previous: dict[int, LeasedEvent] = {}
         """The previous delivery of each event that was redelivered to this consumer."""
         self._postponed_acks: set[int] = set()
         """Events that were acked late, while another owner is handling their redelivery.
@@ -158,7 +158,7 @@ class InFlight:
                     else:
                         self.ready.popleft()
                     self._deliveries += 1
-                    self.held[event.position] = Held(
+                    self.held[event.position] = LeasedEvent(
                         owner, event.stream, self._lease_end, self._deliveries, event.attempt
                     )
                     if self._in_order:
@@ -188,13 +188,9 @@ class InFlight:
         deliveries = [self.check_delivered(event) for event in events]  # pyright: ignore[reportUnknownVariableType]
         with self._mutex:
             for event in deliveries:
-                if (
-                    self._is_current(event)
-                    and not self._is_handled_again(event)
-                    and self._settle(event)
-                ):
+                if self._is_current(event) and not self._defer_ack(event) and self._settle(event):
                     self._acks.append(event.position)
-            self._note_unsent()
+            self._mark_unsent()
 
     def ack_late(self, event: DeliveredEvent) -> None:
         """Acknowledge an event even if it is no longer held. The log decides if the ack counts."""
@@ -202,9 +198,9 @@ class InFlight:
             if self._is_current(event):
                 self._release(event.position)
                 self._acks.append(event.position)
-                self._note_unsent()
+                self._mark_unsent()
 
-    def _is_handled_again(self, event: DeliveredEvent) -> bool:
+    def _defer_ack(self, event: DeliveredEvent) -> bool:
         """Defer the ack and return True if another owner is handling a redelivery of the event."""
         held, previous = self.held.get(event.position), self._previous.get(event.position)
         is_redelivered = held is not None and event.attempt < held.attempt
@@ -228,7 +224,7 @@ class InFlight:
             for other in self.ready
         )
 
-    def _record_duration(self, held: Held | None) -> None:
+    def _record_duration(self, held: LeasedEvent | None) -> None:
         """Record how long the handler took, if its lease has expired."""
         overdue_s = 0 if held is None else time.monotonic() - held.until
         if overdue_s > 0:
@@ -259,7 +255,7 @@ class InFlight:
                 self._record_duration(self._late.get(position) or self.held.get(position))
                 self._release(position)
             self._acks += positions
-            self._note_unsent()
+            self._mark_unsent()
 
     def nack(self, event: object, action: str, reason: str, delay_us: int) -> None:
         """Reject an event.
@@ -279,7 +275,7 @@ class InFlight:
                 return
             if was_acked:  # the earlier delivery was acknowledged late
                 self._acks.append(delivery.position)
-                self._note_unsent()
+                self._mark_unsent()
                 return
             if previous is not None:
                 self._late[delivery.position] = previous  # the earlier delivery may still be acked
@@ -291,7 +287,7 @@ class InFlight:
                 if later_events:
                     self.ready = deque(e for e in self.ready if e.stream != delivery.stream)
                     self._nacks += [Nack(e.position, "return", "", 0) for e in later_events]
-            self._note_unsent()
+            self._mark_unsent()
 
     def defer(self, event: object, until_us: int) -> None:
         """Defer an event, and make later acks and nacks of this delivery ineffective.
@@ -307,13 +303,13 @@ class InFlight:
         """Acknowledge claimed events that no longer exist."""
         with self._mutex:
             self._acks += positions
-            self._note_unsent()
+            self._mark_unsent()
 
     def return_unread(self, positions: Iterable[int]) -> None:
         """Return claimed events that were not read, without counting an attempt."""
         with self._mutex:
             self._nacks += [Nack(position, "return", "", 0) for position in positions]
-            self._note_unsent()
+            self._mark_unsent()
 
     def check_delivered(self, event: object) -> DeliveredEvent:
         """Check that this consumer delivered the event; raises RequestError."""
@@ -354,7 +350,7 @@ class InFlight:
                 return True
         return False
 
-    def _drop_owner(self, held: Held) -> None:
+    def _drop_owner(self, held: LeasedEvent) -> None:
         owners = self._streams.get(held.stream)
         if owners is None:
             return
@@ -365,19 +361,19 @@ class InFlight:
 
     # -- storing the acks and nacks
 
-    def _note_unsent(self) -> None:
+    def _mark_unsent(self) -> None:
         if self.since == inf and (self._acks or self._nacks):
             self.since = time.monotonic()
 
     @property
-    def unsent(self) -> int:
+    def unsent_count(self) -> int:
         """The number of unsent acks and nacks."""
         return len(self._acks) + len(self._nacks)
 
-    def unstored(self) -> tuple[int, frozenset[int]]:
-        """Return `unsent` and the numbers of the batches in flight, read atomically."""
+    def pending_acks(self) -> tuple[int, frozenset[int]]:
+        """Return `unsent_count` and the numbers of the batches in flight, read atomically."""
         with self._mutex:
-            return self.unsent, frozenset(self._sent)
+            return self.unsent_count, frozenset(self._sent)
 
     def send(self, take: Callable[[Settlements], bool]) -> None:
         """Pass the next batch to `take`, which returns True if it sends the batch.
@@ -397,7 +393,7 @@ class InFlight:
                     if batch:
                         self._sent[batch.number] = batch
                     self._acks, self._nacks = acks[max_acks:], nacks[max_nacks:]
-                    if not self.unsent:
+                    if not self.unsent_count:
                         self.since = inf
             except BaseException:
                 self._acks, self._nacks, self.since = acks, nacks, since
@@ -420,7 +416,7 @@ class InFlight:
         if batch.epoch == self.lease.epoch:
             self._acks[:0] = batch.acks
             self._nacks[:0] = batch.nacks
-            self._note_unsent()
+            self._mark_unsent()
 
     def mark_stored(self, batch: Settlements, counted: int) -> None:
         """Mark a batch as stored.
@@ -438,7 +434,7 @@ class InFlight:
             self.closed = True
             self._acks += self._postponed_acks
             self._postponed_acks.clear()
-            self._note_unsent()
+            self._mark_unsent()
 
     # -- leases and timers
 
@@ -475,7 +471,7 @@ class InFlight:
         self._nacks += [Nack(event.position, "return", "", 0) for event in self.ready]
         self.ready.clear()
         self.stale_at = inf
-        self._note_unsent()
+        self._mark_unsent()
 
     @property
     def empty(self) -> bool:

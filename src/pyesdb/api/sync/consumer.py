@@ -60,11 +60,11 @@ def run(consumer: "Consumer", handler: Handler, workers: int) -> None:
             _run_worker(consumer, handler)
         else:
             _run_workers(consumer, handler, count)
-    except _Unawaited:
+    except _UnawaitedError:
         raise _awaitable_error(handler) from None
 
 
-class _Unawaited(BaseException):
+class _UnawaitedError(BaseException):
     """A handler returned an awaitable. This exception leaves the event unsettled."""
 
 
@@ -83,7 +83,7 @@ def _run_worker(consumer: "Consumer", handler: Handler) -> None:
             if result is not None and inspect.isawaitable(result):
                 if inspect.iscoroutine(result):
                     result.close()
-                raise _Unawaited
+                raise _UnawaitedError
 
 
 def _run_workers(consumer: "Consumer", handler: Handler, count: int) -> None:
@@ -297,7 +297,7 @@ class Consumer(Iterator[DeliveredEvent]):
         KeyboardInterrupt and SystemExit propagate, and leave the event unsettled. Raises
         RequestError for an event that this consumer did not deliver.
         """
-        return Handling(self._steps, self._steps.own(event))
+        return Handling(self._steps, self._steps.check_delivered(event))
 
     def ack(self, event: DeliveredEvent | Iterable[DeliveredEvent]) -> None:
         """Acknowledge one or more events without blocking. `flush` waits until acks are stored."""
@@ -372,7 +372,7 @@ class Consumer(Iterator[DeliveredEvent]):
 
 def warn_if_unclosed(consumer: object, steps: ConsumerSteps | None, warn: Any) -> None:
     """Warn if a consumer is garbage collected while it is open and holds events."""
-    if steps is not None and steps.abandoned:
+    if steps is not None and steps.is_abandoned:
         warn(
             f"{consumer!r} was not closed: the events that it holds are delivered again after "
             "ack_timeout; "

@@ -6,7 +6,7 @@ from types import TracebackType
 from typing import Self
 
 from pyesdb.api.backend import StoreBackend
-from pyesdb.api.following import Following, has_expired
+from pyesdb.api.following import FollowState, has_expired
 from pyesdb.model import queries as q
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import PyesdbError
@@ -27,7 +27,7 @@ class Follower(Iterator[RecordedEvent]):
     def __init__(
         self,
         store: StoreBackend,
-        follow: Following,
+        follow: FollowState,
         check_open: Callable[[], None],
         owner: object,
     ) -> None:
@@ -90,7 +90,7 @@ class Follower(Iterator[RecordedEvent]):
         while not self._stopped:
             self._check_open()
             follow.check()
-            if follow.behind:
+            if follow.is_behind:
                 if not self._fetch(end):
                     continue
                 event = self._take()
@@ -103,7 +103,7 @@ class Follower(Iterator[RecordedEvent]):
                     self._store.changes.head.on_read(head_at_deadline)
                 if follow.scanned >= head_at_deadline:
                     return None
-            elif not follow.behind:
+            elif not follow.is_behind:
                 self._wait(end)
         return None
 
@@ -126,7 +126,7 @@ class Follower(Iterator[RecordedEvent]):
         head = self._store.changes.head
         try:
             head.add(self._waiter)
-            if self._stopped or self._follow.behind or self._store.ended is not None:
+            if self._stopped or self._follow.is_behind or self._store.end_error is not None:
                 return
             self._waiter.wait(None if end is None else end - time.monotonic())
         finally:

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from pyesdb.api import appending, requests
 from pyesdb.api.binding import Binding
-from pyesdb.api.following import Following, check_not_past, is_past
+from pyesdb.api.following import FollowState, check_not_past, is_past
 from pyesdb.api.redacting import redaction
-from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, Unparking
+from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, UnparkSteps
 from pyesdb.api.sync.events import Events, Loaded
 from pyesdb.api.sync.follower import Follower
 from pyesdb.model import administration as a
@@ -88,7 +88,7 @@ class StoreCalls:
         """
         binding = self._binding
         store = binding.store
-        if store is not None and store.ended is None:
+        if store is not None and store.end_error is None:
             return store
         limit = None if timeout is None else timeout_s(timeout)
         try:
@@ -107,7 +107,7 @@ class StoreCalls:
                 limit = None if timeout is None else timeout_s(timeout)
                 return self._store(timeout).submit(command, limit)
         store = self._binding.store
-        if store is None or store.ended is not None:
+        if store is None or store.end_error is not None:
             self._database.check_writable()
             store = self._store(timeout)
         return store.submit(command, None if timeout is None else timeout_s(timeout))
@@ -144,7 +144,7 @@ class StoreCalls:
             time.sleep(requests.CHECK_S)
 
 
-class Subscribing(StoreCalls):
+class SubscriptionCalls(StoreCalls):
     """Persistent subscriptions of one store."""
 
     def save_subscription(
@@ -267,20 +267,20 @@ class Subscribing(StoreCalls):
 
         If `positions` is None, all parked events are replayed.
         """
-        return self._unpark(Unparking(name, positions, replay=True))
+        return self._unpark(UnparkSteps(name, positions, replay=True))
 
     def discard_parked(self, name: str, positions: Iterable[int] | None = None) -> int:
         """Discard parked events, which unblocks the events after them. Return the count."""
-        return self._unpark(Unparking(name, positions, replay=False))
+        return self._unpark(UnparkSteps(name, positions, replay=False))
 
-    def _unpark(self, unparking: Unparking) -> int:
+    def _unpark(self, unparking: UnparkSteps) -> int:
         while (command := unparking.next()) is not None:
             outcome = self._submit(command)
             unparking.done(outcome.value if isinstance(outcome, Done) else (0, None))
         return unparking.count
 
 
-class Store(Subscribing):
+class Store(SubscriptionCalls):
     """One event store. Thread-safe. Created by `Database.store` and `create_store`."""
 
     # -- appending
@@ -675,10 +675,12 @@ class Store(Subscribing):
         In a cluster, an exception in `decide` propagates only if its state was current. Otherwise
         `decide` is called again. Raises Unavailable if no majority can confirm the state.
         """
-        from pyesdb.api.decisions import order_of
+        from pyesdb.api.decisions import check_handle
         from pyesdb.api.sync.handle import BlockingCall
 
-        order = order_of(decider, target, decide, retries, snapshot_every, command_id, self._types)
+        order = check_handle(
+            decider, target, decide, retries, snapshot_every, command_id, self._types
+        )
         return finish(BlockingCall(self, order, self._timeout_s(timeout)).handle())
 
     def state(self, decider: "Decider[S]", target: str | Selector) -> "CurrentState[S]":
@@ -687,10 +689,10 @@ class Store(Subscribing):
         A stream that does not exist has the initial state and the version NO_STREAM. The load
         starts from the newest usable snapshot that `handle` has stored.
         """
-        from pyesdb.api.decisions import load_order_of
+        from pyesdb.api.decisions import check_load
         from pyesdb.api.sync.handle import BlockingCall
 
-        order = load_order_of(decider, target, self._types)
+        order = check_load(decider, target, self._types)
         return finish(BlockingCall(self, order, self._timeout_s(None)).state())
 
     # -- following
@@ -719,7 +721,7 @@ class Store(Subscribing):
             store.catch_up(store.timeout_s)
             head = store.ask(q.Head())
             check_not_past(after, head, store.store_id)
-        state = Following(store, start, selector, head, system=system, hidden=hidden_flag)
+        state = FollowState(store, start, selector, head, system=system, hidden=hidden_flag)
         return Follower(store, state, self._database.check, self._owner)
 
     def sql(

@@ -11,7 +11,7 @@ import click
 from click.shell_completion import CompletionItem
 
 import pyesdb
-from pyesdb.cli.options.completing import stream_names
+from pyesdb.cli.options.completion import stream_names
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import TIME, ParamType, json_fields, json_object, json_text
 from pyesdb.cli.output import show, text

@@ -11,11 +11,11 @@ import click
 
 from pyesdb.cli import exits
 from pyesdb.cli.failures import Failures, report_warning
-from pyesdb.cli.options.completing import store_ids
+from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.settings import current, database, database_options, directory_options
 from pyesdb.cli.options.values import DURATION, Moment
 from pyesdb.cli.output import show
-from pyesdb.cli.output import text as people
+from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import BackupErased, BackupState, BackupTested, BackupWindow
 from pyesdb.cli.output.progress import progress
 from pyesdb.config.load import load
@@ -122,7 +122,7 @@ def list_(store_id: str | None, bucket: str | None, database_id: str | None) -> 
         return
     rows: list[tuple[object, ...]] = []
     for window in windows:
-        gaps = [f"{people.when(start)} to {people.when(end)}" for start, end in window.gaps]
+        gaps = [f"{formats.when(start)} to {formats.when(end)}" for start, end in window.gaps]
         times = window.since, window.until, ", ".join(gaps), window.removed
         rows.append((window.store_id, *times, window.problem))
     show.table(("store", "since", "last change", "gaps", "removed", "problem"), rows)
@@ -193,7 +193,7 @@ def erase(store_id: str, yes: bool) -> int:
         is_erased = operations.erase_backups(db, store_id)
     words = f"The bucket has no earlier data of {store_id}."
     if not is_erased:
-        words = f"The erasure is recorded. {people.STILL_IN_BUCKET}"
+        words = f"The erasure is recorded. {formats.STILL_IN_BUCKET}"
     show.print_result(words, BackupErased(store=store_id, erased=is_erased))
     return exits.OK if is_erased else exits.FAILED
 

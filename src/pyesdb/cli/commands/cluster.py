@@ -75,7 +75,7 @@ def dev(nodes: int | None) -> int:
         show.print_result(
             f"the cluster is at {local_cluster.url}", LocalNode(url=local_cluster.url)
         )
-        for node in local_cluster.ended():
+        for node in local_cluster.iter_exits():
             report_warning(_exit_message(node), RuntimeWarning, as_json=current().json)
     except KeyboardInterrupt:
         return exits.OK  # the regular end

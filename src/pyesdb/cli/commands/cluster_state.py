@@ -7,7 +7,7 @@ import click
 import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.failures import Failures
-from pyesdb.cli.options.completing import store_ids
+from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.settings import current, database, database_options
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import (
@@ -267,7 +267,7 @@ def _show(result: VerifiedCopy, remedy: str) -> None:
     if current().json:
         show.line(result)
         return
-    verdict = text.coloured("ok") if result.ok else text.coloured("problem")
+    verdict = text.colourise("ok") if result.ok else text.colourise("problem")
     click.echo(
         f"{result.store} on node {result.node}: {verdict} ({result.events:,} events, "
         f"{result.streams:,} streams, {result.entries:,} entries)"

@@ -7,7 +7,7 @@ import click
 
 import pyesdb
 from pyesdb.cli.options.settings import NO_DATABASE, common_options, current, database, refuse_url
-from pyesdb.cli.output import show as shown
+from pyesdb.cli.output import show as output
 from pyesdb.cli.output import text
 from pyesdb.cli.output.documents import Setting, Settings
 from pyesdb.config.load import load, unknown_variables
@@ -20,7 +20,7 @@ def config() -> None:
     """Show the settings, and where each comes from."""
 
 
-@config.command(cls=shown.JsonCommand, prints=Settings)
+@config.command(cls=output.JsonCommand, prints=Settings)
 @common_options
 def show() -> None:
     """Print every setting with its value and origin.
@@ -55,9 +55,9 @@ def _print(head: dict[str, Any], rows: dict[str, tuple[Any, ...]]) -> None:
         settings = {
             name: Setting(value=value, origin=origin) for name, (value, origin) in rows.items()
         }
-        shown.line(Settings(**head, settings=settings))
+        output.line(Settings(**head, settings=settings))
         return
-    shown.table(
+    output.table(
         ("setting", "value", "origin"),
         ((name, text.setting(name, value), origin) for name, (value, origin) in rows.items()),
     )

@@ -9,7 +9,7 @@ import click
 
 import pyesdb
 from pyesdb.cli import exits
-from pyesdb.cli.options.completing import directories
+from pyesdb.cli.options.completion import directories
 from pyesdb.cli.options.settings import current, directory_options, local_directory
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Serving

@@ -47,7 +47,7 @@ def _show(findings: "Sequence[Finding]") -> int:
         if current().json:
             show.line(finding)
         else:
-            click.echo(f"{text.coloured(finding.level, 8)} {finding.area:<12} {finding.what}")
+            click.echo(f"{text.colourise(finding.level, 8)} {finding.area:<12} {finding.what}")
             if finding.advice:
                 click.echo(text.printable(f"{'':<22}{finding.advice}"))
     return exits.FAILED if any(f.level == "problem" for f in findings) else exits.OK

@@ -6,7 +6,7 @@ from typing import Any
 import click
 
 import pyesdb
-from pyesdb.cli.options.completing import stream_names
+from pyesdb.cli.options.completion import stream_names
 from pyesdb.cli.options.selection import filter_values, selection, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import AsOf, warn_of_position

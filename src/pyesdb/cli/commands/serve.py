@@ -29,7 +29,7 @@ from pyesdb.runtime.telemetry.log import logger
 from pyesdb.wire.local import is_loopback, local_token
 
 if TYPE_CHECKING:
-    from pyesdb.cluster.join import Joined
+    from pyesdb.cluster.join import JoinedNode
     from pyesdb.cluster.members import Cluster
     from pyesdb.operations.backup_schedule import BackupSchedule
     from pyesdb.server.access.login_link import LoginLink
@@ -108,7 +108,7 @@ def serve(
         raise click.UsageError('pyesdb serve needs more packages: pip install "pyesdb[server]"')
     from pyesdb import operations
     from pyesdb.server.access.login_link import LoginLink
-    from pyesdb.server.access.origins import checked_origins
+    from pyesdb.server.access.origins import check_origins
     from pyesdb.server.calls.shared import ServiceOptions
     from pyesdb.server.listening import listen, raise_descriptors
     from pyesdb.server.monitoring.logs import logging_to_stderr
@@ -118,7 +118,7 @@ def serve(
     settings = load(current().config, os.environ)
     kurrent = _wants_kurrent(settings, flag=kurrent)
     backup_to = settings.process("backup_to") if backup_to is None else _check_target(backup_to)
-    allowed_origins = checked_origins(origins)
+    allowed_origins = check_origins(origins)
     cluster = cluster_from_options(tls_cert, tls_key)
     host, port = _listen_address(cluster, host, port)
     on_loopback = is_loopback(host)
@@ -168,7 +168,7 @@ def serve(
 
         if schedule is not None:
             stack.enter_context(schedule.running())
-        stack.enter_context(_scavenging(db, settings, joined))
+        stack.enter_context(_schedule_scavenges(db, settings, joined))
         server.run(on_ready)
         logger.info("stopped")
     return exits.OK
@@ -311,7 +311,9 @@ def _access_of(cluster: "Cluster | None", *, insecure: bool) -> "Access":
 
 
 @contextmanager
-def _open_database(cluster: "Cluster | None") -> Generator[tuple[pyesdb.Database, "Joined | None"]]:
+def _open_database(
+    cluster: "Cluster | None",
+) -> Generator[tuple[pyesdb.Database, "JoinedNode | None"]]:
     """Open the directory's database. On a cluster node, join the cluster too."""
     if cluster is not None:
         with _join_cluster(cluster) as joined:
@@ -322,7 +324,7 @@ def _open_database(cluster: "Cluster | None") -> Generator[tuple[pyesdb.Database
 
 
 @contextmanager
-def _join_cluster(cluster: "Cluster") -> Generator["Joined"]:
+def _join_cluster(cluster: "Cluster") -> Generator["JoinedNode"]:
     """Join the cluster for the duration of a block."""
     if len(cluster.members) == 1:
         logger.warning(
@@ -347,8 +349,8 @@ def _join_cluster(cluster: "Cluster") -> Generator["Joined"]:
         signal.signal(signal.SIGTERM, previous_handler)
 
 
-def _scavenging(
-    db: pyesdb.Database, settings: LoadedConfig, joined: "Joined | None"
+def _schedule_scavenges(
+    db: pyesdb.Database, settings: LoadedConfig, joined: "JoinedNode | None"
 ) -> AbstractContextManager[None]:
     """Scavenge on a schedule for the duration of a block, if the settings have an interval."""
     from pyesdb.operations.scavenge_schedule import ScavengeSchedule
@@ -367,7 +369,7 @@ def _check_target(backup_to: str) -> str:
 
 @contextmanager
 def _shipping(
-    db: pyesdb.Database, settings: LoadedConfig, url: str | None, joined: "Joined | None"
+    db: pyesdb.Database, settings: LoadedConfig, url: str | None, joined: "JoinedNode | None"
 ) -> Generator[None]:
     """Back up continuously for the duration of a block, if `url` names a bucket."""
     if url is None or not is_bucket_url(url):

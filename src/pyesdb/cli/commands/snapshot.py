@@ -4,7 +4,7 @@ import sys
 
 import click
 
-from pyesdb.cli.options.completing import stream_names
+from pyesdb.cli.options.completion import stream_names
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import json_fields, json_text
 from pyesdb.cli.output import show

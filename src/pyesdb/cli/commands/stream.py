@@ -6,11 +6,11 @@ import click
 
 import pyesdb
 from pyesdb.cli.commands.append import EXPECTED, Expected
-from pyesdb.cli.options.completing import stream_names
+from pyesdb.cli.options.completion import stream_names
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import json_fields, json_value
 from pyesdb.cli.output import show
-from pyesdb.cli.output import text as people
+from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import StreamInfo
 from pyesdb.config import text
 from pyesdb.model.results import stored_metadata
@@ -31,7 +31,7 @@ def _print(info: pyesdb.StreamInfo) -> None:
     else:
         rows = show.fields(document)
         for name in ("max_age", "max_count"):
-            rows[name] = people.setting(name, rows[name])
+            rows[name] = formats.setting(name, rows[name])
         show.table(("field", "value"), list(rows.items()))
 
 

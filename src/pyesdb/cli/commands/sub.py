@@ -9,12 +9,12 @@ import click
 
 import pyesdb
 from pyesdb import select
-from pyesdb.cli.options.completing import one_of, subscription_names
+from pyesdb.cli.options.completion import one_of, subscription_names
 from pyesdb.cli.options.selection import selection, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import DURATION, Start, json_fields
 from pyesdb.cli.output import show
-from pyesdb.cli.output import text as people
+from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import Parked, Subscription, SubscriptionRemoved, Unparked
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -205,8 +205,8 @@ def _print_progress(
         show.line(_document(info))
         return
     delta = "" if previous is None else f" ({info.position - previous.position:+,})"
-    oldest = "" if info.oldest_unacked is None else f", oldest {people.when(info.oldest_unacked)}"
-    due = "" if info.next_deferred is None else f", next due {people.when(info.next_deferred)}"
+    oldest = "" if info.oldest_unacked is None else f", oldest {formats.when(info.oldest_unacked)}"
+    due = "" if info.next_deferred is None else f", next due {formats.when(info.next_deferred)}"
     click.echo(
         f"position {info.position:,}{delta}, lag {info.lag:,}, in flight {info.in_flight:,} "
         f"with {info.consumers} consumers{oldest}, parked {info.parked:,}, "

@@ -5,7 +5,7 @@ import click
 import pyesdb
 from pyesdb import select
 from pyesdb.cli.commands.read import NUMBER
-from pyesdb.cli.options.completing import stream_names
+from pyesdb.cli.options.completion import stream_names
 from pyesdb.cli.options.selection import selection, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show, text
@@ -50,12 +50,12 @@ def tail(name: str | None, lines: int | None, after: int | None, limit: int | No
             newest = store.read_all(select=selector, limit=count, backwards=True)
             start, stored = newest.head, newest.to_list()[::-1]
         if name is not None and not settings.json:
-            _note_missing_stream(store, name)
+            _warn_if_no_stream(store, name)
         with store.follow(selector, after=start) as follower:
             _print(stored, follower, limit, as_json=settings.json)
 
 
-def _note_missing_stream(store: pyesdb.Store, name: str) -> None:
+def _warn_if_no_stream(store: pyesdb.Store, name: str) -> None:
     """Print a note if the stream does not exist, because its name may be mistyped."""
     try:
         store.stream_info(name)

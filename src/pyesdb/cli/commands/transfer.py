@@ -15,7 +15,7 @@ import pyesdb
 from pyesdb.cli.options.selection import selection, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show
-from pyesdb.cli.output import text as people
+from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import ConvertedPosition
 from pyesdb.cli.output.progress import progress
 from pyesdb.model.names import check_store_id
@@ -93,7 +93,7 @@ def export(
             overwrite=force,
             on_progress=bar.at,
         )
-    text = f"{people.plural(result.events, 'event')} up to position {result.head} to {file}"
+    text = f"{formats.plural(result.events, 'event')} up to position {result.head} to {file}"
     _print_result(result, text, err=file == STD)
 
 
@@ -178,7 +178,7 @@ def import_(
         if result.duplicates
         else ""
     )
-    stored = people.plural(result.events, "event")
+    stored = formats.plural(result.events, "event")
     _print_result(result, f"{stored} stored{skipped}{duplicates} (source {result.source})")
 
 
@@ -205,15 +205,15 @@ def _import_kurrentdb(
             compare=compare,
             on_progress=bar.at,
         )
-    hidden = f", {people.plural(result.hidden, 'hidden event')} left out" if result.hidden else ""
-    stored = f"{people.plural(result.events, 'event')} stored{hidden}"
+    hidden = f", {formats.plural(result.hidden, 'hidden event')} left out" if result.hidden else ""
+    stored = f"{formats.plural(result.events, 'event')} stored{hidden}"
     _print_result(result, f"{stored}, up to position {result.position} (source {result.source})")
     if not settings.json:
         for group in result.groups:
             state = "created." if group.created else f"not created. {group.reason}"
-            click.echo(people.printable(f"Group {group.group} on {group.stream}: {state}"))
+            click.echo(formats.printable(f"Group {group.group} on {group.stream}: {state}"))
         for warning in result.warnings:
-            click.echo(people.printable(warning))
+            click.echo(formats.printable(warning))
 
 
 @click.command("kurrent-position", cls=show.JsonCommand, prints=ConvertedPosition)
@@ -235,7 +235,7 @@ def kurrent_position(commit_position: int, source: str | None) -> None:
 
 def _print_result(result: msgspec.Struct, text: str, *, err: bool = False) -> None:
     if not current().json:
-        click.echo(people.printable(text), err=err)
+        click.echo(formats.printable(text), err=err)
     elif err:
         click.echo(msgspec.json.encode(result), err=True)
     else:

@@ -61,7 +61,7 @@ class Updater:
         """Project until `stop` is called. An error is kept for the step that shows the table."""
         try:
             while True:
-                for carrier in self.run.flying:
+                for carrier in self.run.airline_codes:
                     self._project(carrier)
                 if self._stopped.wait(PAUSE_S):
                     return
@@ -103,7 +103,7 @@ def project_in_background(run: Run) -> Generator[None]:
 def delays_per_airline(run: Run) -> Step:
     """Bring the read model up to date and compare it with the csv."""
     watch = Stopwatch()
-    for carrier in run.flying:
+    for carrier in run.airline_codes:
         projection.catch_up(run.store(carrier), _file(run))
     with closing(sqlite3.connect(_file(run))) as connection:
         rows = connection.execute("SELECT * FROM delays").fetchall()
@@ -136,7 +136,7 @@ def delays_per_airline(run: Run) -> Step:
 def _most_delayed(run: Run, delays: dict[tuple[str, str], tuple[int, int]]) -> list[str]:
     """The airlines with the highest mean delay."""
     means: list[tuple[float, str, int]] = []
-    for carrier in run.flying:
+    for carrier in run.airline_codes:
         rows = [row for (store, _), row in delays.items() if store == store_id(carrier)]
         flights, minutes = sum(n for n, _ in rows), sum(minutes for _, minutes in rows)
         if flights:

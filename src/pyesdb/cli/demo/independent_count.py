@@ -16,7 +16,7 @@ from pathlib import Path
 
 
 @dataclass
-class Expected:
+class ExpectedCounts:
     """Counts from the csv, by carrier."""
 
     flights: int = 0
@@ -34,9 +34,9 @@ class Expected:
         return sum(counter.total() for counter in self.types.values())
 
 
-def count(path: Path) -> Expected:
+def count(path: Path) -> ExpectedCounts:
     """Count the whole file."""
-    expected = Expected()
+    expected = ExpectedCounts()
     for row in _rows(path):
         carrier = row["carrier"]
         types = expected.types.setdefault(carrier, Counter())

@@ -20,7 +20,7 @@ from pyesdb.cli.demo.shared import claim, directory
 from pyesdb.cli.options.settings import current
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Serving
-from pyesdb.runtime.concurrency.background import in_background, repeating
+from pyesdb.runtime.concurrency.background import in_background, run_periodic
 
 TICK_S, TICK_MINUTES = 0.5, 3
 """An hour of flights takes ten seconds."""
@@ -145,8 +145,10 @@ def run(path: Path | None, *, year: bool, keep: bool, port: int) -> int:
         replay.catch_up()
         with (
             consumers.running(store_ids),
-            repeating(partial(replay.advance, TICK_MINUTES), "demo-flights", TICK_S, level=WARNING),
-            repeating(partial(tidy, db, store_ids), "demo-tidy", TIDY_S),
+            run_periodic(
+                partial(replay.advance, TICK_MINUTES), "demo-flights", TICK_S, level=WARNING
+            ),
+            run_periodic(partial(tidy, db, store_ids), "demo-tidy", TIDY_S),
         ):
             reporter.say("An hour of flights arrives every ten seconds. Ctrl-C ends the demo.")
             serve_console(db, port, _print_link, title="flights")

@@ -26,7 +26,7 @@ def create_stores(run: Run) -> Step:
     return Step(
         "Create an event store for each airline",
         f"{len(stores)} stores, {len(stores - before)} of them created in {seconds:.2f} s "
-        f"(durable); {len(run.flying)} of {len(run.airlines)} airlines have flights",
+        f"(durable); {len(run.airline_codes)} of {len(run.airlines)} airlines have flights",
         'db.create_store("airline-ua", exist_ok=True)',
         [", ".join([*sorted(stores)[:4], "...", *sorted(stores)[-3:]])],
         {"stores": len(stores), "created": len(stores - before), "seconds": seconds},
@@ -36,18 +36,18 @@ def create_stores(run: Run) -> Step:
 
 def load_flights(run: Run) -> Step:
     """Kill the loaders half-way and start them again. Every event must be stored exactly once."""
-    total, before = run.expected.events, run.stored()
+    total, before = run.expected.events, run.stored_count()
     todo = total - before
     watch = Stopwatch()
     with run.reporter.progress(todo) as bar:
         loaders = load.until_killed(run.data, run.source.path, todo // 2, bar.at)
-        killed = run.stored()
+        killed = run.stored_count()
         with airline_delays.project_in_background(run):
             resumed = load.to_the_end(
                 run.data, run.source.path, lambda n: bar.at(killed - before + n)
             )
     figure = watch.rate(todo, "events")
-    after = run.stored()
+    after = run.stored_count()
     exact = after == killed + resumed == total
     summary = (
         f"{loaders} loader{'s' * (loaders > 1)} killed with SIGKILL at {killed - before:,} events; "
@@ -78,7 +78,7 @@ def load_flights(run: Run) -> Step:
 def count_everything(run: Run) -> Step:
     """Read all stores and compare them with the independent count of the csv."""
     watch = Stopwatch()
-    for carrier in run.flying:
+    for carrier in run.airline_codes:
         run.counted[carrier] = _read(run, carrier)
     total = sum(counts.types.total() for counts in run.counted.values())
     figure = watch.rate(total, "events")

@@ -93,7 +93,7 @@ def delays_by_tag(run: Run) -> Step:
     destination = max(destinations, key=lambda name: (destinations[name], name))
     selector = select.tags(f"destination:{destination}") & select.event_type("FlightArrived")
     watch = Stopwatch()
-    delays = {carrier: _delays(run.store(carrier), selector) for carrier in run.flying}
+    delays = {carrier: _delays(run.store(carrier), selector) for carrier in run.airline_codes}
     count = sum(number for number, _ in delays.values())
     figure = watch.rate(count, "arrivals")
     lines = [
@@ -107,7 +107,7 @@ def delays_by_tag(run: Run) -> Step:
             run.expected.arrivals[carrier, destination],
             run.expected.delay_minutes[carrier, destination],
         )
-        for carrier in run.flying
+        for carrier in run.airline_codes
     }
     return Step(
         f"Find the delays at {destination} by tag, in {len(delays)} stores",
@@ -131,7 +131,7 @@ def world_as_of(run: Run) -> Step:
     watch = Stopwatch()
     counts: Counter[str] = Counter()
     departed: Counter[str] = Counter()
-    for carrier in run.flying:
+    for carrier in run.airline_codes:
         store = run.store(carrier)
         position = position_before(store, moment)
         store_counts = Counter(event.type for event in store.read_all(as_of=position))

@@ -70,7 +70,7 @@ def _holder(events: pyesdb.Events) -> str | None:
 
 def remove_an_airline(run: Run) -> Step:
     """Remove the store of an airline. Every caller must see that, and no other store may change."""
-    carrier = MERGED if MERGED in run.flying else run.flying[-1]
+    carrier = MERGED if MERGED in run.airline_codes else run.airline_codes[-1]
     removed = run.removed = store_id(carrier)
     others = [name for name in run.db.list_stores() if name != removed]
     before = {name: _head(run.db, name) for name in others}

@@ -15,7 +15,7 @@ import click
 import pyesdb
 from pyesdb.cli.demo import independent_count
 from pyesdb.cli.demo.flights import DAY_STARTS
-from pyesdb.cli.demo.independent_count import Expected
+from pyesdb.cli.demo.independent_count import ExpectedCounts
 from pyesdb.cli.demo.report import Reporter
 from pyesdb.cli.demo.source import Source, store_id
 
@@ -51,7 +51,7 @@ class Run:
     db: pyesdb.Database
     data: Path
     source: Source
-    expected: Expected
+    expected: ExpectedCounts
     airlines: dict[str, str]
     reporter: Reporter
     scratch: Path
@@ -69,13 +69,13 @@ class Run:
         return self.db.store(store_id(carrier))
 
     @property
-    def flying(self) -> list[str]:
+    def airline_codes(self) -> list[str]:
         """Codes of the airlines that have flights in the source."""
         return sorted(self.expected.types)
 
-    def stored(self) -> int:
+    def stored_count(self) -> int:
         """Events that the loaders have stored so far, by the tracked positions of the stores."""
-        return sum(self.store(c).tracked(self.source.name) or 0 for c in self.flying)
+        return sum(self.store(c).tracked(self.source.name) or 0 for c in self.airline_codes)
 
 
 class Stopwatch:
@@ -140,7 +140,7 @@ def _is_empty(db: pyesdb.Database, stores: Iterable[str]) -> bool:
     return all(db.store(name).read_all(limit=1).first() is None for name in stores)
 
 
-def count_source(path: Path) -> independent_count.Expected:
+def count_source(path: Path) -> independent_count.ExpectedCounts:
     """Run the independent count. Raises UsageError for a file that has no flights."""
     try:
         expected = independent_count.count(path)

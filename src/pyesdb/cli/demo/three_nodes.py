@@ -54,17 +54,17 @@ class Outage:
                 self.killed_at = stored
                 self.cluster.kill(self.node)
         elif self.again_at is None and stored >= self.half * 1.3:
-            self.start_again(stored)
+            self.restart(stored)
 
     @property
     def node(self) -> LocalNode:
         """The node that is killed."""
         return self.cluster.nodes[0]
 
-    def start_again(self, stored: int) -> None:
+    def restart(self, stored: int) -> None:
         """Start the node; this does not wait until it is ready."""
         self.again_at = stored
-        self.cluster.start_again(self.node)
+        self.cluster.restart(self.node)
 
 
 def run_demo(path: Path | None, *, year: bool, keep: bool) -> int:
@@ -119,7 +119,7 @@ def _create_stores(run: Run, cluster: LocalCluster, seconds: float) -> Step:
 
 def _load(run: Run, cluster: LocalCluster) -> Step:
     """Load everything through the node that is killed half-way."""
-    before = run.stored()
+    before = run.stored_count()
     todo = run.expected.events - before
     outage = Outage(cluster, todo // 2)
     name = outage.node.name
@@ -133,9 +133,9 @@ def _load(run: Run, cluster: LocalCluster) -> Step:
         loaders.to_the_end(cluster.url, run.source.path, report, "--days", str(DAYS))
     figure = watch.rate(todo, "events")
     if outage.again_at is None:  # a small load ends before the restart is due
-        outage.start_again(todo)
+        outage.restart(todo)
     cluster.wait_until_ready()
-    after = run.stored()
+    after = run.stored_count()
     mismatch = (
         "" if after == run.expected.events else f"stored {after:,} of {run.expected.events:,}"
     )
@@ -171,7 +171,7 @@ def _compare(run: Run, cluster: LocalCluster) -> Step:
         if equal or watch.seconds > CATCH_UP_TIMEOUT_S:
             break
         time.sleep(0.1)
-    sample = [store_id(carrier) for carrier in run.flying][:5]
+    sample = [store_id(carrier) for carrier in run.airline_codes][:5]
     names = [node.name for node in cluster.nodes]
     missing = 0, "none"
     lines = [f"{'':12}{'entries':>9}" + "".join(f"{f'chain on {name}':>19}" for name in names)]
@@ -202,13 +202,15 @@ def _count(run: Run, cluster: LocalCluster) -> Step:
     node = cluster.nodes[0]
     types: dict[str, Counter[str]] = {}
     with pyesdb.open(node.url, read_only=True) as db:
-        for carrier in run.flying:
+        for carrier in run.airline_codes:
             events = db.store(store_id(carrier)).read_all()
             types[carrier] = Counter(event.type for event in events)
     total: Counter[str] = Counter()
     for tally in types.values():
         total += tally
-    differing = [carrier for carrier in run.flying if types[carrier] != run.expected.types[carrier]]
+    differing = [
+        carrier for carrier in run.airline_codes if types[carrier] != run.expected.types[carrier]
+    ]
     return Step(
         f"Read everything back from node {node.name}, which was killed",
         watch.rate(total.total(), "events"),

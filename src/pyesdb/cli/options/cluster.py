@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from pyesdb.cli.options.completing import files
+from pyesdb.cli.options.completion import files
 
 if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster

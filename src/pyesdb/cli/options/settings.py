@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import click
 
 import pyesdb
-from pyesdb.cli.options.completing import directories, files, one_of, store_ids
+from pyesdb.cli.options.completion import directories, files, one_of, store_ids
 from pyesdb.config import text
 from pyesdb.config.mistyped_addresses import check_not_an_address
 from pyesdb.config.settings import TABLE, Setting, check_settings

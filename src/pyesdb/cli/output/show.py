@@ -142,7 +142,7 @@ def _draw(
             no_wrap=max(map(len, column)) <= SHORT,
         )
     for row in rows:
-        rich_table.add_row(*map(_styled, row))
+        rich_table.add_row(*map(_apply_style, row))
     console.print(rich_table)
 
 
@@ -150,13 +150,13 @@ def _print_stacked(console: Any, headers: Sequence[str], rows: list[list[str]]) 
     """Print each row as a block of lines, for a terminal that is too narrow for the columns."""
     width = max(map(len, headers))
     for first, *others in rows:
-        console.print(_styled(first), soft_wrap=True)
+        console.print(_apply_style(first), soft_wrap=True)
         for header, word in zip(headers[1:], others, strict=True):
             parts = "  ", (f"{header:<{width}}", "bold"), "  ", (word, text.style(word))
             console.print(_literal(*parts), soft_wrap=True)
 
 
-def _styled(word: str) -> Any:
+def _apply_style(word: str) -> Any:
     return _literal((word, text.style(word)))
 
 

@@ -81,7 +81,7 @@ def cell(value: object) -> str:
             return printable(str(value))
 
 
-def coloured(word: str, width: int = 0) -> str:
+def colourise(word: str, width: int = 0) -> str:
     """A word in its colour, padded. click.echo removes the colour if this is not a terminal."""
     padded, style_name = f"{word:<{width}}", style(word)
     if not style_name or os.environ.get("NO_COLOR"):

@@ -27,9 +27,9 @@ from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.backups.journals import erase_journal
 from pyesdb.engine.node.periods.periods import log_of
 from pyesdb.engine.node.recovery import drafts
-from pyesdb.engine.node.recovery.redacting import clean_catalog_copy
+from pyesdb.engine.node.recovery.redacting import clean_catalog_replica
 from pyesdb.engine.node.replicas import files as replica_files
-from pyesdb.engine.node.scavenging import clean_copies, clean_copy
+from pyesdb.engine.node.scavenging import clean_replica, clean_replicas
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reading import progress
@@ -80,7 +80,7 @@ class Erasure:
         return self._node.periodic_tasks.running("erasure", self._continue, EVERY_S)
 
     def _continue(self) -> None:
-        clean_copies(self._node)
+        clean_replicas(self._node)
         self._catalog.drop_erased_texts()
 
     # -- on the node that the client has called
@@ -88,7 +88,7 @@ class Erasure:
     def finish_scavenge(self, runtime: StoreRuntime, *, is_scheduled: bool) -> bool:
         """See `node.replication.Erasure`."""
         records, incarnation = self._periods.records, runtime.incarnation
-        if is_scheduled and records.traced(incarnation):
+        if is_scheduled and records.traced_streams(incarnation):
             period = records.of(incarnation).current
             if period is not None and not is_shared(period.stream):
                 log_of(runtime).end_period()
@@ -96,7 +96,7 @@ class Erasure:
 
         def finish() -> None:
             last = self._periods.end(runtime, time.monotonic() + WAIT_S)
-            self._drain_streams(records.traced(incarnation, last))
+            self._drain_streams(records.traced_streams(incarnation, last))
             self._erase_everywhere(EraseTraces(runtime.store_id, incarnation, last))
 
         return self._try_finish(runtime.store_id, finish)
@@ -107,7 +107,9 @@ class Erasure:
         def finish() -> None:
             self._node.system.catch_up(WAIT_S)  # the purge may have come through another node
             purged = self._delete_purged(store_id)
-            self._drain_streams(set[str]().union(*map(self._periods.records.traced, purged)))
+            self._drain_streams(
+                set[str]().union(*map(self._periods.records.traced_streams, purged))
+            )
             if any(purged.values()):
                 _wait(self._catalog.drop_erased_texts, "The catalog's log has its description")
             self._erase_everywhere(EraseTraces(store_id))
@@ -181,12 +183,12 @@ class Erasure:
             self._wait_for_logs(last or {request.incarnation: request.last})
             self._wait_for_drafts()
             if request.incarnation:
-                _wait(partial(self._clean_copy, request), "Its copy is not rewritten yet")
+                _wait(partial(self._clean_replica, request), "Its copy is not rewritten yet")
             else:
                 _wait(partial(self._is_gone, request.store_id, purged), "It has a copy")
             names = dict.fromkeys(filter(None, [request.incarnation, *purged]), request.store_id)
             if any(purged.values()):
-                _wait(partial(clean_catalog_copy, node), "Its catalog is not rewritten yet")
+                _wait(partial(clean_catalog_replica, node), "Its catalog is not rewritten yet")
                 names[0] = SYSTEM
             self._check_trash(names)
         except Unavailable as error:
@@ -208,7 +210,7 @@ class Erasure:
             for incarnation, entry in last.items()
             for period in self._periods.records.of(incarnation).periods
             if period.after < entry
-        }.union(*map(self._periods.records.traced, last, last.values()))
+        }.union(*map(self._periods.records.traced_streams, last, last.values()))
 
         def delete_unrecorded() -> bool:
             """A recovery leaves streams that no record names, so they may belong to any store."""
@@ -249,7 +251,7 @@ class Erasure:
             folders = [path for path in self._node.layout.drafts.iterdir() if path.is_dir()]
         _wait(lambda: not any(map(os.path.exists, folders)), "A backup or a copy is in progress")
 
-    def _clean_copy(self, request: EraseTraces) -> bool:
+    def _clean_replica(self, request: EraseTraces) -> bool:
         node = self._node
         record = node.catalog.get(request.store_id)
         if record is None or not record.ready or record.incarnation != request.incarnation:
@@ -257,8 +259,8 @@ class Erasure:
         if not replica_files.is_here(node, record):
             return True
         runtime = node.runtime(record.store_id, WAIT_S)
-        is_current = runtime.peek(progress.applied) >= request.last
-        return is_current and clean_copy(node, runtime) and erase_journal(node, runtime)
+        is_current = runtime.peek(progress.last_applied) >= request.last
+        return is_current and clean_replica(node, runtime) and erase_journal(node, runtime)
 
     def _is_gone(self, store_id: str, purged: Collection[int]) -> bool:
         """Whether the id's path holds no purged store. A new store may have taken the id."""

@@ -113,7 +113,7 @@ class Recovery:
 
     def report(self) -> None:
         """Log an error if all nodes are running but their log servers still have no majority."""
-        lost = not self._server.group.missing() and not self._server.group.has_majority()
+        lost = not self._server.group.missing_members() and not self._server.group.has_majority()
         if lost and self._was_lost:  # wait for a second check, in case of an election
             logger.error(
                 "The log servers have no majority, though all nodes run, so nothing can be stored: "
@@ -145,7 +145,7 @@ class Recovery:
 
     def _plan(self) -> tuple[LogRecovery, dict[int, _Records]]:
         """Return the plan, and the records of the lost logs, by incarnation."""
-        if missing := self._server.group.missing():
+        if missing := self._server.group.missing_members():
             names = " and ".join([member.name for member in missing])
             raise Unavailable(
                 f"No connection to {names}, and the logs may be stored there: start all nodes "
@@ -223,10 +223,10 @@ class Recovery:
             retire_streams(records, records.listed.streams)  # they may be lost, too
         for start in range(0, len(stores), _RECORDED_MAX):
             _record_asleep(records, stores[start : start + _RECORDED_MAX], lost)
-        self._delete_former(records, old_streams)
+        self._delete_retired(records, old_streams)
         return plan
 
-    def _delete_former(self, records: LogRecords, old_streams: set[str]) -> None:
+    def _delete_retired(self, records: LogRecords, old_streams: set[str]) -> None:
         """Delete retired streams as soon as their stores have left them. Raises Unavailable.
 
         The catalog may have lost the traces that would lead an erasure to these streams.

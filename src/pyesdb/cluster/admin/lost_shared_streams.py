@@ -85,7 +85,7 @@ class LostSharedStreams:
         Raises PyesdbError if the catalog or the log servers do not answer.
         """
         before, self._losses = self._losses, {}
-        vanished, is_unusable = self._vanished(), self._replication.shared.is_unusable
+        vanished, is_unusable = self._find_vanished(), self._replication.shared.is_unusable
         lost = [
             key
             for key in self._records.shared_streams()
@@ -112,7 +112,7 @@ class LostSharedStreams:
             except PyesdbError as error:
                 self._report(key, error)
 
-    def _vanished(self) -> set[str]:
+    def _find_vanished(self) -> set[str]:
         logs, abandoned = self._replication, self._records.abandoned
         suspects = {
             key
@@ -127,8 +127,8 @@ class LostSharedStreams:
     def _long_leaderless(self) -> list[str]:
         """Select the listed streams whose servers are down, although the catalog's log works."""
         listed = self._records.listed.streams if self._node.system.log_state is State.OPEN else ()
-        standing = self._replication.shared.status
-        keys = [key for key in listed if standing(key).state is State.NO_LEADER]
+        status = self._replication.shared.status
+        keys = [key for key in listed if status(key).state is State.NO_LEADER]
         self._leaderless = Counter({key: self._leaderless[key] + 1 for key in keys})
         return [key for key in keys if self._leaderless[key] >= LEADERLESS_ROUNDS]
 
@@ -187,7 +187,7 @@ class LostSharedStreams:
     def _last_readable(self, store: int, key: str, parts: PartIndex) -> int:
         """Return an entry that a store's log has reached, judging by the readable parts."""
         record = self._records.of(store)
-        ends = record.ended()
+        ends = record.ended_periods()
         entries = [
             min(parts.last_entry((store, period.after)), ends.get(period, POSITION_MAX))
             for period in record.periods

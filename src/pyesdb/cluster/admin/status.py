@@ -187,16 +187,16 @@ class Overview:
                 f"the logs do not answer, so nothing can be stored: {Remedy.START_MAJORITY}. If "
                 f"they do, and this lasts for a minute, the logs are lost: {remedy}"
             )
-        copies = self._copies(running)
+        copies = self._list_replicas(running)
         logs |= self._sleeping_logs(periods, logs)
         stores = self._stores(pattern, copies, logs, missing)
-        trash = self._lacking_in_trash(running)
+        trash = self._missing_in_trash(running)
         if any(trash.values()) or any(copy.problem for store in stores for copy in store.copies):
             time.sleep(RETRY_S)  # give lagging replicas time to catch up
-            copies = self._copies(running)
+            copies = self._list_replicas(running)
             logs |= self._sleeping_logs(periods, logs)
             stores = self._stores(pattern, copies, logs, missing)
-            trash = self._lacking_in_trash(running)
+            trash = self._missing_in_trash(running)
         if not problem:  # the list of logs may lack stores that were created or removed meanwhile
             changed = (before ^ self._ready_stores()) - logs.keys()
             stores = tuple([store for store in stores if store.incarnation not in changed])
@@ -235,7 +235,7 @@ class Overview:
         own = node_of(self._database)
         census = take_census(own.periods, own.catalog)
         assert census is not None
-        machine, awake, sharing = own.machine(), len(census.kinds), census.sharing
+        machine, awake, sharing = own.machine(), len(census.kinds), census.shared_count
         return ClusterState(
             self._cluster.name, tuple(nodes), stores, problem, warnings, machine, awake, sharing
         )
@@ -299,7 +299,7 @@ class Overview:
             > (actual := placement.replicas_of(record.incarnation))
         ]
 
-    def _lacking_in_trash(self, others: Sequence[Member]) -> dict[str, set[int]]:
+    def _missing_in_trash(self, others: Sequence[Member]) -> dict[str, set[int]]:
         """Return the removed stores that each node has yet to copy from another node."""
         own = node_of(self._database)
         removed = {store.incarnation: store.store_id for store in own.catalog.trash()}
@@ -308,13 +308,13 @@ class Overview:
         request = ListCopies(removed=True, store_ids=tuple(set(removed.values())))
         copies = {
             name: [copy for copy in answer if copy.incarnation in removed]
-            for name, answer in self._copies(others, request).items()
+            for name, answer in self._list_replicas(others, request).items()
             if isinstance(answer, list)
         }
         ends = {store: self._replication.streams.record_of(store).closed for store in removed}
         return missing_replicas(self._replication.placement, copies, ends)
 
-    def _copies(
+    def _list_replicas(
         self, others: Sequence[Member], request: ListCopies = _WITH_MARKS
     ) -> dict[str, list[CopyState] | PyesdbError]:
         """List the replicas of this node and of the nodes in `others`, by node."""

@@ -222,7 +222,7 @@ def make_logs(base: Path, replication: Replication) -> None:
     after = _last_state(directory.Layout(base).file(SYSTEM)).seq
     metadata = replication.create(SYSTEM, 0, after, {DATABASE: database})
     if metadata[DATABASE] != database:
-        _give_back(base, database)
+        _undo_take_over(base, database)
         raise _has_stores_error(base)
     plan.unlink()
     files.sync(base)
@@ -260,14 +260,14 @@ def undo_take_over(base: Path) -> None:
     marker = directory.read_marker(base)
     if marker is None or not is_unfinished(base) or not _read_plan(base):
         return
-    _give_back(base, marker.database)
+    _undo_take_over(base, marker.database)
     raise InvalidTarget(
         f"The cluster could not take over the stores of {base}, so programs can open it again as "
         "before: start this node with an empty directory, or add --take-over to try again."
     )
 
 
-def _give_back(base: Path, database: str) -> None:
+def _undo_take_over(base: Path, database: str) -> None:
     (base / directory.CLUSTER_FILES[0]).unlink(missing_ok=True)  # it may join another cluster next
     directory.set_format(base, database)
     (base / PLAN).unlink()

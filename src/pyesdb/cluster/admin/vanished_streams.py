@@ -66,18 +66,20 @@ class VanishedStreams:
         self._short_logs.run()
         self._shared.run()
         before, self._missed = self._missed, set()
-        logs = self._periods.needing_upkeep() if self._periods.is_on else {}
-        missing = self._missing({store: log.current for store, log in logs.items() if log.current})
+        logs = self._periods.due_for_upkeep() if self._periods.is_on else {}
+        missing = self._find_missing(
+            {store: log.current for store, log in logs.items() if log.current}
+        )
         if missing:  # another node may have ended the period, and deleted its stream
             self._node.system.catch_up(_ASK_S)
         for incarnation, period in missing.items():
             record = self._records.of(incarnation)
-            if record.current == period and not self._node.catalog.erased(incarnation):
+            if record.current == period and not self._node.catalog.is_erased(incarnation):
                 self._missed.add(period)
                 if period in before:
                     self._end_or_report(incarnation, record)
 
-    def _missing(self, periods: Mapping[int, Period]) -> dict[int, Period]:
+    def _find_missing(self, periods: Mapping[int, Period]) -> dict[int, Period]:
         """Select the periods whose own streams are missing or abandoned.
 
         A first period is left to the operator, because its stream may not have been created yet.

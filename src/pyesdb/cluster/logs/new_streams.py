@@ -21,7 +21,7 @@ from pyesdb.cluster.logs.stream_info import (
     has_majority,
 )
 from pyesdb.cluster.logs.streams import Streams
-from pyesdb.cluster.nats.configuration import only_on
+from pyesdb.cluster.nats.configuration import placement_on
 from pyesdb.cluster.nats.connection import (
     API_S,
     NO_SERVERS,
@@ -132,7 +132,7 @@ class NewStreams:
         }
         if self._placement.has_zones:
             hosts = self._placement.log_hosts(placed_as, replicas)
-            config["placement"] = only_on(hosts, self._placement.nodes)
+            config["placement"] = placement_on(hosts, self._placement.nodes)
         return config
 
     async def ensure(self, name: str, config: dict[str, Any]) -> dict[str, str]:

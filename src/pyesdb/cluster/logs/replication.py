@@ -25,7 +25,7 @@ from pyesdb.cluster.nats.connection import (
     StreamError,
 )
 from pyesdb.cluster.placement import Placement
-from pyesdb.engine.log.catalog_periods import SUCCESSOR, made_after
+from pyesdb.engine.log.catalog_periods import SUCCESSOR, preceding_close
 from pyesdb.engine.log.contract import Log, State
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period, Progress
 from pyesdb.engine.log.sharing import is_shared
@@ -57,7 +57,7 @@ class CopySource(Protocol):
         """Return the usable catalog of each other node that answers soon, by node."""
         ...
 
-    def have_all(self, copy: CopyState, hosts: Collection[str]) -> bool:
+    def are_caught_up(self, copy: CopyState, hosts: Collection[str]) -> bool:
         """True if every other node in `hosts` keeps a replica with all entries of `copy`."""
         ...
 
@@ -135,7 +135,9 @@ class Replication:
     def follow_records(self, records: LogRecords) -> None:
         """See `node.replication.Replication`."""
         self.streams.records = records
-        records.listeners.append(partial(self._connection.soon, self._receiver.on_records_changed))
+        records.listeners.append(
+            partial(self._connection.call_soon, self._receiver.on_records_changed)
+        )
         self.shared.follow(records)
 
     def first_entry(self, incarnation: int, record: LogRecord | None = None) -> int:
@@ -187,7 +189,7 @@ class Replication:
             keys = [
                 key for key in self.streams.stream_names() if key == "0" or SUCCESSOR.fullmatch(key)
             ]
-            if keys and max(map(made_after, keys)) < after:
+            if keys and max(map(preceding_close, keys)) < after:
                 return []
         return [copy.closed for copy in self._peers.catalogs().values()]
 
@@ -235,7 +237,7 @@ class Replication:
     def is_kept(self, copy: CopyState) -> bool:
         """See `node.replication.Replication`."""
         hosts = self.placement.hosts(copy.incarnation)
-        return self.placement.own not in hosts and self._peers.have_all(copy, hosts)
+        return self.placement.own not in hosts and self._peers.are_caught_up(copy, hosts)
 
     def new_stream(
         self, replicas: int, previous: NewStream | None, on_created: OnCreated, *, is_shared: bool
@@ -261,7 +263,7 @@ class Replication:
 
     def discard_stream(self, key: str) -> None:
         """See `node.replication.Replication`."""
-        self._connection.soon(self._new_streams.discard, key)
+        self._connection.call_soon(self._new_streams.discard, key)
 
     def log_replicas(self, incarnation: int) -> int:
         """See `node.replication.Replication`."""
@@ -280,13 +282,13 @@ class Replication:
         subject = f"{self.streams.prefix}.log.{period.stream or incarnation}"
 
         def recorded_end() -> int | None:
-            return self.streams.record_of(incarnation).ended().get(period)
+            return self.streams.record_of(incarnation).ended_periods().get(period)
 
         question = Question(name, store_id, incarnation)
         check = StreamCheck(self._connection, self._roll_call, question, period.after, recorded_end)
         pool = self._pool if incarnation else self._catalog_pool
         log = StreamLog(self._connection, pool, check, subject, self._receiver.on_log_closed)
-        self._connection.soon(self._receiver.logs.__setitem__, name, log)
+        self._connection.call_soon(self._receiver.logs.__setitem__, name, log)
         return log
 
     def delete(self, incarnation: int) -> None:

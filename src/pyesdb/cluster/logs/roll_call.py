@@ -61,7 +61,7 @@ class RollCall:
         self._answering: set[asyncio.Task[None]] = set()
 
     @property
-    def own(self) -> str:
+    def own_name(self) -> str:
         """The name of this node."""
         return self._placement.own
 
@@ -77,7 +77,7 @@ class RollCall:
         """Return the answers of the other nodes. A node that is not a voter may have a replica."""
         nodes, voters = self._placement.nodes, self.voters(question.incarnation)
         answers = await self.gather(_TOPIC, question, Progress, () if question.missing else voters)
-        if not is_majority([self.own, *answers], voters):
+        if not is_majority([self.own_name, *answers], voters):
             for presence in await ask_presence(self._connection, len(nodes), _STRAGGLER_S):
                 if not presence.reports_progress:
                     answers.setdefault(presence.node, UNKNOWN)
@@ -93,12 +93,12 @@ class RollCall:
             with suppress(Unavailable, msgspec.DecodeError):
                 answer = await self._connection.request(self._subject(topic, node), body, _ANSWER_S)
                 answers[node] = msgspec.json.decode(answer, type=kind)
-            if is_majority([self.own, *answers], voters) and deadline.when() is None:
+            if is_majority([self.own_name, *answers], voters) and deadline.when() is None:
                 deadline.reschedule(asyncio.get_running_loop().time() + _STRAGGLER_S)
 
         with suppress(TimeoutError):
             async with asyncio.timeout(None) as deadline:
-                await asyncio.gather(*[ask_node(n, deadline) for n in nodes if n != self.own])
+                await asyncio.gather(*[ask_node(n, deadline) for n in nodes if n != self.own_name])
         return answers
 
     async def serve(
@@ -121,7 +121,7 @@ class RollCall:
             self._answering.add(task)
             task.add_done_callback(self._answering.discard)
 
-        await self._connection.subscribe(self._subject(topic, self.own), on_question)
+        await self._connection.subscribe(self._subject(topic, self.own_name), on_question)
 
     def _subject(self, topic: str, node: str) -> str:
         return f"{self._prefix}.{topic}.{node.encode().hex()}"

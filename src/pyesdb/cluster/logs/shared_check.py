@@ -38,7 +38,7 @@ class SharedQuestion(msgspec.Struct, frozen=True):
     """The periods, each with the id of its store and with `Question.missing`."""
 
 
-class _Doubt:
+class _UnconfirmedPeriod:
     """What is known about a period that is not confirmed."""
 
     def __init__(self, check: PeriodCheck) -> None:
@@ -69,7 +69,7 @@ class SharedCheck:
         self._logs = logs
         self._roll_call = roll_call
         self._recorded_end = recorded_end
-        self._doubts: dict[PeriodKey, _Doubt] = {}
+        self._doubts: dict[PeriodKey, _UnconfirmedPeriod] = {}
 
     def has_lost_entries(self) -> bool:
         """Whether the stream lacks entries of a replica that must be kept. Any thread may ask."""
@@ -90,13 +90,13 @@ class SharedCheck:
         is_warned = False
         for period, _, missing in question.periods:
             if missing and (log := self._logs.started.get(period)) and not log.is_held:
-                self._doubt(period).check.missing, is_warned = missing, True
+                self._unconfirmed_period(period).check.missing, is_warned = missing, True
         return is_warned
 
-    def _doubt(self, period: PeriodKey) -> _Doubt:
+    def _unconfirmed_period(self, period: PeriodKey) -> _UnconfirmedPeriod:
         if period not in self._doubts:
             end = partial(self._recorded_end, period)
-            self._doubts[period] = _Doubt(PeriodCheck(self._roll_call, *period, end))
+            self._doubts[period] = _UnconfirmedPeriod(PeriodCheck(self._roll_call, *period, end))
         return self._doubts[period]
 
     async def run(self, info: Info, catch_up: Callable[[], Awaitable[Info]]) -> None:
@@ -104,7 +104,7 @@ class SharedCheck:
 
         `catch_up` indexes all messages of the leader that `info` is from, and returns newer info.
         """
-        held, own = self._logs.held(), self._roll_call.own
+        held, own = self._logs.unconfirmed_logs(), self._roll_call.own_name
         periods = {log.period for log in held}
         self._doubts = {key: doubt for key, doubt in self._doubts.items() if key in periods}
         if has_first_leader(info):  # a first leader cannot have lost committed entries
@@ -129,10 +129,10 @@ class SharedCheck:
 
     async def _ask(self, logs: list[PartLog]) -> dict[str, dict[PeriodKey, Progress]]:
         """Ask all nodes. Only a repeated question waits for slow ones, as some stores need them."""
-        is_repeated = all(self._doubt(log.period).has_verdict for log in logs)
+        is_repeated = all(self._unconfirmed_period(log.period).has_verdict for log in logs)
         question = SharedQuestion(self._key, [])
         for log in logs:
-            doubt = self._doubt(log.period)
+            doubt = self._unconfirmed_period(log.period)
             doubt.check.is_suspect = doubt.short_since is not None
             question.periods.append((log.period, log.store_id, doubt.check.warning()))
         voters = () if is_repeated else self._roll_call.voters(0)

@@ -92,9 +92,9 @@ class SharedStream(StreamLink[Flight]):
         """See `log.part_sender.Transport`."""
         return now_us()
 
-    def later(self, delay_s: float, job: Job) -> None:
+    def call_later(self, delay_s: float, job: Job) -> None:
         """See `log.part_sender.Transport`."""
-        self._connection.soon(partial(_call_later, delay_s, job) if delay_s else job)
+        self._connection.call_soon(partial(_call_later, delay_s, job) if delay_s else job)
 
     def apply(self, jobs: Sequence[Job]) -> None:
         """See `log.part_sender.Transport`."""
@@ -103,17 +103,17 @@ class SharedStream(StreamLink[Flight]):
 
     def confirm(self) -> None:
         """See `log.part_log.Carrier`."""
-        self._connection.soon(self._has_new_log.set)
+        self._connection.call_soon(self._has_new_log.set)
 
     def fetch(self, log: PartLog, index: PartIndex, locations: Sequence[Location]) -> None:
         """See `log.part_log.Carrier`."""
-        self._connection.soon(self._start_fetch, log, index, locations)
+        self._connection.call_soon(self._start_fetch, log, index, locations)
 
     # -- on the connection's thread
 
     def open(self) -> None:
         """Start reading."""
-        self._confirm_again()
+        self._reconfirm()
 
     def close(self) -> None:
         """Stop reading and sending, and free the index."""
@@ -192,9 +192,9 @@ class SharedStream(StreamLink[Flight]):
         if self._judging is not None:
             self._judging.cancel()
 
-    def _confirm_again(self) -> None:
+    def _reconfirm(self) -> None:
         self._hold()
-        super()._confirm_again()
+        super()._reconfirm()
 
     async def _check_once(self) -> bool:
         """Return whether the index is known to be a prefix of the leader's stream."""

@@ -101,10 +101,10 @@ class SharedStreams:
             records = self._records
             keys = set(records.shared_streams()) if records else set[str]()
             for key in self._streams.keys() - keys:
-                self._node.connection.soon(self._close, self._streams.pop(key))
+                self._node.connection.call_soon(self._close, self._streams.pop(key))
             for key in keys - self._streams.keys():
                 self._streams[key] = SharedStream(self._node, key, partial(self._end_of, key))
-                self._node.connection.soon(self._open, self._streams[key])
+                self._node.connection.call_soon(self._open, self._streams[key])
 
     # -- on the connection's thread
 
@@ -118,7 +118,7 @@ class SharedStreams:
 
     def _end_of(self, key: str, period: PeriodKey) -> int | None:
         records, (incarnation, after) = self._records, period
-        ends = records.of(incarnation).ended() if records else {}
+        ends = records.of(incarnation).ended_periods() if records else {}
         return next((end for p, end in ends.items() if (p.stream, p.after) == (key, after)), None)
 
     async def _describe(self, question: SharedQuestion) -> Answer:
@@ -151,4 +151,4 @@ class SharedStreams:
                 with suppress(PyesdbError):
                     answer.append((period, read(store_id, period[0])))
         finally:
-            self._node.connection.soon(is_read.set)
+            self._node.connection.call_soon(is_read.set)

@@ -47,11 +47,11 @@ class PeriodCheck:
     @property
     def lacks_own_entries(self) -> bool:
         """Whether this node's replica is among `missing`."""
-        return self._roll_call.own in self.missing
+        return self._roll_call.own_name in self.missing
 
     def warning(self) -> dict[str, Progress]:
         """The value for `Question.missing`."""
-        name = self._roll_call.own
+        name = self._roll_call.own_name
         return {name: self.missing[name]} if self.is_suspect and name in self.missing else {}
 
     def short_state(self, applied: int) -> State:
@@ -65,7 +65,7 @@ class PeriodCheck:
         self._end = self._recorded_end()
         self.replicas = {
             node: within(progress, self.after, self._end)
-            for node, progress in (answers | {self._roll_call.own: own}).items()
+            for node, progress in (answers | {self._roll_call.own_name: own}).items()
         }
         return max(
             self._end or 0, *[progress.entry for progress in self._known_replicas().values()]
@@ -76,7 +76,7 @@ class PeriodCheck:
 
     async def judge(self, extent: Extent, info: Mapping[str, Any]) -> Verdict:
         """Compare the noted answers with the leader's entries. Raises Unavailable."""
-        name, end, self._times = self._roll_call.own, self._end, {}
+        name, end, self._times = self._roll_call.own_name, self._end, {}
 
         async def time_of(entry: int) -> int | None:
             if entry not in self._times:
@@ -104,7 +104,7 @@ class PeriodCheck:
             self._times.get(replica.entry) and replica.clock not in (0, *self._times.values())
             for replica in self.replicas.values()
         )
-        leader = node_of(info.get("cluster", {}).get("leader", "")) or self._roll_call.own
+        leader = node_of(info.get("cluster", {}).get("leader", "")) or self._roll_call.own_name
         return (
             is_unexplained and leader not in self.replicas and UNKNOWN not in self.replicas.values()
         )
@@ -129,7 +129,7 @@ class StreamCheck(PeriodCheck):
         """Judge the stream, given the info from its leader. Raises Unavailable."""
         extent = self._extent(info)
         is_trusted = has_first_leader(info) and not self.missing  # it cannot have lost entries
-        if is_trusted and not await find_missing(extent, {self._roll_call.own: own}):
+        if is_trusted and not await find_missing(extent, {self._roll_call.own_name: own}):
             return Verdict.CONFIRMED
         answers = await self._roll_call.ask(replace(self.question, missing=self.warning()))
         if self.record_answers(answers, own) > extent.last:

@@ -150,9 +150,9 @@ class StreamLink(ABC, Generic[_Sent]):
     def expect_election(self) -> None:
         """Record that the leader is unreachable. The notice of an election may come too late."""
         if self._confirmed.is_set():
-            self._confirm_again()
+            self._reconfirm()
 
-    def _confirm_again(self) -> None:
+    def _reconfirm(self) -> None:
         """Send no batch and accept no entry until the stream is confirmed."""
         self._confirmed.clear()
         if self._reading is not None:
@@ -357,7 +357,7 @@ class StreamLink(ABC, Generic[_Sent]):
         reading = self._reading
         is_checking = reading is not None and not (reading.done() or reading.cancelling())
         if self._is_started() and (self._confirmed.is_set() or is_checking):
-            self._confirm_again()
+            self._reconfirm()
         for batch, task in list(self._sending.items()):
             task.cancel()
             self._sending[batch] = start_task(self._send(batch))
@@ -475,24 +475,24 @@ class StreamLog(StreamLink[Batch]):
 
     def start(self, applied: int, clock: int, deliver: Deliver) -> None:
         """See `log.contract.Log`."""
-        self._connection.soon(self._start, applied, clock, deliver)
+        self._connection.call_soon(self._start, applied, clock, deliver)
 
     def propose(self, batch: Batch) -> None:
         """See `log.contract.Log`."""
-        self._connection.soon(self._propose, batch)
+        self._connection.call_soon(self._propose, batch)
 
     def settle(self, batch: Batch) -> None:
         """See `log.contract.Log`."""
-        self._connection.soon(self._settle, batch)
+        self._connection.call_soon(self._settle, batch)
 
     def remind(self, delay_s: float) -> None:
         """See `log.contract.Log`."""
-        self._connection.soon(self._remind, delay_s)
+        self._connection.call_soon(self._remind, delay_s)
 
     def close(self) -> None:
         """See `log.contract.Log`."""
         self._deliver = None  # cancels a delivery that has not begun yet
-        self._connection.soon(self._close)
+        self._connection.call_soon(self._close)
         while not self._idle.wait(0.1):
             if self._deliverer == threading.get_ident() or sys.is_finalizing():
                 return
@@ -506,7 +506,7 @@ class StreamLog(StreamLink[Batch]):
         self._applied, self._clock = applied, clock
         self._next, self._newest_time = applied + 1, clock
         self._ready, self._times, self._leadership = [], {}, None
-        self._confirm_again()
+        self._reconfirm()
 
     def _is_started(self) -> bool:
         return self._deliver is not None
@@ -615,7 +615,7 @@ class StreamLog(StreamLink[Batch]):
         except NotYetError as pause:
             delay_s = pause.delay_s
         except PyesdbError as error:  # from `_entry`; later entries cannot be applied either
-            self._connection.soon(self._fail, error)
+            self._connection.call_soon(self._fail, error)
         except Exception:  # noqa: BLE001  (no entry may be left out)
             logger.exception("Applying entries of %s failed.", self.stream)
             delay_s = _RETRY_S
@@ -623,9 +623,9 @@ class StreamLog(StreamLink[Batch]):
             self._deliverer = 0
             self._idle.set()
             if delay_s is None:
-                self._connection.soon(self._on_delivered, deliver, [])
+                self._connection.call_soon(self._on_delivered, deliver, [])
             else:
-                self._connection.soon(self._redeliver_later, delay_s, deliver, messages)
+                self._connection.call_soon(self._redeliver_later, delay_s, deliver, messages)
 
     def _redeliver_later(
         self, delay_s: float, deliver: Deliver, undelivered: list[c.StreamMessage]

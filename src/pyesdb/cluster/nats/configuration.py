@@ -75,7 +75,7 @@ def node_of(server_name: str) -> str:
     return server_name.rpartition("-")[0]
 
 
-def only_on(hosts: Iterable[str], nodes: Iterable[str]) -> dict[str, list[str]]:
+def placement_on(hosts: Iterable[str], nodes: Iterable[str]) -> dict[str, list[str]]:
     """Return the stream `placement` that restricts a stream to `hosts`, a subset of `nodes`.
 
     A server must match all tags of a stream, so the tags cannot list alternatives. They exclude the

@@ -132,7 +132,7 @@ class NatsConnection:
         except CancelledError:
             raise Unavailable("The node is shutting down: use another node.") from None
 
-    def soon(self, function: Callable[..., None], *args: Any) -> None:
+    def call_soon(self, function: Callable[..., None], *args: Any) -> None:
         """Call a function on the connection's thread. Does nothing after `close`.
 
         Calls in a row wake the thread once, because each wake-up makes the caller yield the GIL.
@@ -173,7 +173,7 @@ class NatsConnection:
             self.call(shut_down(), API_S)
         except PyesdbError as error:
             logger.warning("Closing the connection to the log server failed: %s", error)
-        self.soon(self._loop.stop)
+        self.call_soon(self._loop.stop)
         self._thread.join(API_S)
 
     # -- on the connection's thread

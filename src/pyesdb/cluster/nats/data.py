@@ -146,7 +146,7 @@ class ServerData:
 
         Only the server's log reports damage. If its wording changes, no data is discarded.
         """
-        return next(reversed(_DAMAGE.findall(self.logged(start))), "")
+        return next(reversed(_DAMAGE.findall(self.log_tail(start))), "")
 
     def discard_streams(self) -> None:
         """Discard all streams atomically. The server must have stopped; `load` then renames it."""
@@ -187,14 +187,14 @@ class ServerData:
 
     def reason(self, start: int = 0) -> str:
         """Return why the server exited: its last error after log offset `start`, or its output."""
-        if errors := re.findall(r"\[(?:FTL|ERR)\] (.*)", self.logged(start)):
+        if errors := re.findall(r"\[(?:FTL|ERR)\] (.*)", self.log_tail(start)):
             return errors[-1]
         with suppress(OSError):
             if output := self.out.read_text("utf-8", "replace").strip():
                 return output[:500]
         return f"see {self.log}"
 
-    def logged(self, start: int) -> str:
+    def log_tail(self, start: int) -> str:
         """Return the tail of nats-server.log, starting no earlier than offset `start`."""
         with suppress(OSError), open(self.log, "rb") as log:
             if start <= size_of(self.log):  # otherwise the file was rotated

@@ -67,10 +67,10 @@ class ServerGroup:
             return False
         if group.get("cluster_size") == len(self._cluster.members) and not self.emptied:
             return True
-        self._remove_former(group)
+        self._remove_replaced(group)
         return False
 
-    def _remove_former(self, group: dict[str, Any]) -> None:
+    def _remove_replaced(self, group: dict[str, Any]) -> None:
         """Remove the servers of nodes that were replaced or lost their data.
 
         Former servers still count when the majority is calculated. If every member has a connected
@@ -86,7 +86,7 @@ class ServerGroup:
             member.name for member in self._cluster.others if member.name not in departed
         ]:
             return
-        if any(member.name not in departed for member in self.missing()):
+        if any(member.name not in departed for member in self.missing_members()):
             return
         for server in replicas:
             if server.get("offline"):
@@ -98,12 +98,12 @@ class ServerGroup:
         error = step_down(self._kept, successor)
         logger.debug("Handing over the group of log servers to %s: %s", successor, error or "done")
 
-    def missing(self) -> tuple[Member, ...]:
+    def missing_members(self) -> tuple[Member, ...]:
         """Return the other members whose servers are not connected to this node's server."""
-        nodes = set(map(node_of, self.connected()))
+        nodes = set(map(node_of, self.connected_names()))
         return tuple([member for member in self._cluster.others if member.name not in nodes])
 
-    def connected(self) -> set[str]:
+    def connected_names(self) -> set[str]:
         """Return the names of the servers that are connected to this node's server."""
         return {server.name for server in self.remote_servers()}
 
@@ -122,19 +122,19 @@ class ServerGroup:
 
     def clocks(self) -> dict[str, float]:
         """Return how many seconds the clock of each answering node is ahead of the local clock."""
-        offsets = clocks(self._kept, len(self.connected()) + 1)
+        offsets = clocks(self._kept, len(self.connected_names()) + 1)
         return {node_of(name): seconds for name, seconds in offsets.items()}
 
     def has_duplicate_name(self) -> bool:
         """True if a second server with this server's name has connected since the node started."""
-        return "Remote server has a duplicate name" in self._data.logged(self._data.began)
+        return "Remote server has a duplicate name" in self._data.log_tail(self._data.began)
 
-    def refusing(self) -> list[Member]:
+    def refusing_members(self) -> list[Member]:
         """Return the other members whose servers use a different cluster name or secret."""
-        addresses = set(_REFUSED.findall(self._data.logged(self._data.began)))
-        return [member for member in self.missing() if addresses & _addresses(member)]
+        addresses = set(_REFUSED.findall(self._data.log_tail(self._data.began)))
+        return [member for member in self.missing_members() if addresses & _addresses(member)]
 
-    def why_unformed(self, state: dict[str, Any] | None, timeout_s: float) -> str:
+    def explain_timeout(self, state: dict[str, Any] | None, timeout_s: float) -> str:
         """Explain why the group has not formed in time. `state` is the answer to /jsz."""
         name, log = self._cluster.name, self._data.log
         prefix = f"The log servers of the cluster {name!r} were not ready within {timeout_s:g} s: "
@@ -142,7 +142,7 @@ class ServerGroup:
             return f"{prefix}this node's log server does not answer; see {log}"
         if state.get("disabled"):
             return f"{prefix}this node's log server cannot use its disk: {self._data.reason()}"
-        if missing := self.missing():
+        if missing := self.missing_members():
             return prefix + no_connection(missing)
         group: dict[str, Any] = state.get("meta_cluster") or {}
         size, leader = group.get("cluster_size"), group.get("leader")

@@ -153,7 +153,7 @@ class LogServer:
             self._reload()
         return settings
 
-    def take_no_logs(self, *, yes: bool) -> None:
+    def set_draining(self, *, yes: bool) -> None:
         """Stop (`yes`) or resume placing new logs on this server. Used to drain a node."""
         with self._process_lock:
             settings = self.data.load()
@@ -220,7 +220,7 @@ class LogServer:
             if time.monotonic() > checked_at + CHECK_S:
                 if check is not None:
                     check()
-                before, awaited = awaited, self.group.missing()
+                before, awaited = awaited, self.group.missing_members()
                 if awaited and (awaited != before or time.monotonic() > reported_at + REMIND_S):
                     logger.info("The cluster is not complete: %s", no_connection(awaited))
                     reported_at = time.monotonic()
@@ -233,7 +233,7 @@ class LogServer:
                 if self._pid() is None:
                     raise Fault(f"nats-server has stopped: {self.data.reason()}")
             if time.monotonic() >= began + timeout_s:
-                raise LeaderUnavailable(self.group.why_unformed(state, timeout_s))
+                raise LeaderUnavailable(self.group.explain_timeout(state, timeout_s))
             time.sleep(POLL_S)
 
     def stop(self) -> None:

@@ -30,7 +30,7 @@ from pyesdb.model.administration import ListTokens
 from pyesdb.model.errors import PyesdbError, StoreFailed, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState
-from pyesdb.runtime.concurrency.background import repeating
+from pyesdb.runtime.concurrency.background import run_periodic
 from pyesdb.runtime.telemetry.log import logger
 
 EVERY_S = 2.0
@@ -66,7 +66,7 @@ class CatalogWatch:
             self._catalogs = self._peers.catalogs()  # they may have deleted this node's stream
         if reason := self._find_fatal_error():
             raise reason
-        with repeating(self.check, "pyesdb-catalog", EVERY_S, level=logging.WARNING):
+        with run_periodic(self.check, "pyesdb-catalog", EVERY_S, level=logging.WARNING):
             yield
 
     def check(self) -> None:
@@ -118,7 +118,7 @@ class CatalogWatch:
                 "all directories: stop all nodes, move `log` out of each node's directory, start "
                 "the nodes, and run `pyesdb cluster recover`."
             )
-        return system.stopped
+        return system.stop_error
 
     def _is_stream_deleted(self) -> bool:
         """True if other nodes have ended the period that this node follows, and deleted it."""
@@ -136,7 +136,7 @@ class CatalogWatch:
     def _has_removed_tokens(self) -> bool:
         """True if the local catalog cannot catch up, and has a token that a newer catalog lacks."""
         earlier, self._catalogs = self._catalogs, self._peers.catalogs()
-        applied = self._node.system.peek(answers.applied)
+        applied = self._node.system.peek(answers.last_applied)
         names = {name for name, copy in earlier.items() if copy.entry > applied}
         ahead = [member for member in self._others if member.name in names]
         suspected = self._node.has_removed_tokens or (bool(ahead) and self._differs_from(ahead))

@@ -52,7 +52,9 @@ class Checks:
         deadline = time.monotonic() + CONNECTED_S
         probed_at = time.monotonic()  # most nodes connect at once and need no probe
         while time.monotonic() < deadline:
-            silent = set(self.server.group.missing()) - set(self.server.group.refusing())
+            silent = set(self.server.group.missing_members()) - set(
+                self.server.group.refusing_members()
+            )
             if not silent:
                 break
             if time.monotonic() - probed_at > _PROBE_S:
@@ -72,7 +74,7 @@ class Checks:
         Servers refuse each other if their secrets or cluster names differ.
         """
         cluster = self.server.cluster
-        refusing = self.server.group.refusing()
+        refusing = self.server.group.refusing_members()
         if refusing and not self._follow():
             self._report_mismatch(
                 refusing,
@@ -81,7 +83,7 @@ class Checks:
                 "If they match, a node has an earlier cluster's directory: start that node with an "
                 "empty directory",
             )
-        for name in self.server.group.connected():
+        for name in self.server.group.connected_names():
             if node_of(name) == cluster.node and name != self.server.server_name:
                 raise second_node(cluster.node)
 

@@ -83,7 +83,7 @@ class HealthWatch:
             is_cut_off=heartbeats.beats - self._majority_at > CUT_OFF_BEATS,
             is_disk_slow=self._disk.is_slow,
             is_disk_stalled=self._disk.is_stalled and heartbeats.others_can_continue(),
-            lacks_replicas=self._missing is not None and self._missing.remain,
+            lacks_replicas=self._missing is not None and self._missing.has_any,
             is_clock_wrong=self.is_clock_wrong,
             is_log_disabled=self._is_log_disabled(),
         )

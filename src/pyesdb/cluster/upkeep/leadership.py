@@ -17,7 +17,7 @@ from pyesdb.cluster.nats.connection import API_S, NatsConnection
 from pyesdb.cluster.nats.monitoring import streams_in
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep.heartbeats import Heartbeats
-from pyesdb.runtime.concurrency.background import repeating
+from pyesdb.runtime.concurrency.background import run_periodic
 from pyesdb.runtime.telemetry.log import logger
 
 EVERY_S = 0.25
@@ -40,7 +40,7 @@ class Leadership:
 
     def running(self) -> AbstractContextManager[None]:
         """Hand over whenever that is necessary, for the duration of a block."""
-        return repeating(self.hand_over_if_cut_off, "pyesdb-leadership", EVERY_S)
+        return run_periodic(self.hand_over_if_cut_off, "pyesdb-leadership", EVERY_S)
 
     def hand_over_if_cut_off(self) -> None:
         """If this node cannot reach a node that others reach, transfer leadership to them."""

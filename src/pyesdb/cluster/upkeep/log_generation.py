@@ -16,7 +16,7 @@ from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.peers import Peers, answers_of
 from pyesdb.engine.node import directory
 from pyesdb.model.administration import DescribeLogs
-from pyesdb.runtime.concurrency.background import repeating
+from pyesdb.runtime.concurrency.background import run_periodic
 
 EVERY_S = 3.0
 _ASK_S = 3.0
@@ -41,6 +41,6 @@ class LogGeneration:
         generations = answers_of(self._peers, self._server.cluster.others, request, _ASK_S)
         return self._server.begin_generation(max(generations.values(), default=0))
 
-    def following(self) -> AbstractContextManager[None]:
+    def running(self) -> AbstractContextManager[None]:
         """Call `follow` periodically, for the duration of a block."""
-        return repeating(self.follow, "pyesdb-log-generation", EVERY_S, level=logging.ERROR)
+        return run_periodic(self.follow, "pyesdb-log-generation", EVERY_S, level=logging.ERROR)

@@ -43,7 +43,7 @@ _PAUSE_FACTOR = 20
 A read counts as PAUSE_S at most, so one that times out causes no long pause."""
 
 
-class LogScrubbing:
+class LogScrubber:
     """A task that checks the logs one at a time."""
 
     def __init__(self, node: Context, replication: Replication, truncation: Truncation) -> None:

@@ -28,7 +28,7 @@ from pyesdb.cluster.logs.stream_info import (
     nodes_of,
     wanted_replicas,
 )
-from pyesdb.cluster.nats.configuration import node_of, only_on
+from pyesdb.cluster.nats.configuration import node_of, placement_on
 from pyesdb.cluster.nats.connection import API_S, NatsConnection, StreamError
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
@@ -63,8 +63,8 @@ class MovingLogs:
         """Make the next change to each log that this node's server leads."""
         rules = self._node.catalog.placement()
         drained = rules.drained
-        self._server.take_no_logs(yes=self._server.cluster.node in drained)
-        running = {self._server.cluster.node, *map(node_of, self._server.group.connected())}
+        self._server.set_draining(yes=self._server.cluster.node in drained)
+        running = {self._server.cluster.node, *map(node_of, self._server.group.connected_names())}
         if (rules, running) == self._settled_for and time.monotonic() < self._settled_until:
             return
         self._settled_until = 0.0
@@ -169,7 +169,7 @@ def next_change(
     )
     if len(hosts) < replicas or not set(hosts).issubset(running):
         return None
-    target = only_on(hosts, [*placement.nodes, *placement.rules.zones])
+    target = placement_on(hosts, [*placement.nodes, *placement.rules.zones])
     return {"placement": None if target["tags"] == tags else target}  # a move needs new tags
 
 

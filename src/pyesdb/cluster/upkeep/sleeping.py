@@ -135,7 +135,7 @@ def _waiting_for_all(newest_first: Sequence[str | int]) -> set[str | int]:
     return set(newest_first[:WAITING_MAX]).difference(shared[SHARED_WAITING_MAX:])
 
 
-class Sleeping:
+class PeriodCloser:
     """A task that ends periods and deletes their streams. `others` are the other nodes."""
 
     def __init__(
@@ -193,7 +193,7 @@ class Sleeping:
         """Take the next step for each log that has a stream."""
         self._since, self._due = self._since | self._due, {}
         self._records.refresh()
-        logs = self._periods.needing_upkeep() | self._survey()
+        logs = self._periods.due_for_upkeep() | self._survey()
         pause_s = min(len(logs) / _VISITED_PER_S, CALM_S / 2)
         if not self._closes_many:  # else a retired stream would keep growing
             pause_s = max(pause_s, sum(len(log.periods) for log in logs.values()) / _PERIODS_PER_S)
@@ -318,7 +318,7 @@ class Sleeping:
                 if runtime is not None:
                     log_of(runtime).end_period(after=periods[incarnation].after)
                 elif self._node.reconciler is not None:
-                    self._node.reconciler.check_again(self._node.catalog.id_of(incarnation))
+                    self._node.reconciler.recheck(self._node.catalog.id_of(incarnation))
 
     def _may_sleep(self, incarnation: int) -> bool:
         """A store with one replica stays awake, because its stream is its only other copy."""
@@ -348,7 +348,9 @@ class Sleeping:
     def _delete_streams(self, logs: Mapping[int, LogRecord]) -> None:
         """Drop the ended periods that enough replicas have synced."""
         ended = {
-            store: ended_periods for store, log in logs.items() if (ended_periods := log.ended())
+            store: ended_periods
+            for store, log in logs.items()
+            if (ended_periods := log.ended_periods())
         }
         waited = {
             (store, period): self._waited_s(("delete", store, period.after))

@@ -19,10 +19,10 @@ from pathlib import Path
 
 from pyesdb.cluster.peers import Peers
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.upkeep import copy_scrubbing
+from pyesdb.cluster.upkeep import replica_scrubbing
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog.catalog import Record
-from pyesdb.engine.node.locking import locked
+from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.recovery import drafts, purging, unpacking
 from pyesdb.engine.node.replicas.files import STEP_S
@@ -120,7 +120,7 @@ class Trash:
                 )
                 schedule = time.monotonic() + pause_s, min(_RETRY_MAX_S, 2 * pause_s)
             else:
-                schedule = time.monotonic() + copy_scrubbing.EVERY_S, EVERY_S
+                schedule = time.monotonic() + replica_scrubbing.EVERY_S, EVERY_S
             self._due[key] = schedule
 
     def _file(self, record: Record) -> Path:
@@ -144,7 +144,7 @@ class Trash:
             raise Unavailable("No running node has its last entry.")
 
     def _pause(self, *_: int) -> None:
-        if self._stopped.wait(copy_scrubbing.PAUSE_S):
+        if self._stopped.wait(replica_scrubbing.PAUSE_S):
             raise DatabaseClosed
 
     def _fetch(self, record: Record, min_entry: int) -> int:
@@ -158,10 +158,12 @@ class Trash:
             backup.unlink()
             draft.sync()
             deadline = time.monotonic() + STEP_S
-            locked(self._node, record.store_id, deadline, lambda: self._place(record, draft))
+            run_locked(
+                self._node, record.store_id, deadline, lambda: self._move_to_trash(record, draft)
+            )
         return entry
 
-    def _place(self, record: Record, draft: drafts.Draft) -> None:
+    def _move_to_trash(self, record: Record, draft: drafts.Draft) -> None:
         """Move a draft into the trash. The caller holds the store's lock."""
         layout, path = self._node.layout, self._file(record)
         if not self._is_in_trash(record):

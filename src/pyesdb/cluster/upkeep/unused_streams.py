@@ -27,7 +27,7 @@ def unused_streams(node: Context, streams: Collection[str], *, were_recorded: bo
     def is_unused(stream: str, now: int) -> bool:
         if stream.isdecimal():
             is_needed = FIRST in records.of(int(stream)).periods
-            return stream != "0" and (not is_needed or node.catalog.erased(int(stream)))
+            return stream != "0" and (not is_needed or node.catalog.is_erased(int(stream)))
         if stream in records.shared_streams() or records.owner(stream) is not None:
             return False
         until = recordable_until(stream)

@@ -55,10 +55,10 @@ def record_of(end: End) -> LogRecord:
 def previous_streams(names: Iterable[str], end: End) -> list[str]:
     """Return the streams of the periods before `end`, and the successors that lost a race."""
     current = period_of(end).stream
-    return [name for name in names if name != current and made_after(name) < end.entry]
+    return [name for name in names if name != current and preceding_close(name) < end.entry]
 
 
-def made_after(stream: str) -> int:
+def preceding_close(stream: str) -> int:
     """Return the catalog's last `Close` when a successor was created; -1 for other streams."""
     match = SUCCESSOR.fullmatch(stream)
     return int(match[1]) if match else -1
@@ -89,9 +89,7 @@ class CatalogLog(PeriodLog):
             if self.end.entry == closed:  # otherwise any node may delete the successor
                 self.end_period(successor)
 
-    def delete_former_streams(
-        self, streams: CatalogStreams, is_synced: Callable[[int], bool]
-    ) -> bool:
+    def delete_old_streams(self, streams: CatalogStreams, is_synced: Callable[[int], bool]) -> bool:
         """Delete the streams before the current one; returns whether none is left.
 
         `is_synced(entry)` says whether enough nodes have that entry on their disks.
@@ -127,7 +125,7 @@ class _OwnSource:
     def follow(self, period: Period) -> Log:
         return self._follow(period)
 
-    def later(self, delay_s: float, function: Callable[[], None]) -> None:
+    def call_later(self, delay_s: float, function: Callable[[], None]) -> None:
         self._later(delay_s, function)
 
     def record(self) -> LogRecord:
@@ -139,7 +137,7 @@ class _OwnSource:
     def is_sealed(self) -> bool:
         return False
 
-    def sealing(self) -> int:
+    def seal_revision(self) -> int:
         return 0
 
     def due(self) -> list[Command]:

@@ -39,7 +39,7 @@ class Carrier(Transport, Protocol):
     """What the logs need from their stream. Any thread may call these methods."""
 
     def confirm(self) -> None:
-        """Examine `PartLogs.held()` soon, and release the logs that may continue."""
+        """Examine `PartLogs.unconfirmed_logs()` soon, and release the logs that may continue."""
         ...
 
     def fetch(self, log: PartLog, index: PartIndex, locations: Sequence[Location]) -> None:
@@ -77,10 +77,10 @@ class PartLogs:
         if jobs:
             self.carrier.apply(jobs)
 
-    def set_status(self, standing: LogStatus) -> None:
+    def set_status(self, status: LogStatus) -> None:
         """Report the state of the stream to all stores, if it has changed."""
-        if standing.state is not self.status.state:
-            self.status = standing
+        if status.state is not self.status.state:
+            self.status = status
             self.schedule(live_values(self.started), notify=True)
 
     def hold(self) -> None:
@@ -95,7 +95,7 @@ class PartLogs:
         self.hold()
         self.index = PartIndex()
 
-    def held(self) -> dict[PartLog, Progress]:
+    def unconfirmed_logs(self) -> dict[PartLog, Progress]:
         """Return the unconfirmed logs, each with the last entry offered to its store."""
         with self.mutex:
             return {log: log.offered for log in self.unconfirmed}
@@ -155,7 +155,7 @@ class PartLog:
     def remind(self, delay_s: float) -> None:
         """See `log.contract.Log`."""
         self._reminder = reminder = object()
-        self._logs.carrier.later(delay_s, partial(self._on_reminder, reminder))
+        self._logs.carrier.call_later(delay_s, partial(self._on_reminder, reminder))
 
     @property
     def status(self) -> LogStatus:
@@ -263,7 +263,7 @@ class PartLog:
                         self._fail(error)
                 has_more = self.claim()
         if delay_s is not None:
-            logs.carrier.later(delay_s, self._end_pause)
+            logs.carrier.call_later(delay_s, self._end_pause)
         elif has_more:
             logs.carrier.apply([self.run])
 

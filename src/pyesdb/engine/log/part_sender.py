@@ -62,7 +62,7 @@ class Transport(Protocol):
         """Stop sending a message. Called on the stream's thread."""
         ...
 
-    def later(self, delay_s: float, job: Job) -> None:
+    def call_later(self, delay_s: float, job: Job) -> None:
         """Run a job on the stream's thread."""
         ...
 
@@ -107,9 +107,9 @@ class PartSender:
             must_flush = not origin.is_held and self._enqueue(batch, len(body))
             will_expire, self._will_expire = self._will_expire, True
         if must_flush:
-            self._transport.later(0.0, self._flush)
+            self._transport.call_later(0.0, self._flush)
         if not will_expire:
-            self._transport.later(_EXPIRY_S, self._expire)
+            self._transport.call_later(_EXPIRY_S, self._expire)
 
     def settle(self, origin: Origin, batch: Batch) -> None:
         """Do not send a batch again."""
@@ -150,7 +150,7 @@ class PartSender:
         with self._mutex:
             for batch, body in self._unsettled.get(origin, {}).items():
                 if self._enqueue(batch, len(body)):
-                    self._transport.later(0.0, self._flush)
+                    self._transport.call_later(0.0, self._flush)
 
     def encode(self, flight: Flight, prefix: Prefix) -> bytes:
         """Encode a message for one attempt to send it. It may have no part left."""
@@ -176,7 +176,7 @@ class PartSender:
         self._flush()
         if self._expected:  # the delay begins when the callers have their answers
             end = partial(self._end_gathering, mark)
-            self._transport.apply([partial(self._transport.later, GATHER_S, end)])
+            self._transport.apply([partial(self._transport.call_later, GATHER_S, end)])
 
     def _end_gathering(self, mark: int) -> None:
         if mark == self._gathering:
@@ -225,4 +225,4 @@ class PartSender:
             origin.notify()
         self._flush()
         if will_expire:
-            self._transport.later(_EXPIRY_S, self._expire)
+            self._transport.call_later(_EXPIRY_S, self._expire)

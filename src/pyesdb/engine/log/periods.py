@@ -96,7 +96,7 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
         """The open period."""
         return self.periods[-1] if self.last is None else None
 
-    def ended(self) -> dict[Period, int]:
+    def ended_periods(self) -> dict[Period, int]:
         """The periods that have ended, with their last entries."""
         ends = [*[period.after for period in self.periods[1:]], self.last]
         return {
@@ -145,7 +145,7 @@ class PeriodSource(Protocol):
         """Whether the store's file is sealed."""
         ...
 
-    def sealing(self) -> int:
+    def seal_revision(self) -> int:
         """The revision with which the store's file was last sealed or unsealed."""
         ...
 
@@ -174,7 +174,7 @@ class PeriodSource(Protocol):
         """The state of the catalog's log."""
         ...
 
-    def later(self, delay_s: float, function: Callable[[], None]) -> None:
+    def call_later(self, delay_s: float, function: Callable[[], None]) -> None:
         """Call a function after a delay, on another thread."""
         ...
 
@@ -243,7 +243,7 @@ class PeriodLog:
         """See `log.contract.Log`. A change of the stream ends the delay."""
         with self._mutex:
             if self._stream is None:
-                self._source.later(0.0, self._notify)
+                self._source.call_later(0.0, self._notify)
             else:
                 self._stream.remind(delay_s)
 
@@ -252,10 +252,10 @@ class PeriodLog:
         """See `log.contract.Log`. A sleeping store accepts batches if the catalog does."""
         stream, period = self._stream, self._following[0]
         if stream is not None:
-            standing = stream.status
-            if standing.state is State.GONE and period in self._source.record().ended():
-                return LogStatus(State.BEHIND, standing.since)  # other nodes have its entries
-            return standing
+            status = stream.status
+            if status.state is State.GONE and period in self._source.record().ended_periods():
+                return LogStatus(State.BEHIND, status.since)  # other nodes have its entries
+            return status
         if self._status is _OPEN:
             state, since, _ = self._source.status
             if state in (State.NO_LEADER, State.UNCONFIRMED, State.FULL, State.GONE):
@@ -308,12 +308,12 @@ class PeriodLog:
             period = record.period_after(self._applied, self.end.entry)
             is_new = (period, self._starts) != self._following
             if is_new or period is None:
-                self._update_standing(record)
+                self._update_status(record)
             if is_new:
                 self._follow(period if self._status.error is None else None)
             request = self._next_request(record)
             if before != (self._stream, self._status):
-                self._source.later(0.0, self._notify)
+                self._source.call_later(0.0, self._notify)
             old_stream = before[0] if before[0] is not self._stream else None
         if old_stream is not None:
             old_stream.close()
@@ -326,7 +326,7 @@ class PeriodLog:
             stream = None if period is None else self._source.follow(period)
         except PyesdbError as error:
             logger.debug("A period cannot be followed yet: %s", error)
-            self._source.later(_RETRY_S, self.advance)
+            self._source.call_later(_RETRY_S, self.advance)
             return
         self._following, self._stream = (period, self._starts), stream
         if stream is not None:
@@ -397,7 +397,7 @@ class PeriodLog:
 
     # -- without a stream
 
-    def _update_standing(self, record: LogRecord) -> None:
+    def _update_status(self, record: LogRecord) -> None:
         now = now_us()
         self._batches = {batch: batch for batch in self._batches if batch.expires >= now}
         if record.contradicts(self._applied, self._source.chain(self._applied)):
@@ -418,7 +418,7 @@ class PeriodLog:
             return None
         if not record.ends_with(self._applied, self.end.entry):  # the catalog is not current
             return None
-        if self._source.is_sealed() and not _has_new_seal(batches, self._source.sealing()):
+        if self._source.is_sealed() and not _has_new_seal(batches, self._source.seal_revision()):
             self._batches = {}  # the replicas in the trash would miss a new period
             return partial(_refuse, batches)
         self._has_request = True
@@ -441,7 +441,7 @@ class PeriodLog:
         """End a request to the catalog."""
         if error is not None:
             logger.debug("A sleeping store cannot be woken yet: %s", error)
-            self._source.later(_RETRY_S, partial(self._resume, State.NO_LEADER))
+            self._source.call_later(_RETRY_S, partial(self._resume, State.NO_LEADER))
         else:
             self._resume(State.OPEN)
 

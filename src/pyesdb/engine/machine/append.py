@@ -15,10 +15,10 @@ from pyesdb.engine.machine.conditions import matching_position
 from pyesdb.engine.machine.deduplication import RecordMap
 from pyesdb.engine.machine.parts import Result, join, split
 from pyesdb.engine.machine.refusals import (
-    deleted,
     over_limit,
     refuse,
-    tombstoned,
+    stream_deleted,
+    stream_tombstoned,
     wrong_version,
 )
 from pyesdb.engine.machine.state import (
@@ -192,7 +192,7 @@ def _check_tombstones(tx: Tx, command: AppendEvents) -> Refused | None:
     for part in command.appends:
         stream = tx.stream(part.stream)
         if stream is not None and stream.state == TOMBSTONED:
-            return tombstoned(part.stream)
+            return stream_tombstoned(part.stream)
     return None
 
 
@@ -206,13 +206,13 @@ def _check_expected(
 ) -> Refused | list[Result] | None:
     """Return a refusal, the original result of a duplicate append, or None to continue."""
     expected = part.expected
-    if stream is None or stream.unused:
+    if stream is None or stream.is_unused:
         return None if expected in (ANY, NO_STREAM) else wrong_version(part.stream, expected, -1)
     if stream.state == TOMBSTONED:
-        return tombstoned(part.stream)
+        return stream_tombstoned(part.stream)
     if stream.state == DELETED:
         if expected == EXISTS:
-            return deleted(part.stream)
+            return stream_deleted(part.stream)
         if expected in (ANY, NO_STREAM, stream.last):
             return None
     if expected in (ANY, EXISTS):
@@ -234,7 +234,7 @@ def _check_first_version(
     tx: Tx, part: StreamAppend, stream: Stream | None
 ) -> Refused | list[Result] | None:
     """Like `_check_expected`, for a part that must start at the version after `expected`."""
-    if stream is None or stream.unused:
+    if stream is None or stream.is_unused:
         return None
     if stream.state == DELETED and part.expected != stream.last:  # NO_STREAM would revive it
         return wrong_version(part.stream, part.expected, stream.last)

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from pyesdb.engine.machine import deduplication
 from pyesdb.engine.machine.append import append
 from pyesdb.engine.machine.parts import Result
-from pyesdb.engine.machine.refusals import deleted, refuse, tombstoned, wrong_version
+from pyesdb.engine.machine.refusals import refuse, stream_deleted, stream_tombstoned, wrong_version
 from pyesdb.engine.machine.state import DELETED, TOMBSTONED, Stream
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.commands import AppendEvents, Command, EventKeys, stream_append, weight
@@ -31,7 +31,7 @@ PRUNE_EVERY = 1000
 _END = b"\xff" * 17
 
 
-class _Place(NamedTuple):
+class _Location(NamedTuple):
     stream: int
     version: int
     position: int
@@ -43,7 +43,7 @@ class _Event(msgspec.Struct, gc=False):
     record: Record
     key: bytes
     content: bytes
-    place: _Place | None = None
+    place: _Location | None = None
     is_key_used: bool = False
 
 
@@ -103,9 +103,9 @@ def _recognize(
 
 def _find_by_key(tx: Tx, events: Sequence[_Event]) -> None:
     oldest = tx.now - tx.settings.dedup_window
-    places: dict[bytes, dict[bytes, _Place]] = {}
+    places: dict[bytes, dict[bytes, _Location]] = {}
     for key, content, *place in tx.find("event_keys", [event.key for event in events], oldest):
-        places.setdefault(key, {})[content] = _Place(*place)
+        places.setdefault(key, {})[content] = _Location(*place)
     for event in events:
         if by_content := places.get(event.key):
             event.is_key_used, event.place = True, by_content.get(event.content)
@@ -123,7 +123,7 @@ def _find_at_version(tx: Tx, events: Sequence[_Event], stream: int, first: int) 
         if kind != row[1] or not (data == row[4] or is_original(row[4], row[5], data, row[5])):
             return False
     for event, (version, _, position) in zip(events, rows, strict=True):
-        event.place = _Place(stream, version, position)
+        event.place = _Location(stream, version, position)
     return True
 
 
@@ -160,7 +160,7 @@ def _recognize_in_streams(
     conflict = None
     for name, (expected, events) in streams.items():
         stream = tx.stream(name)
-        if stream is None or stream.unused:
+        if stream is None or stream.is_unused:
             continue
         if refusal := _recognize_in_stream(tx, name, stream, expected, events):
             return refusal
@@ -173,9 +173,9 @@ def _recognize_in_stream(
     tx: Tx, name: str, stream: Stream, expected: int, events: Sequence[_Event]
 ) -> Refused | None:
     if stream.state == TOMBSTONED:
-        return tombstoned(name)
+        return stream_tombstoned(name)
     if stream.state == DELETED and expected == EXISTS:
-        return deleted(name)
+        return stream_deleted(name)
     if expected in (ANY, EXISTS):
         _find_by_key(tx, events)
         return _check_mismatch(events)

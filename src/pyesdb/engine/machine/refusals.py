@@ -20,12 +20,12 @@ def not_found(stream: str) -> Refused:
     return refuse("stream_not_found", stream=stream)
 
 
-def deleted(stream: str) -> Refused:
+def stream_deleted(stream: str) -> Refused:
     """The stream was deleted."""
     return refuse("stream_deleted", stream=stream)
 
 
-def tombstoned(stream: str) -> Refused:
+def stream_tombstoned(stream: str) -> Refused:
     """The stream was tombstoned."""
     return refuse("stream_tombstoned", stream=stream)
 

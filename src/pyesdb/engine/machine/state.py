@@ -58,7 +58,7 @@ class Stream(msgspec.Struct, gc=False):
     """Whether the file has a digest in place of its name."""
 
     @property
-    def unused(self) -> bool:
+    def is_unused(self) -> bool:
         """Whether the stream has only metadata, and has never had events."""
         return self.last < 0 and self.state == DELETED
 

@@ -3,11 +3,11 @@
 from msgspec import UNSET
 
 from pyesdb.engine.machine.refusals import (
-    deleted,
     not_found,
     over_limit,
     refuse,
-    tombstoned,
+    stream_deleted,
+    stream_tombstoned,
     wrong_version,
 )
 from pyesdb.engine.machine.state import ACTIVE, DELETED, REVISIONS_SINCE, TOMBSTONED, Stream
@@ -27,7 +27,7 @@ from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 def delete(tx: Tx, command: DeleteStream) -> Done | Refused:
     """Hide all events. Versions continue if the stream is revived; a tombstone prevents that."""
     stream = tx.stream(command.stream)
-    if stream is None or stream.unused:
+    if stream is None or stream.is_unused:
         if command.expected >= 0:
             return wrong_version(command.stream, command.expected, -1)
         if not (command.tombstone and command.missing_ok) or command.expected == EXISTS:
@@ -36,9 +36,9 @@ def delete(tx: Tx, command: DeleteStream) -> Done | Refused:
         if isinstance(stream, Refused):
             return stream
     if stream.state == TOMBSTONED:
-        return tombstoned(command.stream)
+        return stream_tombstoned(command.stream)
     if stream.state == DELETED and not command.tombstone:
-        return deleted(command.stream)
+        return stream_deleted(command.stream)
     if refusal := _check_delete_version(command, stream):
         return refusal
     stream.state = TOMBSTONED if command.tombstone else DELETED
@@ -78,7 +78,7 @@ def _check_delete_version(command: DeleteStream, stream: Stream) -> Refused | No
     if expected == ANY or expected == stream.last:
         return None
     if expected == EXISTS:
-        return None if stream.state == ACTIVE else deleted(command.stream)
+        return None if stream.state == ACTIVE else stream_deleted(command.stream)
     if expected == NO_STREAM and stream.state == DELETED:
         return None
     return wrong_version(command.stream, expected, stream.last)
@@ -87,12 +87,12 @@ def _check_delete_version(command: DeleteStream, stream: Stream) -> Refused | No
 def get_active(tx: Tx, name: str) -> Stream | Refused:
     """Return an active stream, or the reason why the stream is not active."""
     stream = tx.stream(name)
-    if stream is None or stream.unused:
+    if stream is None or stream.is_unused:
         return not_found(name)
     if stream.state == TOMBSTONED:
-        return tombstoned(name)
+        return stream_tombstoned(name)
     if stream.state == DELETED:
-        return deleted(name)
+        return stream_deleted(name)
     return stream
 
 

@@ -89,7 +89,7 @@ class Context(ABC):
     def running(self, store_id: str) -> StoreRuntime | None:
         """The store of an id that has a handle or open files, if it has not ended."""
         runtime = self._runtimes.get(store_id)
-        return runtime if runtime is not None and runtime.ended is None else None
+        return runtime if runtime is not None and runtime.end_error is None else None
 
     def runtimes(self) -> list[StoreRuntime]:
         """The stores that have a handle or open files, without `$system`."""

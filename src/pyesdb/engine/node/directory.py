@@ -103,11 +103,11 @@ class Layout:
         """The lock file of a store, or of "$database"."""
         return self.locks / f"{name}.lock"
 
-    def draft(self, name: str) -> Path:
+    def draft_dir(self, name: str) -> Path:
         """The directory in which a store with initial content is built."""
         return self.drafts / name
 
-    def trashed(self, store_id: str, incarnation: int) -> Path:
+    def trash_dir(self, store_id: str, incarnation: int) -> Path:
         """The directory of a removed store in the trash."""
         return self.trash / f"{store_id}.{incarnation}"
 

@@ -52,7 +52,7 @@ class Keyring:
                 del self._handle_counts[index]
                 self._matched_checks.clear()
 
-    def offered(self, *store_ids: str) -> tuple[Key, ...]:
+    def keys_for(self, *store_ids: str) -> tuple[Key, ...]:
         """The keys of a store, the current one first. A store may have had several ids."""
         ids = dict.fromkeys(filter(None, store_ids))
         return tuple(key for id_ in ids for source in self._sources for key in source.keys(id_))
@@ -74,7 +74,7 @@ class Keyring:
 
     def of(self, *store_ids: str) -> cipher.Keys:
         """A function that returns the keys of a store, for a file that is opened later."""
-        return lambda: self.offered(*store_ids)
+        return lambda: self.keys_for(*store_ids)
 
     def for_new(self, store_id: str) -> Key | None:
         """The key that a store is created with; raises AccessDenied if one is required."""

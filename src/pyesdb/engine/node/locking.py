@@ -29,17 +29,17 @@ def run_without_writers(
         """Pause the write queue, because writers of an exclusive database take no lock file."""
         results: list[T] = []
         while not runtime.queue.run_if_idle(lambda: results.append(action())):
-            if runtime.ended is not None:
-                raise runtime.ended
+            if runtime.end_error is not None:
+                raise runtime.end_error
             if time.monotonic() >= deadline:
                 raise runtime.queue.deadline_exceeded("the store is busy")
             time.sleep(_POLL_S)
         return results[0]
 
-    return locked(node, runtime.store_id, deadline, run_when_idle if node.exclusive else action)
+    return run_locked(node, runtime.store_id, deadline, run_when_idle if node.exclusive else action)
 
 
-def locked(node: Context, store_id: str, deadline: float, action: Callable[[], T]) -> T:
+def run_locked(node: Context, store_id: str, deadline: float, action: Callable[[], T]) -> T:
     """Run an action under a store's lock file, while no process writes to the store.
 
     Raises Unavailable at the deadline (monotonic), with the process that holds the lock.

@@ -96,7 +96,7 @@ class LogRecords:
         with self._mutex:
             return set(self._with_streams)
 
-    def needing_upkeep(self) -> set[int]:
+    def due_for_upkeep(self) -> set[int]:
         """Like `with_streams`, without the stores whose only period is open in a listed stream."""
         with self._mutex:
             return set(self._needing_upkeep)
@@ -123,7 +123,7 @@ class LogRecords:
         """Whether a shared stream may take another store. It does not block."""
         return self.count_stores(key) < sharing.PERIODS_MAX
 
-    def traced(self, incarnation: int, entry: int = POSITION_MAX) -> set[str]:
+    def traced_streams(self, incarnation: int, entry: int = POSITION_MAX) -> set[str]:
         """The shared streams in use that may hold bytes of a store's entries up to `entry`."""
         with self._mutex:
             record = self.of(incarnation)
@@ -202,7 +202,7 @@ class LogRecords:
         previous = self.of(incarnation)
         dropped = {period.stream for period in previous.periods if period not in record.periods}
         if traces := {key for key in dropped.union(previous.traces) if is_shared(key)}:
-            traces &= self.traced(incarnation)
+            traces &= self.traced_streams(incarnation)
         traced = replace(record, traces=tuple(sorted(traces)))
         self._post_until(record_command(incarnation, traced, listed), on_done, until)
 

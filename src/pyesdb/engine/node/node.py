@@ -173,7 +173,7 @@ class Node(Context):
     def follows_catalog(self) -> bool:
         """False while this node of a cluster is known to miss changes of the catalog."""
         system = self.system
-        return not (self.has_removed_tokens or system.halted or system.problem)
+        return not (self.has_removed_tokens or system.is_halted or system.problem)
 
     def refresh(self) -> None:
         """Apply the catalog's current settings, freezes and removals to the open stores.
@@ -327,7 +327,7 @@ class Node(Context):
         self.check()
         runtime = self._runtimes.get(store_id)
         record = self._newest_record(store_id, wait_s)
-        if runtime is not None and runtime.ended is None:
+        if runtime is not None and runtime.end_error is None:
             if record is not None and record.ready and record.incarnation == runtime.incarnation:
                 replica_files.unseal(self, runtime, record)
                 return runtime
@@ -357,7 +357,7 @@ class Node(Context):
         with self._mutex:
             self.check()
             runtime = self._runtimes.get(store_id)
-            if runtime is None or runtime.ended is not None:
+            if runtime is None or runtime.end_error is not None:
                 runtime = self._runtime(store_id, record.incarnation, *self.desired_state(record))
                 self._runtimes[store_id] = runtime
         runtime.follow()
@@ -423,7 +423,7 @@ class Node(Context):
         """Called when another handle of this process opens the directory for writing, or closes."""
         self.strictly_read_only = not has_writer
         for runtime in [*self.runtimes(), self.system]:
-            runtime.readers.beside_writer(read_only=self.strictly_read_only)
+            runtime.readers.set_open_mode(read_only=self.strictly_read_only)
 
     def leads_on_this_thread(self) -> bool:
         """Whether this thread is the leader of a commit in one of the stores."""
@@ -438,7 +438,7 @@ class Node(Context):
                 "log is lost. Nothing was stored. Try again; `pyesdb cluster status` shows the "
                 "cause."
             )
-        moving = replace_directory.pending(runtime.path.parent)
+        moving = replace_directory.is_pending(runtime.path.parent)
         if record and (moving or not reconcile.matches(self, record)):
             self._wait_until_ready(record)
             return StoreStarting(f"Store {runtime.store_id!r} was being recovered: try again.")

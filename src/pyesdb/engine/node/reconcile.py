@@ -32,7 +32,7 @@ from pyesdb.engine.node.catalog import first_event
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import Layout
 from pyesdb.engine.node.full_disk import append_event
-from pyesdb.engine.node.locking import locked
+from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.node.upkeep.file_states import FileState
 from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.engine.sqlite import files, replace_directory
@@ -72,7 +72,7 @@ def reconcile(node: Context, store_id: str, deadline: float) -> None:
     """Reconcile one store id. `deadline` (monotonic) limits the wait for its lock file."""
     for _ in range(4):
         record = node.catalog.get(store_id)
-        moving = replace_directory.pending(node.layout.folder(store_id))
+        moving = replace_directory.is_pending(node.layout.folder(store_id))
         if record is None or (matches(node, record) and not moving):
             return
         if record.last in (c.REMOVED, c.ERASED, c.LEFT):
@@ -81,7 +81,7 @@ def reconcile(node: Context, store_id: str, deadline: float) -> None:
                 if node.catalog.get(store_id) != record:  # recovered meanwhile, and in use
                     continue
             node.close_removed(record)
-        event = locked(node, store_id, deadline, lambda: _step(node, store_id))
+        event = run_locked(node, store_id, deadline, lambda: _step(node, store_id))
         if event is not None:
             try:
                 with first_event.outside_request():
@@ -107,13 +107,13 @@ def matches(node: Context, record: c.Record) -> bool:
     if record.last == c.REMOVED:
         return not record.purge and not node.layout.folder(record.store_id).exists()
     if record.last == c.ERASED:
-        trashed = node.layout.trashed(record.store_id, record.incarnation)
+        trashed = node.layout.trash_dir(record.store_id, record.incarnation)
         return not trashed.exists() and not node.layout.folder(record.store_id).exists()
     if record.last == c.RECOVERED:
         if not node.layout.folder(record.store_id).exists():
             return not trash_folder(node, record).exists()
         ids = (record.store_id, record.trashed_as)  # the folder may hold the store it replaces
-        return not any(node.layout.trashed(id_, record.incarnation).exists() for id_ in ids)
+        return not any(node.layout.trash_dir(id_, record.incarnation).exists() for id_ in ids)
     if record.last == c.LEFT and node.replication:
         return not node.layout.folder(record.store_id).exists()
     return record.last != c.CREATED
@@ -122,7 +122,7 @@ def matches(node: Context, record: c.Record) -> bool:
 def trash_folder(node: Context, record: c.Record) -> Path:
     """The trash directory of an incarnation; under an older id if a recovery was interrupted."""
     layout, incarnation = node.layout, record.incarnation
-    folder = layout.trashed(record.store_id, incarnation)
+    folder = layout.trash_dir(record.store_id, incarnation)
     return folder if folder.exists() else next(layout.trash.glob(f"*.{incarnation}"), folder)
 
 
@@ -166,7 +166,7 @@ def _create_store_file(node: Context, record: c.Record) -> bool:
             return True
         _clear(node, store_id, incarnation)
     if record.draft:
-        return _place_draft(node, record)
+        return _install_draft(node, record)
     # The log comes first, because a store whose file exists counts as created.
     if node.replication:
         if record.incarnation not in node.catalog.streamless:
@@ -201,9 +201,9 @@ def _identity(node: Context, record: c.Record) -> dict[str, int | str]:
     }
 
 
-def _place_draft(node: Context, record: c.Record) -> bool:
+def _install_draft(node: Context, record: c.Record) -> bool:
     """Write the identity into a draft and move it into place. Idempotent."""
-    layout, draft = node.layout, node.layout.draft(record.draft)
+    layout, draft = node.layout, node.layout.draft_dir(record.draft)
     path = draft / "store.db"
     if not path.exists():
         if node.replication and now_us() - record.created < _OTHER_NODE_GRACE_US:
@@ -225,7 +225,7 @@ def _place_draft(node: Context, record: c.Record) -> bool:
     return True
 
 
-def place_copy(node: Context, store_id: str, draft: Path) -> None:
+def install_replica(node: Context, store_id: str, draft: Path) -> None:
     """Under the lock: move a file fetched from another node into place, replacing an older one.
 
     After a crash in between, the replica is missing and is fetched again.
@@ -311,7 +311,7 @@ def _discard_on_error(draft: Path, folder: Path) -> Generator[None]:
 def to_trash(node: Context, record: c.Record) -> None:
     """Under the lock: seal the file against writes of other processes, then move its directory."""
     layout, store_id = node.layout, record.store_id
-    folder, target = layout.folder(store_id), layout.trashed(store_id, record.incarnation)
+    folder, target = layout.folder(store_id), layout.trash_dir(store_id, record.incarnation)
     if not folder.exists():
         return
     keys = node.keys.of(store_id)
@@ -379,7 +379,7 @@ def erase(node: Context, record: c.Record, deadline: float) -> None:
     """Erase a store in the trash: first record it in the catalog, then delete the files."""
     append_event(node, record, c.ERASED, _data(node, record, c.ERASED))
     hook("noted StoreErased")
-    locked(node, record.store_id, deadline, lambda: _wipe(node, record))
+    run_locked(node, record.store_id, deadline, lambda: _wipe(node, record))
 
 
 def _wipe(node: Context, erased: c.Record) -> None:
@@ -404,7 +404,7 @@ def sweep(node: Context) -> None:
         for name in os.listdir(node.layout.trash):
             number = name.rpartition(".")[2]
             incarnation = int(number) if number.isdecimal() else _set_aside_incarnation(node, name)
-            if incarnation is None or not node.catalog.erased(incarnation):
+            if incarnation is None or not node.catalog.is_erased(incarnation):
                 continue
             try:
                 if node.replication:  # first, as in _wipe
@@ -446,10 +446,10 @@ def _clear(node: Context, store_id: str, incarnation: int | None) -> None:
     for removed in node.catalog.trash(store_id):
         if removed.incarnation == incarnation:
             return to_trash(node, removed)
-    if incarnation is not None and node.catalog.erased(incarnation):  # while this node was down
+    if incarnation is not None and node.catalog.is_erased(incarnation):  # while this node was down
         path, keys = node.layout.file(store_id), node.keys.of(store_id)
         if commit.incarnation_of(path, keys, node.database) == incarnation:
-            trashed = node.layout.trashed(store_id, incarnation)
+            trashed = node.layout.trash_dir(store_id, incarnation)
             delete(node.layout, trashed)
             os.rename(path.parent, trashed)
             return delete(node.layout, trashed)

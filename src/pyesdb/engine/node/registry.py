@@ -71,7 +71,7 @@ def open_node(
 
 
 @contextmanager
-def closed_here(base: Path) -> Generator[None]:
+def keep_closed(base: Path) -> Generator[None]:
     """Ensure that this process does not have a directory open, and does not open it meanwhile.
 
     Raises DatabaseLocked: opening and closing the lock file again would drop the node's lock.

@@ -21,12 +21,12 @@ from pyesdb.engine.node.locking import run_without_writers
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.reconcile import hook
 from pyesdb.engine.node.recovery import drafts
-from pyesdb.engine.node.recovery.redacting import clean_catalog_copy
+from pyesdb.engine.node.recovery.redacting import clean_catalog_replica
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.compacting import Compactor
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store import leftovers
-from pyesdb.engine.store.leftovers import cleaned_here, cleaned_mark
+from pyesdb.engine.store.leftovers import cleaned_mark, local_cleaned_count
 from pyesdb.engine.store.reading.answers import hidden_events
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.commands import Cleaned, Command, with_digest
@@ -86,7 +86,7 @@ def is_worthwhile(runtime: StoreRuntime) -> bool:
     runtime.expire_if_used()
     if runtime.peek(hidden_events):
         return True
-    is_clean = runtime.peek(leftovers.removed)[1]  # False after an interrupted scavenge
+    is_clean = runtime.peek(leftovers.removal_state)[1]  # False after an interrupted scavenge
     return not is_clean and files.size_with_log(runtime.path) <= REWRITE_BYTES
 
 
@@ -102,10 +102,11 @@ def _erase_names(
         check_cancelled()
         runtime.submit(command, timeout_s)
     after: leftovers.Key | None = b"", b""
-    is_clean = runtime.ask(leftovers.removed)[1]  # then only outcomes that name removed streams
+    # then only outcomes that name removed streams
+    is_clean = runtime.ask(leftovers.removal_state)[1]
     while after is not None:
         check_cancelled()
-        query = partial(leftovers.quoting_records, after=after, gone_only=is_clean)
+        query = partial(leftovers.next_redaction, after=after, gone_only=is_clean)
         command, after = runtime.ask(query)
         if command is not None:
             runtime.submit(command, timeout_s)
@@ -115,17 +116,17 @@ _clean_at: WeakKeyDictionary[StoreRuntime, int] = WeakKeyDictionary()
 """For each replica, the entry at which it was last found to have no erased events left."""
 
 
-def clean_copies(node: Node) -> None:
+def clean_replicas(node: Node) -> None:
     """Remove from this node's replicas, and from its catalog, what other nodes have erased."""
     for runtime in node.unsettled():
         try:
-            clean_copy(node, runtime)
+            clean_replica(node, runtime)
         except PyesdbError as error:  # the next run tries again
             logger.warning("Store %s still has erased events: %s", runtime.store_id, error)
-    clean_catalog_copy(node)
+    clean_catalog_replica(node)
 
 
-def clean_copy(node: Node, runtime: StoreRuntime) -> bool:
+def clean_replica(node: Node, runtime: StoreRuntime) -> bool:
     """Erase from a replica what another node has scavenged. Returns whether it is clean.
 
     The entries of a scavenge are replicated, but the rewrite of the file is not. A marker file
@@ -135,15 +136,16 @@ def clean_copy(node: Node, runtime: StoreRuntime) -> bool:
     if entry == _clean_at.get(runtime):
         return True
     # The applier's value is never behind the file, and reading it leaves a closed store closed.
-    if runtime.applier.cleaned == cleaned_here(runtime.path):
+    if runtime.applier.cleaned_count == local_cleaned_count(runtime.path):
         _clean_at[runtime] = entry
         return True
-    cleaned = runtime.peek(leftovers.cleaned)  # that value may be unknown, or not committed yet
-    if cleaned == cleaned_here(runtime.path):
+    # that value may be unknown, or not committed yet
+    cleaned = runtime.peek(leftovers.cleaned_count)
+    if cleaned == local_cleaned_count(runtime.path):
         return True
-    if runtime.ended is None:
+    if runtime.end_error is None:
         _FileCleaner(node, runtime, lambda: None, rewrite=True).run(cleaned)
-    return cleaned == cleaned_here(runtime.path)
+    return cleaned == local_cleaned_count(runtime.path)
 
 
 class _FileCleaner:
@@ -172,7 +174,7 @@ class _FileCleaner:
         with closing(Compactor(runtime.path, self._node.keys.of(runtime.store_id))) as file:
             with typed_errors(runtime.path):
                 check_identity(files.identity_of(file.connection), runtime)
-            is_clean = runtime.ask(leftovers.removed)[1]
+            is_clean = runtime.ask(leftovers.removal_state)[1]
             used_bytes = file.used_bytes
             is_due = not is_clean or (used_bytes > GROWN_BYTES and not file.can_release_pages)
             should_rewrite = (
@@ -212,7 +214,7 @@ class _FileCleaner:
         """Rewrite the file; False if the disk has no room for that, or the store is busy."""
 
         def step() -> bool:
-            self._removed = self._runtime.ask(leftovers.removed)[0]
+            self._removed = self._runtime.ask(leftovers.removal_state)[0]
             file.rewrite(draft.file)
             hook("written anew")
             file.empty_log()  # before new entries are written to it

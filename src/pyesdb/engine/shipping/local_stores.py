@@ -12,7 +12,7 @@ from pathlib import Path
 
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog.catalog import Record
-from pyesdb.engine.node.locking import locked, run_without_writers
+from pyesdb.engine.node.locking import run_locked, run_without_writers
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.files import is_here
 from pyesdb.engine.node.upkeep.inotify import DirectoryWatcher
@@ -197,7 +197,7 @@ class LocalStores:
             state = last_state(path, self._node.keys.of(store_id))
             return Point(state.seq, state.chain, 0)
 
-        return locked(self._node, store_id, time.monotonic() + _LOCK_S, read)
+        return run_locked(self._node, store_id, time.monotonic() + _LOCK_S, read)
 
     def _runtime(self, record: Record) -> StoreRuntime:
         runtime = self._node.running(record.store_id) or self._node.runtime(

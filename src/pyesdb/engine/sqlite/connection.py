@@ -271,7 +271,7 @@ class Connection(apsw.Connection):
     # -- in a child
 
     def abandon(self, *, quiet: bool) -> None:
-        """Abandon a connection of the parent; see `forking.Inherited`."""
+        """Abandon a connection of the parent; see `forking.InheritedConnection`."""
         self._is_abandoned = True
         try:
             self.exec_trace = _refuse_statement

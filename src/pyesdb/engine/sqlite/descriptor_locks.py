@@ -17,7 +17,7 @@ import struct
 import sys
 from contextlib import suppress
 
-from pyesdb.engine.sqlite.forking import Inherited, in_child
+from pyesdb.engine.sqlite.forking import InheritedConnection, in_child
 from pyesdb.engine.sqlite.weak_connections import WeakConnections
 from pyesdb.model.mutexes import new_rlock
 
@@ -35,7 +35,7 @@ class _File:
     """A database file that this process has open."""
 
     def __init__(self) -> None:
-        self.connections: WeakConnections[Inherited] = WeakConnections()
+        self.connections: WeakConnections[InheritedConnection] = WeakConnections()
         self.descriptors: dict[str, int] = {}
         """Descriptors by file name. They may be unlocked: see `unregister`."""
         self.held = False
@@ -48,7 +48,7 @@ _files: dict[Key, _File] = {}
 _mutex = new_rlock()
 
 
-def register(connection: Inherited, key: Key) -> None:
+def register(connection: InheritedConnection, key: Key) -> None:
     """Register a connection that was just opened and has no locks yet."""
     with _mutex:
         _files.setdefault(key, _File()).connections.add(connection)
@@ -91,7 +91,7 @@ def _get_descriptor(file: _File, name: str) -> int:
     return file.descriptors[name]
 
 
-def unregister(connection: Inherited, key: Key) -> None:
+def unregister(connection: InheritedConnection, key: Key) -> None:
     """Release the locks before the last connection closes, as it may need exclusive access.
 
     If another connection is opened before `close_descriptors`, its `hold` locks them again.

@@ -9,7 +9,7 @@ from pathlib import Path
 import apsw
 
 from pyesdb.engine.sqlite.advice import advice_for
-from pyesdb.engine.sqlite.forking import inherited
+from pyesdb.engine.sqlite.forking import has_inherited
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import (
     AccessDenied,
@@ -64,7 +64,7 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
     match error:
         case (
             apsw.ConnectionClosedError() | apsw.CursorClosedError() | apsw.VFSFileClosedError()
-        ) if inherited():
+        ) if has_inherited():
             return Forked()  # a child continued an operation of its parent
         case _ if errno := _disk_full_errno(error, system_errno):
             problem, remedy = _DISK_FULL[errno]

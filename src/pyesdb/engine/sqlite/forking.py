@@ -63,7 +63,7 @@ _entry_lock = new_rlock()
 _fork_lock = new_rlock()
 """Serializes concurrent forks."""
 _detection_lock = new_rlock()
-open_connections: WeakConnections[Inherited] = WeakConnections()
+open_connections: WeakConnections[InheritedConnection] = WeakConnections()
 """The connections of this process."""
 _raw_files: set[apsw.VFSFile] = set()
 _child_callbacks: list[Callable[[Forked], None]] = []
@@ -75,7 +75,7 @@ _refusal = ""
 """Why this process cannot use SQLite; "" if it can."""
 
 
-class Inherited(Protocol):
+class InheritedConnection(Protocol):
     """A connection that a child abandons."""
 
     file: tuple[int, int]
@@ -194,7 +194,7 @@ def _after_fork_in_parent() -> None:
         raise interrupt
 
 
-def inherited() -> bool:
+def has_inherited() -> bool:
     """Whether this process is a child whose parent had connections. The child has closed them."""
     return _inherited
 

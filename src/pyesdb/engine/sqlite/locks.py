@@ -131,7 +131,7 @@ class LockFile:
         """Whether the file has a descriptor."""
         return self._fd >= 0
 
-    def owned(self, owner: object) -> bool:
+    def is_owned_by(self, owner: object) -> bool:
         """Whether `owner` has the lock."""
         return self._owner is owner
 

@@ -17,7 +17,7 @@ _NO_LINKS = (errno.EPERM, errno.ENOTSUP, errno.EOPNOTSUPP, errno.EMLINK)
 """Errors of file systems that have no hard links."""
 
 
-def checked_path(path: object) -> Path:
+def check_path(path: object) -> Path:
     """Validate a user's path and make it absolute. Raises RequestError."""
     text: object = path.__fspath__() if isinstance(path, PathLike) else path
     if not isinstance(text, str):

@@ -80,7 +80,7 @@ def find_mismatches(path: Path) -> dict[int, Mismatch]:
         with in_sqlite():
             total = min(total, plain_file.xFileSize() // size)
         return {
-            number: _misfit(_read_page(plain_file, size, number))
+            number: _to_mismatch(_read_page(plain_file, size, number))
             for number in range(1, total + 1)
             if pages.page_problem(checksum_file, number, size)
         }
@@ -171,7 +171,7 @@ def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bo
     with typed_errors(path), _open_raw_file(path, "", _READ) as file:
         size, total = pages.sizes(file)
         content = _read_page(file, size, number)
-    misfit, weights = _misfit(content), _weights((size - CHECKSUM_BYTES) // 4)
+    misfit, weights = _to_mismatch(content), _weights((size - CHECKSUM_BYTES) // 4)
     changes: set[tuple[int, ...]] = {(0, 0)}
     for start in range(size - CHECKSUM_BYTES - 3):
         pointer = content[start : start + 4]
@@ -216,7 +216,7 @@ def _without_comments(sql: str) -> str:
     return " ".join(" ".join(line.partition("--")[0] for line in sql.splitlines()).split())
 
 
-def _misfit(content: bytes) -> Mismatch:
+def _to_mismatch(content: bytes) -> Mismatch:
     return Mismatch(_digest(content), _sums(content), _CHECKSUM.unpack(content[-CHECKSUM_BYTES:]))
 
 

@@ -39,7 +39,7 @@ def rewrite(source: Path, keys: cipher.Keys | None, target: Path, key: Key) -> N
         files.sync(target.parent)
 
 
-def rewrite_draft(path: Path, keys: cipher.Keys | None, key: Key) -> None:
+def rekey_staging(path: Path, keys: cipher.Keys | None, key: Key) -> None:
     """Change the key of a staging file, which no other process has open."""
     temp_dir = path.parent / "rekeyed"
     with typed_errors(path):

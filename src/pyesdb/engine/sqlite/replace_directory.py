@@ -52,7 +52,7 @@ def replace(folder: Path, hook: Callable[[str], None]) -> None:
     shutil.rmtree(old)
 
 
-def pending(folder: Path) -> bool:
+def is_pending(folder: Path) -> bool:
     """Whether a replacement is in progress or was interrupted."""
     return _swap_path(folder, "old").exists() or _swap_path(folder, "new").exists()
 
@@ -69,7 +69,7 @@ def finish(folder: Path) -> None:
             shutil.rmtree(leftover)
 
 
-def unfinished(base: Path) -> list[str]:
+def unfinished_ids(base: Path) -> list[str]:
     """Ids of stores with an unfinished replacement."""
     try:
         names = os.listdir(base / "swap")

@@ -14,7 +14,7 @@ import msgspec
 NAME = "damage.json"
 
 
-class _Note(msgspec.Struct):
+class _DamageRecord(msgspec.Struct):
     reason: str
     inode: int
 
@@ -24,14 +24,14 @@ def record(path: Path, reason: str) -> None:
     with suppress(OSError):  # on a full or read-only disk only this process reports the damage
         note_path = path.parent / NAME
         temp_path = note_path.with_suffix(f".{os.getpid()}")
-        temp_path.write_bytes(msgspec.json.encode(_Note(reason, path.stat().st_ino)))
+        temp_path.write_bytes(msgspec.json.encode(_DamageRecord(reason, path.stat().st_ino)))
         os.replace(temp_path, note_path)
 
 
 def read_reason(path: Path) -> str:
     """The recorded damage of the file at a path; "" if there is none."""
     try:
-        note = msgspec.json.decode((path.parent / NAME).read_bytes(), type=_Note)
+        note = msgspec.json.decode((path.parent / NAME).read_bytes(), type=_DamageRecord)
         return note.reason if note.inode == path.stat().st_ino else ""
     except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
         return ""

@@ -40,7 +40,7 @@ def _resume_after(ids: tuple[int, ...]) -> int:
     return ids[-1] if len(ids) == _NAMES else POSITION_MAX
 
 
-def quoting_records(
+def next_redaction(
     reader: Reader, after: Key, *, gone_only: bool
 ) -> tuple[Forget | None, Key | None]:
     """The command that erases texts in the next recorded answers, and where to continue.
@@ -54,17 +54,17 @@ def quoting_records(
     return command, rows[-1][:2] if len(rows) == _RECORDS else None
 
 
-def cleaned(reader: Reader) -> int:
+def cleaned_count(reader: Reader) -> int:
     """How much had been removed when the file was last rewritten after a scavenge."""
     return int(dict(reader.all("meta")).get(CLEAN, 0))
 
 
 def cleaned_mark(path: Path) -> Path:
-    """The file in which a node of a cluster records `cleaned_here` for the store's file `path`."""
+    """The file in which a cluster node records `local_cleaned_count` for the store file `path`."""
     return path.with_name("cleaned")
 
 
-def cleaned_here(path: Path) -> int:
+def local_cleaned_count(path: Path) -> int:
     """How much had been removed from a store when this node last rewrote its own replica."""
     try:
         return int(cleaned_mark(path).read_bytes() or 0)
@@ -72,7 +72,7 @@ def cleaned_here(path: Path) -> int:
         return 0
 
 
-def removed(reader: Reader) -> tuple[int, bool]:
+def removal_state(reader: Reader) -> tuple[int, bool]:
     """How much was ever removed from a store, and whether its file was rewritten since then.
 
     This is read from the streams, because the first release removed events without a counter.

@@ -48,7 +48,7 @@ class Reader:
         A connection to a file that can only be read keeps the index of the write-ahead log
         read-only for all connections of this process, the writer's too, until it is closed."""
 
-    def torn(self, path: Path) -> bool:
+    def may_be_torn(self, path: Path) -> bool:
         """Whether another process may have written meanwhile, so that a read was torn."""
         return self.immutable and not files.never_written(path)
 
@@ -76,7 +76,7 @@ class Reader:
             result += self.execute(rows(name, len(chunk)), chunk).fetchall()
         return result
 
-    def erased(self, name: str, stream: str) -> list[tuple[Any, ...]]:
+    def erased_rows(self, name: str, stream: str) -> list[tuple[Any, ...]]:
         """Run a named statement for a stream whose name was erased. Its id and its end remain."""
         placeholder = erased_name(stream, dict(self.all("meta")))
         return [] if placeholder is None else self.all(name, placeholder)

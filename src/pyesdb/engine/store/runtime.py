@@ -95,7 +95,7 @@ class StoreRuntime:
         self.path = path
         self.config = config
         self.origin = Origin(store_id, incarnation)
-        self.ended: PyesdbError | None = None
+        self.end_error: PyesdbError | None = None
         self.unsealed = 0
         """The catalog position of the last recovery that the store's log has recorded."""
         self.failure = ""
@@ -250,7 +250,7 @@ class StoreRuntime:
         return self.queue.problem
 
     @property
-    def stopped(self) -> PyesdbError | None:
+    def stop_error(self) -> PyesdbError | None:
         """Why a replicated store applies no more entries until the process starts again."""
         return self.queue.stopped
 
@@ -282,9 +282,9 @@ class StoreRuntime:
         return (self.damaged and self._shares_log) or self.queue.needs_copy
 
     @property
-    def halted(self) -> bool:
+    def is_halted(self) -> bool:
         """Whether this replica has stopped following its log, so that others may be ahead."""
-        return (self.damaged and self._shares_log) or self.queue.halted
+        return (self.damaged and self._shares_log) or self.queue.is_halted
 
     def sync(self) -> None:
         """Make all earlier commits durable, even if the durability is not "fsync"."""
@@ -373,13 +373,13 @@ class StoreRuntime:
     def submit(self, command: Command, timeout_s: float) -> Outcome:
         """Commit a command; returns its outcome, or raises its refusal."""
         self.used = time.monotonic()
-        if not self.applier.open and self.ended is None:
+        if not self.applier.open and self.end_error is None:
             self._on_open(self)  # now, because it may close other stores, which no leader may do
         return self.queue.submit(command, timeout_s)
 
     def post(self, call: PostedCall | RemoteCall) -> None:
         """Queue a command without waiting for its outcome; `call.on_done` gets it."""
-        if not self.applier.open and self.ended is None:
+        if not self.applier.open and self.end_error is None:
             self._on_open(self)
         self.queue.post(call)
 
@@ -411,7 +411,7 @@ class StoreRuntime:
         self.counted_in.add(self)
         return answer
 
-    def ask_briefly(self, question: Callable[[Reader], T]) -> T:
+    def ask_short(self, question: Callable[[Reader], T]) -> T:
         """Like `ask`, for a query that reads at most one page and runs no user code.
 
         A small store answers it with the write connection, and so needs no second connection.
@@ -438,7 +438,7 @@ class StoreRuntime:
         return results
 
     def ask_nowait(self, question: Callable[[Reader], T], value_bytes: int) -> T:
-        """Like `ask_briefly`, but may raise NotAtOnceError; see `ReaderPool.read_nowait`."""
+        """Like `ask_short`, but may raise NotAtOnceError; see `ReaderPool.read_nowait`."""
         self.used = time.monotonic()
         self._reads += 1
         self.counted_in.add(self)
@@ -459,7 +459,7 @@ class StoreRuntime:
             raise
 
     def peek(self, question: Callable[[Reader], T], *, is_brief: bool = False) -> T:
-        """Like `ask` or `ask_briefly`, but it does not keep an idle store open."""
+        """Like `ask` or `ask_short`, but it does not keep an idle store open."""
         lend = self._read_with_writer if is_brief and self.sizes is SMALL else None
         try:
             return self.readers.read(question, lend)
@@ -480,7 +480,7 @@ class StoreRuntime:
     def poll(self) -> None:
         """Find what other processes committed, and notify waiters. Raises what reads raise."""
         applied, position = self.peek(
-            lambda reader: (answers.applied(reader), answers.head(reader)), is_brief=True
+            lambda reader: (answers.last_applied(reader), answers.head(reader)), is_brief=True
         )
         self.changes.head.on_read(position)
         if applied > self._polled_entry:
@@ -490,8 +490,8 @@ class StoreRuntime:
 
     def end(self, error: PyesdbError) -> None:
         """Let new calls raise `error`, and wake all waiters."""
-        if self.ended is None:
-            self.ended = error
+        if self.end_error is None:
+            self.end_error = error
         self.changes.notify_all()
 
     # -- background work
@@ -519,7 +519,7 @@ class StoreRuntime:
         A needless commit would wake the workers. Their turn would count as a use of the store,
         which would cause the next call.
         """
-        if self.ended is not None:
+        if self.end_error is not None:
             return
         started_at = time.monotonic()
         self._check_max_age()
@@ -584,7 +584,9 @@ class StoreRuntime:
     def needs_expiry(self) -> bool:
         """Whether it may have a max_age and was used since `expire_if_used` ran last."""
         return (
-            self.has_max_age is not False and self.used > self._last_expiry and self.ended is None
+            self.has_max_age is not False
+            and self.used > self._last_expiry
+            and self.end_error is None
         )
 
     # -- idle stores
@@ -722,7 +724,7 @@ class StoreRuntime:
 
         Takes no lock, because threads that exist only in the parent may hold it.
         """
-        self.ended = error
+        self.end_error = error
         self.queue.refuse(error)
         self.readers.refuse(error)
 

@@ -27,7 +27,7 @@ def in_background(
         thread.join(wait_s)
 
 
-def repeating(
+def run_periodic(
     work: Callable[[], object],
     name: str,
     every_s: float,

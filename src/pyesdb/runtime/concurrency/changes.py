@@ -26,7 +26,7 @@ class Changes:
         """How many checks for changes failed. After each, all waiters read the store again."""
 
     @property
-    def watched(self) -> bool:
+    def is_watched(self) -> bool:
         """Whether anything waits for new events or entries."""
         return bool(self.head.waiting or self.external.waiting)
 
@@ -49,8 +49,8 @@ def notify_consumers(groups: Groups, commands: Iterable[c.Command]) -> None:
             case c.Claim() | c.Settle() if not (command.acks or command.nacks):
                 pass
             case c.Claim() | c.Settle() | c.Gone() | c.Tick():
-                groups.changed(command.subscription)
-                groups.changed(command.subscription + GENERATION)  # it may have been replaced
+                groups.on_change(command.subscription)
+                groups.on_change(command.subscription + GENERATION)  # it may have been replaced
             case c.SaveSubscription() if command.replaces:
                 groups.notify_all()
             case c.ResetSubscription() | c.RemoveSubscription():

@@ -30,7 +30,7 @@ class Member(Protocol):
     """The interface that a group needs from a consumer."""
 
     @property
-    def orphaned(self) -> bool:
+    def is_orphaned(self) -> bool:
         """Whether the consumer's database is closed."""
         ...
 
@@ -145,7 +145,7 @@ class Groups:
         """The subscriptions that have a group."""
         return sorted(group.number for group in self.all())
 
-    def changed(self, number: int) -> None:
+    def on_change(self, number: int) -> None:
         """Notify the waiters of one subscription."""
         group = self._groups.get(number)
         if group is not None:
@@ -169,7 +169,7 @@ class Groups:
         Returns the consumers that have events to release.
         """
         members = [member for group in self.all() for member in group.members]
-        return [member for member in members if (of_all or member.orphaned) and member.leave()]
+        return [member for member in members if (of_all or member.is_orphaned) and member.leave()]
 
 
 def close_members(groups: Iterable[Groups], *, of_all: bool = False) -> None:

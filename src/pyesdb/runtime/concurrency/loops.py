@@ -22,7 +22,7 @@ async def on_thread(loop: asyncio.AbstractEventLoop, executor: Any, function: Ca
     return await future
 
 
-async def shielded(future: "asyncio.Future[T]") -> T:
+async def shield(future: "asyncio.Future[T]") -> T:
     """Await a future that continues if the caller is cancelled. A later call may await it again.
 
     Since Python 3.14, `asyncio.shield` logs the error of such a future, although it is not lost.

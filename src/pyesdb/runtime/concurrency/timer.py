@@ -35,7 +35,7 @@ class Timer:
         self._failing = False
 
     @property
-    def running(self) -> bool:
+    def is_running(self) -> bool:
         """Whether the timer's thread is running."""
         return self._thread is not None
 

@@ -9,7 +9,7 @@ _ORIGIN = re.compile(r"(https?)://([a-z0-9_.-]+|\[[0-9a-f:.]+\])(?::([1-9][0-9]{
 _DEFAULT_PORTS = {"http": "80", "https": "443"}
 
 
-def checked_origins(origins: Collection[str]) -> frozenset[str]:
+def check_origins(origins: Collection[str]) -> frozenset[str]:
     """Return origins in the form that a browser sends. Raises RequestError."""
     normalized: set[str] = set()
     for origin in [origins] if isinstance(origins, str) else origins:

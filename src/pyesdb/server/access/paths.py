@@ -55,7 +55,7 @@ class Paths:
     def _redact_part(self, part: Part, identity: Identity | None) -> Part:
         if part.name == RECORDED:
             return Part(self.text(part.text, identity))
-        if part.public is None or (part.store and identity and identity.sees(part.store)):
+        if part.public is None or (part.store and identity and identity.may_see(part.store)):
             return part
         return Part(part.public)
 
@@ -76,7 +76,7 @@ class Paths:
     def _without_paths(self, text: str, identity: Identity | None) -> str:
         def describe_path(match: re.Match[str]) -> str:
             store = _STORE.match(match[0], len(self._base)) if match[1] == self._base else None
-            if store is None or identity is None or not identity.sees(store[1]):
+            if store is None or identity is None or not identity.may_see(store[1]):
                 return _PATH_PLACEHOLDER
             return f"the file of store {store[1]!r}"
 

@@ -35,12 +35,12 @@ class Identity(NamedTuple):
             return "admin" in self.rights
         return right in self.rights and ("*" in self.stores or matches(store_id, self.stores))
 
-    def sees(self, store_id: str) -> bool:
+    def may_see(self, store_id: str) -> bool:
         """True if this store may appear in the lists that the client requests."""
         return self.may("read", store_id)
 
     @property
-    def sees_all(self) -> bool:
+    def may_see_all(self) -> bool:
         """True if the client may read all stores. It may then also read the server-wide metrics."""
         return "read" in self.rights and "*" in self.stores
 

@@ -12,7 +12,7 @@ def hidden_templates(node: Node, identity: Identity) -> set[str | None]:
     visible: set[str | None] = set()
     hidden: set[str | None] = set()
     for record in node.catalog.records().values():
-        (visible if identity.sees(record.store_id) else hidden).add(record.template)
+        (visible if identity.may_see(record.store_id) else hidden).add(record.template)
     return hidden - visible
 
 

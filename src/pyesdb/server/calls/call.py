@@ -71,7 +71,7 @@ class Reply(Protocol):
     def progress(self, call: ClientCall, done: int, total: int) -> None:
         """Receive a progress report of a long-running call."""
 
-    def changed(self, report: Report) -> None:
+    def on_change(self, report: Report) -> None:
         """Record that a store has changed.
 
         Call `report` when the notice can be sent. That call also rearms the watch.
@@ -81,7 +81,7 @@ class Reply(Protocol):
         """Send everything buffered since the last flush, such as all answers of one commit."""
 
 
-class Pending(Protocol):
+class PendingWork(Protocol):
     """The operation that a call waits for: a queued command, a request or a forwarded call."""
 
     def cancel(self) -> None:
@@ -191,7 +191,7 @@ class ClientState:
     def redact_error(self, error: BaseException) -> e.PyesdbError:
         """Return an error as the client may see it. Unexpected errors are logged and hidden."""
         redacted = self.shared.paths.error(
-            visible.without_others(error, self.identity), self.identity
+            visible.hide_store_count(error, self.identity), self.identity
         )
         if isinstance(redacted, e.PyesdbError):
             return redacted
@@ -235,7 +235,7 @@ class ClientCall:
         self.size = size = size + len(what.store) + len(what.trace) + len(what.id)
         self.began = time.perf_counter()
         self.cancelled = False
-        self.pending: Pending | None = None
+        self.pending: PendingWork | None = None
         self.forward: Callable[[ClientCall, BaseException | None], None] | None = None
         """Passes the call to another node. None if this node must answer it."""
         client.calls.add(self)

@@ -17,7 +17,7 @@ from pyesdb.server.access.tokens import catalog_is_stuck
 from pyesdb.server.calls import visible
 from pyesdb.server.calls.call import ClientCall, ClientState, Reply, halted_error, shutdown_error
 from pyesdb.server.calls.commands import ClientCommands
-from pyesdb.server.calls.forwarding import Forwarding, Router
+from pyesdb.server.calls.forwarding import PeerTracker, Router
 from pyesdb.server.calls.history import HistoryCheck
 from pyesdb.server.calls.queries import ClientQueries, QuickQueries, find
 from pyesdb.server.calls.requests import RequestRunner, start_job
@@ -49,7 +49,7 @@ class CommonHandlers(NamedTuple):
 
     quick: QuickQueries
     requests: RequestRunner
-    forwarding: Forwarding | None
+    forwarding: PeerTracker | None
 
 
 class Caller:
@@ -138,9 +138,9 @@ class Caller:
                 if router is None and is_halted:
                     call.refuse(halted_error())
                     continue
-                if (
-                    router and router.forwards_at_once(call, is_halted=is_halted)
-                ) or waits_for_history(call):
+                if (router and router.try_forward(call, is_halted=is_halted)) or waits_for_history(
+                    call
+                ):
                     continue
                 if call.message.kind == "command":
                     commands.append(call)
@@ -239,7 +239,7 @@ class Caller:
             outage=shared.health.record.outage,
         )
 
-    def figures(self) -> ClientFigures:
+    def statistics(self) -> ClientFigures:
         """Return this client's row in the list of clients."""
         name, version = self.client.identity.name, self.client.version
         return ClientFigures(name, self._address, version, self._connected_at, self.client.count)

@@ -24,7 +24,7 @@ from pyesdb.server.calls.call import ClientCall, ClientState, deadline_error, ha
 from pyesdb.wire import codec
 
 
-class _Queued(RemoteCall):
+class _QueuedCommand(RemoteCall):
     """A command in the write queue of its store."""
 
     __slots__ = ("call", "store")
@@ -137,7 +137,7 @@ class ClientCommands:
         client, queue = self._client, store.runtime.queue
         if call.message.trace:
             command = store.with_trace(command, call.message.trace)
-        call.pending = queued = _Queued(call, store, command, self._on_settled)
+        call.pending = queued = _QueuedCommand(call, store, command, self._on_settled)
         remaining_s = min(call.message.left_ms / 1000, limits.TIMEOUT_MAX_S)
         client.deadlines.add(call, client.loop.time() + remaining_s)
         if isinstance(queue, WriteQueue) and queue.is_idle and (loop := client.free_loop()):
@@ -146,7 +146,7 @@ class ClientCommands:
         else:
             queue.post_on(client.loop, queued, client.share.batch_size)
 
-    def _on_settled(self, commands: list[_Queued]) -> None:
+    def _on_settled(self, commands: list[_QueuedCommand]) -> None:
         """On the leader's thread: deliver a commit's results, except for forwarded commands."""
         for queued in commands:
             if queued.error is not None:
@@ -164,9 +164,9 @@ class ClientCommands:
         waiting = [
             queued
             for call in self._client.calls
-            if isinstance(queued := call.pending, _Queued)
+            if isinstance(queued := call.pending, _QueuedCommand)
             and (call.forward or is_forwarded)
-            and (queued.store.runtime.halted or shared.needs_halted_catalog(call.message))
+            and (queued.store.runtime.is_halted or shared.needs_halted_catalog(call.message))
         ]
         waiting.sort(key=lambda command: command.call.message.n)
         # Newest first, because another thread may take commands from the queue meanwhile.
@@ -200,7 +200,7 @@ def _submit(call: ClientCall, command: Command) -> None:
     call.client.post(_answer, call, store, store.submit(command, call.message.left_ms / 1000))
 
 
-def _answer_all(commands: list[_Queued]) -> None:
+def _answer_all(commands: list[_QueuedCommand]) -> None:
     for queued in commands:
         if queued.outcome is not None and queued.call.pending is queued:
             _answer(queued.call, queued.store, queued.outcome)

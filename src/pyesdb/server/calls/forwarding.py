@@ -84,7 +84,7 @@ Nodes = Callable[[int | None], Sequence["Address"]]
 def needs_newer_replica(database: EmbeddedDatabase, request: a.Request[Any]) -> bool:
     """True if a request copies or seals a store whose newest events are only on other nodes."""
     replica = request.REPLICA and database.node.running(getattr(request, request.REPLICA[0]))
-    return replica is not None and replica.halted
+    return replica is not None and replica.is_halted
 
 
 def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last: bool) -> bool:
@@ -98,7 +98,7 @@ def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last
     if state == "running":
         return True
     runtime = _replica(database, store_id := getattr(request, field))
-    if runtime is None or runtime.halted:  # see `needs_newer_replica`
+    if runtime is None or runtime.is_halted:  # see `needs_newer_replica`
         return database.node.replication is None
     try:
         runtime.catch_up(CATCH_UP_S)
@@ -134,7 +134,7 @@ class Router:
 
     def __init__(
         self,
-        forwarding: Forwarding,
+        forwarding: PeerTracker,
         client: ClientState,
         begin_here: Callable[[ClientCall], None],
         watch: Callable[[ClientCall, RemoteStore], None],
@@ -143,9 +143,9 @@ class Router:
         self._forwarding, self._client = forwarding, client
         self._begin_locally, self._watch = begin_here, watch
 
-    def forwards_at_once(self, call: ClientCall, *, is_halted: bool) -> bool:
+    def try_forward(self, call: ClientCall, *, is_halted: bool) -> bool:
         """Forward a call if this node is known to lack a working replica. True if forwarded."""
-        elsewhere = self._forwarding.elsewhere(call.message.incarnation)
+        elsewhere = self._forwarding.elsewhere_error(call.message.incarnation)
         if elsewhere is None and not is_halted:
             return False
         self.forward(call, elsewhere)
@@ -242,7 +242,7 @@ _command_id_decoder = msgspec.msgpack.Decoder(_CommandId)
 _found_decoder = msgspec.msgpack.Decoder(m.Found)
 
 
-class Forwarding:
+class PeerTracker:
     """Tracks the other nodes and their reachability, for all clients of this node."""
 
     def __init__(self, nodes: Nodes) -> None:
@@ -260,7 +260,7 @@ class Forwarding:
             key=lambda address: self._unreachable_until.get(address, 0.0) > now,
         )
 
-    def elsewhere(self, incarnation: int | None) -> StoreElsewhere | None:
+    def elsewhere_error(self, incarnation: int | None) -> StoreElsewhere | None:
         """Return the cached error if this node recently had no replica of the store."""
         until, error = self._elsewhere.get(incarnation or 0, (0.0, None))
         return error if until > asyncio.get_running_loop().time() else None
@@ -280,7 +280,7 @@ class Forwarding:
 class Forwarder:
     """The connections of one client to other nodes."""
 
-    def __init__(self, forwarding: Forwarding, client: Identity) -> None:
+    def __init__(self, forwarding: PeerTracker, client: Identity) -> None:
         self.all = forwarding
         self._caller = m.ForwardedClient(
             client.name, client.stores, tuple(client.rights), client.host, client.calls_per_second
@@ -382,7 +382,7 @@ def _is_usable(task: asyncio.Task[RemoteConnection]) -> bool:
     """True if a connection was established and is still open."""
     if task.cancelled() or task.exception() is not None:
         return False
-    return task.result().link.ended is None
+    return task.result().link.end_error is None
 
 
 class ForwardedCall:

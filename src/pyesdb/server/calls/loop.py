@@ -87,9 +87,9 @@ class StandbyLoop(asyncio.SelectorEventLoop):
         except Exception:  # noqa: BLE001  (the loop has other work, too)
             logger.exception("Work outside the event loop failed.")
         finally:
-            self._take_back()
+            self._reclaim()
 
-    def _take_back(self) -> None:
+    def _reclaim(self) -> None:
         """Wait until the standby thread has left the loop, if it has taken over."""
         with self._mutex:
             is_replaced, self._absent_thread_id = self._absent_thread_id is None, None

@@ -62,10 +62,10 @@ class ClientQueries:
 
     def start(self, call: ClientCall) -> None:
         """Answer a query at once if it is quick, and otherwise on a thread."""
-        if not self._answer_at_once(call):
+        if not self._answer_nowait(call):
             call.on_thread(self._answer_on_thread)
 
-    def _answer_at_once(self, call: ClientCall) -> bool:
+    def _answer_nowait(self, call: ClientCall) -> bool:
         client, sent = call.client, call.message
         if len(client.calls) > QUICK_CALLS or call.is_large or not call.reply.is_idle:
             return False

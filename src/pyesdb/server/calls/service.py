@@ -23,7 +23,7 @@ from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.tokens import Tokens, check_browser
 from pyesdb.server.asgi import Scope
 from pyesdb.server.calls.caller import Caller, CommonHandlers, Observer
-from pyesdb.server.calls.forwarding import Forwarding
+from pyesdb.server.calls.forwarding import PeerTracker
 from pyesdb.server.calls.queries import QuickQueries
 from pyesdb.server.calls.requests import RequestRunner
 from pyesdb.server.calls.shared import ServiceOptions, Shared
@@ -45,7 +45,7 @@ class Service:
         self.tokens = Tokens(database.node, **options.access)
         self.callers: set[Caller] = set()
         self._authenticate = options.authenticate
-        forwarding = options.nodes and Forwarding(options.nodes)
+        forwarding = options.nodes and PeerTracker(options.nodes)
         self._handlers = CommonHandlers(QuickQueries(), RequestRunner(database), forwarding)
         self._watch_task: asyncio.Task[None] | None = None
         self._refresh_waiter: AsyncWaiter | None = None

@@ -103,14 +103,14 @@ class Shared:
     def cached_store(self, store_id: str, incarnation: int | None) -> EmbeddedStore | None:
         """Return a cached store that is still running, or None if it must be looked up."""
         store = self._stores.get(store_id)
-        if store is None or store.ended is not None or store.incarnation != incarnation:
+        if store is None or store.end_error is not None or store.incarnation != incarnation:
             return None
         return store
 
     def is_halted(self, call: Call) -> bool:
         """Whether a call needs entries that this node cannot apply."""
         store = self.cached_store(call.store, call.incarnation)
-        return (store is not None and store.runtime.halted) or self.needs_halted_catalog(call)
+        return (store is not None and store.runtime.is_halted) or self.needs_halted_catalog(call)
 
     def reads_halted_replica(self, call: Call) -> bool:
         """Whether a query would read a halted replica, although other nodes keep the store."""
@@ -125,7 +125,7 @@ class Shared:
         False if only this node keeps the store, because no other node could answer.
         """
         node = self.database.node
-        if not node.system.halted or call.kind not in ("command", "query"):
+        if not node.system.is_halted or call.kind not in ("command", "query"):
             return False
         return not (node.replication and node.replication.keeps_alone(call.incarnation or 0))
 
@@ -138,9 +138,9 @@ class Shared:
         otherwise raise StoreStarting.
         """
         store = self._stores.get(store_id)
-        if store is None or store.ended is not None:
+        if store is None or store.end_error is not None:
             if not copying:
-                replica_files.check_copy(self.database.node, store_id)
+                replica_files.check_replica(self.database.node, store_id)
             store = self._stores[store_id] = self.database.find(store_id, None, timeout_s)
             if len(self._stores) > self._prune_at:
                 self._prune_cache()
@@ -155,7 +155,7 @@ class Shared:
         node = self.database.node
         if node.replication is not None and store_id in self._stores and store_id != SYSTEM:
             if not copying:
-                replica_files.check_copy(node, store_id)
+                replica_files.check_replica(node, store_id)
             node.runtime(store_id, timeout_s)
         return self.find(store_id, timeout_s, copying=copying)
 
@@ -170,7 +170,7 @@ class Shared:
         node = self.database.node
         for store_id, store in self._stores.copy().items():
             is_optional = replica_files.may_lack_runtime(node, store.incarnation)
-            if store.ended is not None or (is_optional and not store.runtime.open):
+            if store.end_error is not None or (is_optional and not store.runtime.open):
                 self._stores.pop(store_id, None)
         self._prune_at = 2 * len(self._stores) + FORGET_AT
 
@@ -213,9 +213,9 @@ class Shared:
     def _describe(self, _: object, request: a.DescribeServer) -> ServerState:
         return replace(self.database.administer(request), certificate=self.meter.certificate())
 
-    def figures(self, visible: Callable[[str], bool]) -> list[StoreFigures]:
+    def statistics(self, visible: Callable[[str], bool]) -> list[StoreFigures]:
         """Return statistics from all nodes for the stores that `visible` accepts."""
-        local, overview = self.database.figures(visible), self.options.overview
+        local, overview = self.database.statistics(visible), self.options.overview
         return local if overview is None else overview.statistics(local, visible)
 
     def close(self) -> None:

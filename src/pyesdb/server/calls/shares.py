@@ -141,7 +141,7 @@ class _WorkQueue:
         return None
 
 
-class Recent:
+class RecentTokens:
     """Tracks the two most recently active tokens."""
 
     def __init__(self) -> None:
@@ -154,14 +154,14 @@ class Recent:
         Leaders share few threads, so only one leader waits at a time.
         """
 
-    def called(self, share: Share, now: float) -> None:
+    def record_call(self, share: Share, now: float) -> None:
         """Record a call of a token."""
         if self._last is not share:
             self._previous, self._previous_at = self._last, self._last_at
             self._last = share
         self._last_at = now
 
-    def other(self, share: Share) -> tuple[Share | None, float]:
+    def latest_other(self, share: Share) -> tuple[Share | None, float]:
         """Return the most recently active token other than `share`, and its last call's time."""
         if self._last is share:
             return self._previous, self._previous_at
@@ -169,14 +169,17 @@ class Recent:
 
     def is_alone(self, share: Share) -> bool:
         """True if no other token has made a call recently."""
-        return time.monotonic() > self.other(share)[1] + ALONE_S
+        return time.monotonic() > self.latest_other(share)[1] + ALONE_S
 
 
 class Share:
     """Tracks and limits the resource use of one token."""
 
     def __init__(
-        self, pool: Executor, recent: Recent, start_sql: Callable[[Work], object] | None = None
+        self,
+        pool: Executor,
+        recent: RecentTokens,
+        start_sql: Callable[[Work], object] | None = None,
     ) -> None:
         self._recent = recent
         self.queries = _WorkQueue(self._max_concurrent_queries, pool.submit)
@@ -230,7 +233,7 @@ class Share:
         If all of them are commands for one store, `written` is its id.
         """
         now, total = time.monotonic(), sum(sizes)
-        self._recent.called(self, now)
+        self._recent.record_call(self, now)
         self.add_cost(now, len(sizes) * CALL_S + total * BYTE_S)
         self._in_flight += len(sizes)
         self._sequential_calls = self._sequential_calls + 1 if self._in_flight == 1 else 0
@@ -264,7 +267,7 @@ class Share:
 
     def is_expensive(self) -> bool:
         """True if the token costs much more than another token that has just made a call."""
-        other, last_call_at = self._recent.other(self)
+        other, last_call_at = self._recent.latest_other(self)
         now = time.monotonic()
         if other is None or now > last_call_at + RECENT_S:
             return False
@@ -272,7 +275,7 @@ class Share:
 
     def must_yield(self) -> bool:
         """True if the token's next step must wait for a small call of another token."""
-        other = self._recent.other(self)[0]
+        other = self._recent.latest_other(self)[0]
         return other is not None and other.small > 0 and self.is_expensive()
 
     def step(self, work: Work) -> None:
@@ -338,7 +341,7 @@ class Shares:
 
     def __init__(self, pool: Executor, connections_max: int) -> None:
         self._pool = pool
-        self._recent = Recent()
+        self._recent = RecentTokens()
         self._sql = _WorkQueue(lambda: limits.SQL_PROCESSES_MAX, _start_thread)
         self._by_name: dict[str, Share] = {}
         self._connections = 0

@@ -42,12 +42,12 @@ def administer(
 ) -> Any:
     """Answer a request, limited to the stores that the client may see."""
     if isinstance(request, a.ListFigures) and not identity.is_peer:
-        return shared.figures(identity.sees)
+        return shared.statistics(identity.may_see)
     if isinstance(request, (m.ListStoreRows, m.SumUpStores, m.ListSubscriptionRows)):
         hide_paths = partial(shared.paths.answer, identity=identity)
         return Lists(shared.sampler, identity, hide_paths).answer(request)
     if "admin" in identity.rights and not isinstance(request, a.ChangedStores):
-        return shared.administer(request, on_progress, listing.everything)
+        return shared.administer(request, on_progress, listing.all_visible)
     node = shared.database.node
     match request:
         case a.ListTemplates():
@@ -62,7 +62,7 @@ def administer(
             check_template(node, identity, name)
         case _:
             pass
-    return shared.administer(request, on_progress, identity.sees)
+    return shared.administer(request, on_progress, identity.may_see)
 
 
 def default_store(database: EmbeddedDatabase, identity: Identity) -> str:
@@ -83,7 +83,7 @@ def _templates(node: Node, identity: Identity) -> dict[str, dict[str, Any]]:
 def _summary(node: Node, identity: Identity) -> CatalogSummary:
     """Return the catalog summary without tokens and without stores that the client may not see."""
     erased = {
-        id_: purged for id_, purged in node.catalog.purged_by_id().items() if identity.sees(id_)
+        id_: purged for id_, purged in node.catalog.purged_by_id().items() if identity.may_see(id_)
     }
     return CatalogSummary(node.catalog.is_guarded(), None, _templates(node, identity), erased)
 
@@ -101,19 +101,19 @@ def _audit(node: Node, identity: Identity, request: a.Audit) -> Page:
 
 def _may_see_event(identity: Identity, event: RecordedEvent) -> bool:
     is_store_event = event.stream.startswith((PREFIX, ACTION_PREFIX))
-    return is_store_event and identity.sees(event.stream.partition("-")[2])
+    return is_store_event and identity.may_see(event.stream.partition("-")[2])
 
 
 def _without_hidden_ids(event: RecordedEvent, identity: Identity) -> RecordedEvent:
     data: dict[str, Any] = event.json()
-    hidden = [key for key in _STORE_ID_FIELDS if key in data and not identity.sees(data[key])]
+    hidden = [key for key in _STORE_ID_FIELDS if key in data and not identity.may_see(data[key])]
     if not hidden:
         return event
     visible_data = {key: value for key, value in data.items() if key not in hidden}
     return msgspec.structs.replace(event, data=msgspec.json.encode(visible_data))
 
 
-def without_others(error: BaseException, identity: Identity) -> BaseException:
+def hide_store_count(error: BaseException, identity: Identity) -> BaseException:
     """Remove from an error the count of the stores that the client may not see."""
     if "admin" in identity.rights:
         return error

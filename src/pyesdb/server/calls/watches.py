@@ -81,16 +81,20 @@ class ClientWatches:
         reply = call.reply.original if isinstance(call.reply, _RestartReply) else call.reply
 
         def report() -> m.Changed | None:
-            halted = isinstance(store, EmbeddedStore) and store.runtime.halted
-            if self._restart is None or not (halted or isinstance(store.ended, ERRORS_OF_ONE_NODE)):
+            halted = isinstance(store, EmbeddedStore) and store.runtime.is_halted
+            if self._restart is None or not (
+                halted or isinstance(store.end_error, ERRORS_OF_ONE_NODE)
+            ):
                 return watcher.report(client.redact_error)
             if key in self._watchers and self._watchers[key][0] is watcher:
                 self._stop(key)
                 pause = RETRY_S if call.message.n < 0 else 0.0  # other replicas may be unusable too
-                client.loop.call_later(pause, self.watch_again, call.message, reply)
+                client.loop.call_later(pause, self.restart_watch, call.message, reply)
             return None
 
-        watcher = Watcher(store, watch.subscriptions, lambda _: client.post(reply.changed, report))
+        watcher = Watcher(
+            store, watch.subscriptions, lambda _: client.post(reply.on_change, report)
+        )
         self._watchers[key] = watcher, call.message.n
         self._subscriptions += watcher.count
         watcher.start()
@@ -101,7 +105,7 @@ class ClientWatches:
             self._subscriptions -= watcher.count
             watcher.stop()
 
-    def watch_again(self, sent: m.Call, reply: Reply) -> None:
+    def restart_watch(self, sent: m.Call, reply: Reply) -> None:
         """Restart a watch under a negative call number, unless the client sent a newer watch."""
         is_replaced = (sent.store, sent.incarnation) in self._watchers
         if self._restart is not None and not is_replaced and not self._client.closed:
@@ -132,13 +136,13 @@ class _AllStoresWatcher:
             listeners.discard(self._on_change)
         else:
             listeners.add(self._on_change)
-            self._client.post(reply.changed, self._report)
+            self._client.post(reply.on_change, self._report)
 
     def _on_change(self, store_id: str) -> None:
         reply = self._reply
-        if reply is not None and not self._pending and self._client.identity.sees(store_id):
+        if reply is not None and not self._pending and self._client.identity.may_see(store_id):
             self._pending = True
-            self._client.post(reply.changed, self._report)
+            self._client.post(reply.on_change, self._report)
 
     def _report(self) -> m.Changed:
         self._pending = False
@@ -152,7 +156,7 @@ class _RestartReply:
 
     def __init__(self, watches: ClientWatches, original: Reply) -> None:
         self._watches, self.original = watches, original
-        self.changed, self.flush = original.changed, original.flush
+        self.on_change, self.flush = original.on_change, original.flush
 
     @property
     def is_slow(self) -> bool:
@@ -167,11 +171,11 @@ class _RestartReply:
         sent = call.message
         if isinstance(error, Ended):
             encoded_error = encode_error(sent.n, error)
-            self.changed(
+            self.on_change(
                 lambda: m.Changed(sent.store, sent.incarnation or 0, 0, ended=encoded_error)
             )
         else:
-            call.client.loop.call_later(RETRY_S, self._watches.watch_again, sent, self.original)
+            call.client.loop.call_later(RETRY_S, self._watches.restart_watch, sent, self.original)
 
 
 class _Waiter:
@@ -245,7 +249,7 @@ class Watcher:
     # -- the interface `concurrency.groups.Member`, on behalf of the client's consumers
 
     @property
-    def orphaned(self) -> bool:
+    def is_orphaned(self) -> bool:
         """Return False, because a watcher does not belong to a database of this process."""
         return False
 
@@ -271,7 +275,7 @@ class Watcher:
             woken, self._woken = self._woken, set()
             reset, self._reset = self._reset, False
         store = self.store
-        ended = store.ended
+        ended = store.end_error
         if ended is None and not self._stopped:
             for waiter in woken:
                 waiter.signal.add(waiter)

@@ -18,7 +18,7 @@ from pyesdb.model import errors as e
 from pyesdb.model.console_records import Logouts
 from pyesdb.model.versions import Token
 from pyesdb.server.asgi import forwarded_prefix
-from pyesdb.server.console import audited, forms, frame, live, login, pages
+from pyesdb.server.console import audit_log, forms, frame, live, login, pages
 from pyesdb.server.console.cookies import YEAR_S, Cookies, signing_key
 from pyesdb.server.console.rendering import render, static_files
 from pyesdb.server.console.routes import (
@@ -76,7 +76,7 @@ class Console:
         self._key = signing_key(handles.options.access.get("cluster"))
         self._submissions = forms.Submissions()
         self._logouts = Logouts()
-        self._allowance = audited.AuditQuota()
+        self._allowance = audit_log.AuditQuota()
         table: list[tuple[str, list[str], Handler]] = [
             ("/static/{digest}/{name}", ["GET"], _static_file),
             ("/login", ["GET", "POST"], partial(login.log_in, handles, self._logouts)),
@@ -162,7 +162,7 @@ class Console:
         submit = partial(visit.handle.run, partial(_submit, visit, action, form, self._allowance))
         try:
             # An upload ends with its request, so a repetition cannot wait for its result.
-            result = await (submit() if form.file else self._submissions.once(form.key, submit))
+            result = await (submit() if form.file else self._submissions.run_once(form.key, submit))
         except e.Unauthenticated:
             raise
         except (e.PyesdbError, ConfirmationRequired) as error:
@@ -211,7 +211,7 @@ async def _render_question(
 
 
 async def _submit(
-    visit: Visit, action: Action, form: Form, allowance: audited.AuditQuota
+    visit: Visit, action: Action, form: Form, allowance: audit_log.AuditQuota
 ) -> ActionResult | View:
     user = visit.handle.identity.name
     is_limited = not visit.may("manage")  # that right can append to the catalog anyway
@@ -223,7 +223,7 @@ async def _submit(
     if isinstance(result, ActionResult):
         if is_limited and result.audit:
             allowance.count(user)
-        result = await audited.record_action(visit, result)
+        result = await audit_log.record_action(visit, result)
     store_url = visit.store_id and visit.url("/stores/{store}")
     if isinstance(result, ActionResult) and store_url and visit.options.nodes is not None:
         # A load balancer may send the next request to a node that does not have the change yet.

@@ -115,7 +115,7 @@ def selector(terms: list[Term]) -> Selector | None:
     return reduce(Selector.__and__, parts) if parts else None
 
 
-def without_words(terms: list[Term]) -> list[Term]:
+def selector_terms(terms: list[Term]) -> list[Term]:
     """Return the terms that a selector can express."""
     return [term for term in terms if term.kind != "word"]
 
@@ -123,7 +123,7 @@ def without_words(terms: list[Term]) -> list[Term]:
 def search(line: str, within: Previews) -> Previews | TextSearch:
     """Return the query for the events of `within` that match a line. Raises InvalidSelector."""
     terms = parse(line)
-    within = replace(within, select=selector(without_words(terms)))
+    within = replace(within, select=selector(selector_terms(terms)))
     words = _words([term for term in terms if term.kind == "word"])
     return TextSearch(within, words) if words else within
 

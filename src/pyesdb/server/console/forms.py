@@ -135,7 +135,7 @@ class Submissions:
     def __init__(self) -> None:
         self._tasks: dict[UUID, asyncio.Future[ActionResult | View]] = {}
 
-    async def once(
+    async def run_once(
         self, key: UUID, submit: Callable[[], Awaitable[ActionResult | View]]
     ) -> ActionResult | View:
         """Run a submission, unless it is running or has just succeeded.

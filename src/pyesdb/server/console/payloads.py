@@ -27,7 +27,7 @@ _BINARY = bytes([*range(0x09), *range(0x0E, 0x1B)])
 """Control characters that text does not have. A search for each is faster than one pattern."""
 
 
-class Formatted(NamedTuple):
+class FormattedData(NamedTuple):
     """Data as HTML for a `<pre>` element, and how many of its bytes that shows."""
 
     kind: Literal["JSON", "Text", "Binary"]
@@ -44,7 +44,7 @@ def as_text(data: bytes, *, is_whole: bool = True) -> str | None:
     return None if any(byte in data for byte in _BINARY) else text
 
 
-def format_data(data: bytes, content_type: str, *, raw: bool = False) -> Formatted:
+def format_data(data: bytes, content_type: str, *, raw: bool = False) -> FormattedData:
     """Format the beginning of data: JSON indented and coloured, text as it is, the rest as hex."""
     start = data[:FORMATTED_BYTES_MAX]
     text = as_text(start, is_whole=len(start) == len(data))
@@ -54,14 +54,14 @@ def format_data(data: bytes, content_type: str, *, raw: bool = False) -> Formatt
             f"{offset:04x}  {start[offset : offset + 12].hex(' ')}"
             for offset in range(0, len(start), 12)
         ]
-        return Formatted("Binary", escape("\n".join(lines)), len(start))
+        return FormattedData("Binary", escape("\n".join(lines)), len(start))
     has_json = is_json(content_type)
     if has_json and not raw:
-        return Formatted(
+        return FormattedData(
             "JSON", Markup("".join(_indent_and_highlight(_TOKEN.findall(text)))), len(start)
         )
     lines = [printable(line.expandtabs(4)) for line in text.replace("\r\n", "\n").split("\n")]
-    return Formatted("JSON" if has_json else "Text", escape("\n".join(lines)), len(start))
+    return FormattedData("JSON" if has_json else "Text", escape("\n".join(lines)), len(start))
 
 
 def _indent_and_highlight(tokens: list[str]) -> Iterator[str]:

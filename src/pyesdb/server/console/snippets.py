@@ -74,7 +74,7 @@ def first_event(visit: Visit) -> dict[str, str]:
 
 def read(visit: Visit) -> dict[str, str]:
     """Return the read that the parameters of a list of events describe. `name` is a stream."""
-    terms = filter_line.without_words(filter_line.parse(visit.trimmed("q")))
+    terms = filter_line.selector_terms(filter_line.parse(visit.trimmed("q")))
     stream = visit.text("name")
     parameters = {
         "before": visit.number("before"),

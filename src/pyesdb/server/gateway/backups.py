@@ -15,7 +15,7 @@ from pyesdb.model.names import check_store_id
 from pyesdb.server.calls import keyed
 from pyesdb.server.gateway.bodies import body_parts
 from pyesdb.server.gateway.exchange import exchange_of
-from pyesdb.server.gateway.streamed import Streamed
+from pyesdb.server.gateway.streamed import StreamedResponse
 from pyesdb.wire import files
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ async def upload(
         await handle.administer_once(restore, keyed.request_id(key, store_id, digest.digest()))
 
 
-async def download(scope: Scope, handle: Handle, store_id: str) -> Streamed:
+async def download(scope: Scope, handle: Handle, store_id: str) -> StreamedResponse:
     """Write a backup, and return the response that sends it."""
     name, transfer = f"{check_store_id(store_id)}.backup", _new_transfer(scope, handle)
     info = await handle.administer(files.WriteBackup(transfer, store_id, name))
@@ -99,4 +99,4 @@ async def download(scope: Scope, handle: Handle, store_id: str) -> Streamed:
         "content-length": str(info.bytes),
         "repr-digest": f"sha-256=:{b64encode(bytes.fromhex(info.sha256)).decode()}:",
     }
-    return Streamed(parts(), "application/octet-stream", headers)
+    return StreamedResponse(parts(), "application/octet-stream", headers)

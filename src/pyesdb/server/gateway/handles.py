@@ -188,7 +188,7 @@ class Handle:
 
     def close(self) -> None:
         """Disconnect from the server."""
-        self._link.reconnector.give_up(DatabaseClosed())
+        self._link.reconnector.shut_down(DatabaseClosed())
 
 
 class Handles:

@@ -90,14 +90,14 @@ class _Pipe(Reconnector):
     def _on_session_ended(self, _: object) -> None:
         self.socket = None
         self._session.caller.close()  # a task that is cancelled before it begins does not do this
-        self.give_up(Unavailable("The server is stopping. Try again.", retry_after=1.0))
+        self.shut_down(Unavailable("The server is stopping. Try again.", retry_after=1.0))
 
     def _deliver(self, frame: bytes) -> None:
         try:
             if self._calls.closed is None:
                 self._calls.receive(frame)
         except PyesdbError as error:
-            self.give_up(error)
+            self.shut_down(error)
 
     def send_now(self, frames: list[bytes]) -> None:
         """See `reconnecting.Socket`."""

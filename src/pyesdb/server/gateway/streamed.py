@@ -10,7 +10,7 @@ from starlette.responses import StreamingResponse
 from pyesdb.server.asgi import Receive, Scope, Send
 
 
-class Streamed(StreamingResponse):
+class StreamedResponse(StreamingResponse):
     """Sends each part of a generator before it requests the next, and always closes the generator.
 
     The generator is cancelled if the client disconnects or stalls. If the token is removed or the

@@ -69,7 +69,7 @@ class Conditional(Keyed, kw_only=True):
         return version
 
     @contextmanager
-    def failing_with_412(self) -> Generator[None]:
+    def conflict_as_412(self) -> Generator[None]:
         """Give a conflict the status 412 if a header has caused it."""
         try:
             yield

@@ -210,7 +210,7 @@ class Call(BaseExchange):
         self.release(end)
         return await self._decompress(message, flag, bytes_max) if flag else message
 
-    def unread(self) -> list[bytes]:
+    def unread_messages(self) -> list[bytes]:
         """Return the first small, uncompressed messages that a cancelled handler has not read."""
         data, messages, start = bytes(self._received[:REQUEST_BYTES_MAX]), list[bytes](), 0
         while data[start : start + 1] == b"\0":

@@ -290,7 +290,7 @@ class Dispatcher(BaseExchange):
             return None
         if not self._steps.in_flight.ready:
             self._resize()
-            if not any(member.room for member in self.members):
+            if not any(member.free_slots for member in self.members):
                 return None
         try:
             return await self._consumer.get()
@@ -384,7 +384,7 @@ class Dispatcher(BaseExchange):
         count = len(self.members)
         first = self._turn if self.group.settings.strategy == "RoundRobin" else 0
         for turn in range(first, first + count):
-            if (member := self.members[turn % count]).room:
+            if (member := self.members[turn % count]).free_slots:
                 self._turn = turn % count + 1
                 return member
         return None

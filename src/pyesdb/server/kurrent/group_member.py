@@ -56,7 +56,7 @@ class Member:
         )
 
     @property
-    def room(self) -> int:
+    def free_slots(self) -> int:
         """How many more events the member can take without a wait."""
         sendable = len(self.queued.deliveries) if self.queued.first else 0
         return 0 if self.is_stalled else max(0, self.buffer_size - sendable - len(self.sent))

@@ -45,7 +45,7 @@ _NACKS: dict[int, Action | None] = {1: "park", 3: "skip", 4: None}
 """Any other action is a retry. After the action "stop", the event stays until its timeout."""
 
 
-class _Named(Protocol):
+class _StreamOptions(Protocol):
     """Options that name a stream or `$all`."""
 
     stream: m.StreamName
@@ -53,7 +53,7 @@ class _Named(Protocol):
     def HasField(self, field_name: str) -> bool: ...  # noqa: N802
 
 
-def _source_of(options: _Named) -> str:
+def _source_of(options: _StreamOptions) -> str:
     return ALL if options.HasField("all") else options.stream.name
 
 
@@ -169,7 +169,7 @@ class Groups:
                 send_task.cancel()
             # A client may cancel its call in the same packet as its last acks.
             with suppress(DecodeError, Failure):
-                for data in request.call.unread():
+                for data in request.call.unread_messages():
                     _settle(dispatcher, member, data)
             dispatcher.leave(member)
 

@@ -57,7 +57,7 @@ def detail(type_name: str, message: Message) -> m.Detail:
     return m.Detail(url=f"type.googleapis.com/{type_name}", value=message.SerializeToString())
 
 
-def denied(reason: object) -> Failure:
+def access_denied(reason: object) -> Failure:
     """Return the status for a call that is not allowed."""
     return Failure(Code.PERMISSION_DENIED, f"Access Denied: {reason}", exception="access-denied")
 
@@ -87,9 +87,9 @@ def _failure_of_store(error: e.PyesdbError, text: str) -> Failure:
             text = f"{text.rstrip('.')}. {hint}"
             return Failure(Code.UNAUTHENTICATED, text, exception="not-authenticated")
         case e.AccessDenied():
-            return denied(text)
+            return access_denied(text)
         case e.StoreNotFound() | e.StoreRemoved():  # to clients, NOT_FOUND is a missing stream
-            return denied(
+            return access_denied(
                 "the store does not exist. Check the user name of the connection string, or "
                 "create the store with `pyesdb store create`."
             )

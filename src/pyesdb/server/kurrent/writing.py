@@ -10,7 +10,7 @@ from pyesdb.model.refusals import over_limit
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.gateway.steps import in_steps
-from pyesdb.server.kurrent.status import Code, Failure, denied
+from pyesdb.server.kurrent.status import Code, Failure, access_denied
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -49,7 +49,7 @@ def expected_of(target: m.Target) -> ExpectedVersion:
 def check_writable(stream: str) -> None:
     """Refuse the name of a system stream."""
     if stream.startswith("$"):
-        raise denied("streams whose names begin with $ cannot be written.")
+        raise access_denied("streams whose names begin with $ cannot be written.")
 
 
 def check_parseable(event: bytes) -> None:

@@ -90,9 +90,9 @@ class Lists:
                 return self.subscriptions(request)
 
     def _visible_stores(self, store_id: str | None = None) -> list[SampledStore]:
-        sees = self._identity.sees
+        sees = self._identity.may_see
         if store_id is None:
-            return self._sampler.stores(bool if self._identity.sees_all else sees)
+            return self._sampler.stores(bool if self._identity.may_see_all else sees)
         return self._sampler.stores(lambda other: other == store_id and sees(other))
 
     def _worst_problems(self, problems: Iterable[m.Attention]) -> list[m.Attention]:
@@ -166,8 +166,8 @@ class Lists:
         """Return the totals of the visible stores."""
         sampler, identity, stores = self._sampler, self._identity, self._visible_stores()
         node = sampler.database.node
-        trashed = sum([identity.sees(record.store_id) for record in node.catalog.trash()])
-        disk_free, problems = self._check_server() if identity.sees_all else (None, [])
+        trashed = sum([identity.may_see(record.store_id) for record in node.catalog.trash()])
+        disk_free, problems = self._check_server() if identity.may_see_all else (None, [])
         sampler.refresh(stores)
         with sampler.mutex:
             problems += [problem for store in stores for problem in store.attention]
@@ -222,7 +222,7 @@ class Lists:
         traces: list[Trace] = []
         levels: list[m.Curve] = []
         for name in STORE_SERIES:
-            if self._identity.sees_all:
+            if self._identity.may_see_all:
                 trace = sampler.overall_trace(name, period)
             else:
                 series = [((key, name), getattr(figures, name)) for key, figures in recorded]
@@ -230,7 +230,7 @@ class Lists:
             total = sum([getattr(figures, name) for _, figures in recorded])
             traces.append(trace)
             levels.append(trace.levels(total - trace.values[-1]))
-        if self._identity.sees_all:
+        if self._identity.may_see_all:
             lag = sampler.overall_trace("lag_s", period)
         else:
             lags = [

@@ -64,7 +64,7 @@ class _CallStatistics:
 class ListedClient(Protocol):
     """A connection that appears in the list of clients."""
 
-    def figures(self) -> ClientFigures:
+    def statistics(self) -> ClientFigures:
         """Return the client's row in the list of clients."""
         ...
 
@@ -131,7 +131,7 @@ class Meter:
 
     def clients(self) -> list[ClientFigures]:
         """From any thread: return the connected clients."""
-        return [client.figures() for client in list(self.connected)]
+        return [client.statistics() for client in list(self.connected)]
 
     def operations(self) -> list[OperationFigures]:
         """From any thread: return the calls of each kind, with their durations."""
@@ -156,9 +156,9 @@ def answer(
     """Return the /metrics response for a client, and its content type. May take seconds."""
     from prometheus_client.exposition import choose_encoder
 
-    stores = database.figures(identity.sees)
+    stores = database.statistics(identity.may_see)
     clients = census = budget = backup = None
-    if identity.sees_all:
+    if identity.may_see_all:
         meter.forget({store.store_id for store in stores})
         clients = len(meter.connected)
         census = take_census(database.node.periods, database.node.catalog)
@@ -221,7 +221,7 @@ def _raft_group_metrics(stores: list[StoreFigures], census: Census) -> Iterator[
     help_text = "Stores of the cluster that are awake, and so have a Raft group."
     yield GaugeMetricFamily("pyesdb_stores_awake", help_text, len(census.kinds))
     help_text = "Awake stores of the cluster that share their Raft group."
-    yield GaugeMetricFamily("pyesdb_stores_sharing", help_text, census.sharing)
+    yield GaugeMetricFamily("pyesdb_stores_sharing", help_text, census.shared_count)
     help_text = (
         "Shared streams that take new stores (listed), or wait for their deletion (retired)."
     )

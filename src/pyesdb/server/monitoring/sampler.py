@@ -111,7 +111,7 @@ class Sampler:
                 break
             if time.monotonic() < store.refresh_after:
                 continue
-            sample = self.database.samples.one(self.database.node, store.record)
+            sample = self.database.samples.sample_store(self.database.node, store.record)
             if (cost_s := time.thread_time() - began) > REFRESH_CPU_S:
                 store.refresh_after = time.monotonic() + cost_s / SHARE
             if sample is not None:

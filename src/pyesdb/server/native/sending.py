@@ -103,7 +103,7 @@ class Sender:
         """See `Reply`."""
         self._unflushed.append(m.encode(m.Progress(call.message.n, done, total)))
 
-    def changed(self, report: Report) -> None:
+    def on_change(self, report: Report) -> None:
         """See `Reply`."""
         self._reports[report] = None
         self._has_output.set()

@@ -23,7 +23,7 @@ from pyesdb.transfer.kurrent.groups import import_group
 from pyesdb.transfer.kurrent.source import KurrentSource, SourceStream
 from pyesdb.transfer.kurrent.streams import PLACEHOLDER, TargetStreams, target_changed_error
 from pyesdb.transfer.results import ImportedGroup, ImportResult
-from pyesdb.transfer.supply import SourceEvent
+from pyesdb.transfer.sources import SourceEvent
 
 _CACHED_STREAMS_MAX = 262_144
 """Streams whose states are kept in memory."""

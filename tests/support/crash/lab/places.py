@@ -117,7 +117,7 @@ def _watch_commits(passed: Passed) -> None:
                 passed("synced, before the answer")
 
     def at_release(self: LockFile, owner: object) -> None:
-        if isinstance(owner, applier.Applier) and self.owned(owner):
+        if isinstance(owner, applier.Applier) and self.is_owned_by(owner):
             passed("answered, before the lock is free")
         release(self, owner)
 

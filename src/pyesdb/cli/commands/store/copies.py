@@ -14,7 +14,7 @@ import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.commands.backup import at_option, database_id_option, reached_text, report_problems
 from pyesdb.cli.failures import Failures, report_warning
-from pyesdb.cli.options.completing import store_ids
+from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.selection import selection, selection_options
 from pyesdb.cli.options.settings import (
     backup_options,
@@ -25,7 +25,7 @@ from pyesdb.cli.options.settings import (
 )
 from pyesdb.cli.options.values import DURATION, AsOf, warn_of_position
 from pyesdb.cli.output import show
-from pyesdb.cli.output import text as people
+from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import Backup, Copied, Restored
 from pyesdb.cli.output.progress import progress
 from pyesdb.model.continuous_backup import RestoredStore, is_bucket_url
@@ -125,8 +125,8 @@ def _back_up_all(directory: str, keep: int, every: float | None) -> int:
             report_warning(warning, RuntimeWarning, as_json=current().json)
         if missing := [row.store_id for row in rows if row.info is None]:
             names = ", ".join(missing[:5]) + (", ..." if len(missing) > 5 else "")
-            summary = f"{len(missing):,} of {people.plural(len(rows), 'store')} without a backup"
-            click.echo(people.printable(f"{summary}: {names}"), err=True)
+            summary = f"{len(missing):,} of {formats.plural(len(rows), 'store')} without a backup"
+            click.echo(formats.printable(f"{summary}: {names}"), err=True)
         if every is None:
             return exits.FAILED if any(row.error for row in rows) else exits.OK
         time.sleep(every)
@@ -290,7 +290,7 @@ def _print_catalog(outcome: "Outcome", time: datetime | None) -> None:
         if as_json:
             click.echo(show.to_json({"code": "restored", **fields, "as_of": written}), err=True)
         else:
-            click.echo(people.printable(message))
+            click.echo(formats.printable(message))
 
     for name, settings in outcome.templates.items():
         say(f"template {name} is restored", template=name, settings=settings)
@@ -305,7 +305,7 @@ def _print_catalog(outcome: "Outcome", time: datetime | None) -> None:
 def _print_restored(store: pyesdb.Store, rebuilt: RestoredStore | None = None) -> None:
     info, stats = store.info(), store.stats()
     show.print_result(
-        f"{info.store_id} is {info.status}: {people.plural(stats.events, 'event')} up to position "
+        f"{info.store_id} is {info.status}: {formats.plural(stats.events, 'event')} up to position "
         f"{stats.position:,}{reached_text(rebuilt) if rebuilt else ''}",
         Restored.of(
             stats,
@@ -338,7 +338,7 @@ def copy(source: str, target: str, as_of: int | datetime | None) -> None:
         store = db.copy_store(source, target, select=selector, as_of=as_of)
         stats = store.stats()
     show.print_result(
-        f"{target} has {people.plural(stats.events, 'event')} of {source}",
+        f"{target} has {formats.plural(stats.events, 'event')} of {source}",
         Copied.of(stats, store=target, source=source),
     )
 

@@ -11,8 +11,8 @@ from msgspec import UNSET
 
 from pyesdb import StoreNotFound, StoreStatus
 from pyesdb.cli import exits
-from pyesdb.cli.commands.store.choosing import StoreSelection, store_or_filter
-from pyesdb.cli.options.completing import removed_ids, template_names
+from pyesdb.cli.commands.store.selection import StoreSelection, store_or_filter
+from pyesdb.cli.options.completion import removed_ids, template_names
 from pyesdb.cli.options.settings import (
     current,
     database,

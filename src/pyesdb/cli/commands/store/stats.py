@@ -6,7 +6,7 @@ import click
 
 import pyesdb
 from pyesdb.cli.failures import Failures
-from pyesdb.cli.options.completing import store_ids
+from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.settings import database, database_options
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Stats

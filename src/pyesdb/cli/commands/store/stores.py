@@ -8,9 +8,9 @@ from msgspec import UNSET
 
 import pyesdb
 from pyesdb.cli import exits
-from pyesdb.cli.commands.store.choosing import StoreSelection, store_or_filter
+from pyesdb.cli.commands.store.selection import StoreSelection, store_or_filter
 from pyesdb.cli.failures import Failures
-from pyesdb.cli.options.completing import template_names
+from pyesdb.cli.options.completion import template_names
 from pyesdb.cli.options.settings import (
     current,
     database,

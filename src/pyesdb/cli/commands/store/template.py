@@ -3,7 +3,7 @@
 import click
 
 import pyesdb
-from pyesdb.cli.options.completing import template_names
+from pyesdb.cli.options.completion import template_names
 from pyesdb.cli.options.settings import (
     current,
     database,

@@ -7,8 +7,8 @@ import click
 
 import pyesdb
 from pyesdb.cli import exits
-from pyesdb.cli.commands.store.choosing import StoreSelection, filter_options
-from pyesdb.cli.options.completing import store_ids
+from pyesdb.cli.commands.store.selection import StoreSelection, filter_options
+from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.settings import current, database, database_options, is_remote
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Verified
@@ -62,7 +62,7 @@ def _show(store_id: str, result: pyesdb.VerifyResult) -> None:
     if current().json:
         show.line(Verified.of(result, store=store_id))
         return
-    verdict = text.coloured("ok") if result.ok else f"{len(result.problems):,} problems"
+    verdict = text.colourise("ok") if result.ok else f"{len(result.problems):,} problems"
     click.echo(
         f"{store_id}: {verdict} ({result.events:,} events, {result.streams:,} streams, "
         f"{result.entries:,} entries)"

@@ -27,8 +27,8 @@ from pyesdb.engine.sqlite import archive, backup, cipher, files, new_file, other
 from pyesdb.engine.sqlite.backup import FileSnapshot, Progress
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.checking.repair import try_repair
-from pyesdb.engine.store.leftovers import cleaned_here
-from pyesdb.engine.store.reading.answers import applied
+from pyesdb.engine.store.leftovers import local_cleaned_count
+from pyesdb.engine.store.reading.answers import last_applied
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.administration import BackUpStore, CompareBackup
 from pyesdb.model.checks import check_progress
@@ -88,12 +88,12 @@ def _own_backup(node: Node, store_id: str, part: Path, on_progress: Progress | N
     info = write_backup(node, store_id, part, on_progress)
     manifest = archive.read_manifest(part)
     replica.barrier_run.backed_up = manifest.seq, manifest.chain
-    return replace(info, stale=not is_confirmed or replica.ended is not None)
+    return replace(info, stale=not is_confirmed or replica.end_error is not None)
 
 
 def _catch_up(node: Node, replica: StoreRuntime) -> bool:
     """Wait until a replica has every acknowledged event. Returns False if that fails."""
-    if replica.halted or _lacks_majority(node, replica.incarnation):
+    if replica.is_halted or _lacks_majority(node, replica.incarnation):
         return False
     try:
         replica.catch_up(CATCH_UP_S)
@@ -153,14 +153,14 @@ def _fetch_backup(node: Node, store_id: str, incarnation: int, part: Path) -> Ba
 def _newer_backup(node: Node, store_id: str, part: Path) -> BackupInfo | None:
     """Fetch another node's backup if this node's replica is halted and lacks the last events."""
     replica = node.running(store_id)
-    if replica is None or not replica.halted:
+    if replica is None or not replica.is_halted:
         return None
     try:
         info = _fetch_backup(node, store_id, replica.incarnation, part)
     except Unavailable as error:
         logger.info("Store %s is backed up from its halted replica: %s", store_id, error)
         return None
-    if archive.read_manifest(part).seq >= replica.peek(applied):
+    if archive.read_manifest(part).seq >= replica.peek(last_applied):
         return info
     part.unlink()
     return None
@@ -206,7 +206,7 @@ def write_trash_backup(
 def snapshot_of(node: Node, store_id: str) -> FileSnapshot:
     """A consistent snapshot of a store's file; raises StoreNotFound, StoreFailed."""
     runtime = node.system if store_id == SYSTEM else node.runtime(store_id)
-    runtime.ask(applied)  # checks the log too: a copy of a damaged log would hide the damage
+    runtime.ask(last_applied)  # checks the log too: a copy of a damaged log would hide the damage
     runtime.check_log()
     if not node.strictly_read_only:
         try_repair(runtime.path)  # the backup reads every page, also those no read has checked
@@ -229,7 +229,7 @@ def copy_snapshot(
     meta: dict[str, Any] = snapshot.identity
     reclaimed = snapshot.all("reclaimed")[0][0]
     # in a cluster, CLEAN describes the file of the node that ran the scavenge
-    cleaned = cleaned_here(snapshot.path) if node.replication else meta.get(CLEAN, 0)
+    cleaned = local_cleaned_count(snapshot.path) if node.replication else meta.get(CLEAN, 0)
     if reclaimed + meta.get(FORGOTTEN, 0) != cleaned:
         backup.clean(target, snapshot.key)
 
@@ -244,7 +244,7 @@ def check_identity(identity: Mapping[str, object], runtime: StoreRuntime) -> Non
 
 def _new_path(node: Node, path: object) -> Path:
     """Check that a backup may be written to a path; raises RequestError."""
-    target = new_file.checked_path(path)
+    target = new_file.check_path(path)
     new_file.check_new(target)
     layout, parent = node.layout, target.parent.resolve()
     for reserved in (layout.stores, layout.locks, layout.trash, layout.drafts, layout.swap):

@@ -11,7 +11,7 @@ from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.backups.backup import check_identity, copy_snapshot, snapshot_of
 from pyesdb.engine.node.catalog.catalog import not_found_error
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
-from pyesdb.engine.node.lifecycle.stores import check_free, create_from_draft, keeping_default
+from pyesdb.engine.node.lifecycle.stores import check_free, create_from_draft, preserve_default
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.recovery import drafts
 from pyesdb.engine.node.recovery.drafts import Draft
@@ -47,7 +47,7 @@ def copy_store(context: RequestContext, request: CopyStore) -> None:
     elif as_of is not None:
         check_int(as_of, "as_of")
     check_free(node, target, context.default)
-    with keeping_default(context), drafts.new_draft(node) as draft:
+    with preserve_default(context), drafts.new_draft(node) as draft:
         reconcile.hook("draft made")
         if select is None:
             key = _clone(node, source, draft, as_of)
@@ -101,7 +101,8 @@ def _split(
         raise drafts.without_key(target)
     identity = {"database": node.database, "store": source, "incarnation": 0}
     files.create(draft.file, identity, key)
-    runtime.ask(answers.applied)  # checks the log too, or commits after damage would be left out
+    # checks the log too, or commits after damage would be left out
+    runtime.ask(answers.last_applied)
     try_repair(runtime.path)
     with (
         closing(Reader(runtime.path, read_only=False, keys=node.keys.of(source))) as reader,

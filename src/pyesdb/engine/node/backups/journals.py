@@ -7,7 +7,7 @@ from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.locking import run_without_writers
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.store.reading.answers import applied
+from pyesdb.engine.store.reading.progress import last_applied
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing import journal
 from pyesdb.model.errors import Unavailable
@@ -24,7 +24,7 @@ def erase_journal(node: Context, runtime: StoreRuntime) -> bool:
     folder, deadline = runtime.path.parent, time.monotonic() + WAIT_S
 
     def close_file() -> list[journal.ClosedFile]:
-        journal.close_file(folder, runtime.peek(applied))
+        journal.close_file(folder, runtime.peek(last_applied))
         return journal.closed_files(folder)
 
     with typed_errors(folder):

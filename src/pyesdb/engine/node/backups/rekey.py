@@ -19,7 +19,7 @@ from pyesdb.engine.sqlite import cipher, rekeying, replace_directory
 from pyesdb.engine.sqlite.cipher import KeyCheck
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.checking.repair import try_repair
-from pyesdb.engine.store.reading.answers import applied
+from pyesdb.engine.store.reading.answers import last_applied
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.errors import (
     Internal,
@@ -42,7 +42,7 @@ def rekey_store(node: Node, store_id: str, timeout_s: float) -> bool:
     if store_id == SYSTEM:
         raise RequestError(f"The catalog, {SYSTEM}, keeps the key that it was created with.")
     runtime = node.runtime(check_store_id(store_id))
-    offered = node.keys.offered(store_id)
+    offered = node.keys.keys_for(store_id)
     if not offered:
         raise InvalidConfig(
             f"No key is configured for store {store_id!r}: configure the new key first, followed "
@@ -66,7 +66,7 @@ def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key
         raise StoreNotFound(f"Store {runtime.store_id!r} was removed during the call.")
     if cipher.read_check(runtime.path) != check:
         return False
-    runtime.ask(applied)  # checks the log too, or commits after damage would be left out
+    runtime.ask(last_applied)  # checks the log too, or commits after damage would be left out
     folder = runtime.path.parent
     with typed_errors(folder):
         new_path = replace_directory.begin(folder) / runtime.path.name

@@ -11,14 +11,14 @@ from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import incarnations
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.lifecycle.settings import unsupported_settings
-from pyesdb.engine.node.lifecycle.stores import check_free, create_from_draft, keeping_default
+from pyesdb.engine.node.lifecycle.stores import check_free, create_from_draft, preserve_default
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.recovery import drafts, unpacking
 from pyesdb.engine.sqlite import archive, backup, cipher
 from pyesdb.engine.sqlite.archive import Manifest
 from pyesdb.engine.sqlite.backup import Progress
 from pyesdb.engine.sqlite.cipher import Keys
-from pyesdb.engine.sqlite.new_file import checked_path
+from pyesdb.engine.sqlite.new_file import check_path
 from pyesdb.model.administration import RestoreBackup
 from pyesdb.model.checks import check_progress
 from pyesdb.model.errors import RequestError
@@ -35,7 +35,7 @@ def restore_backup(context: RequestContext, request: RestoreBackup) -> str:
     """
     node, on_progress, as_ = context.node, context.on_progress, request.as_
     check_progress(on_progress)
-    source = checked_path(request.path)
+    source = check_path(request.path)
     manifest = archive.read_manifest(source)
     store_id = check_store_id(manifest.store_id if as_ is None else as_)
     check_free(node, store_id, context.default)
@@ -43,7 +43,7 @@ def restore_backup(context: RequestContext, request: RestoreBackup) -> str:
     key = _backup_key(node, manifest, store_id, source)
     keys: Keys = lambda: [key] if key else []  # noqa: E731
     progress = _two_phase_progress(manifest, on_progress)
-    with keeping_default(context), drafts.new_draft(node) as draft:
+    with preserve_default(context), drafts.new_draft(node) as draft:
         reconcile.hook("draft made")
         backup.run_steps(archive.extract(source, manifest, draft.file), progress)
         if key is not None:

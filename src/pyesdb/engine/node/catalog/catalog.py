@@ -219,7 +219,7 @@ class Fold:
             if event.type not in (CREATED, READY) or self._setting(record, "replicas"):
                 self._rules = None
             if record.exists:
-                self._note_raft_group(record)
+                self._record_raft_group(record)
         if event.stream.startswith((TEMPLATE_PREFIX, NODE_PREFIX, ZONE_PREFIX)):
             self._rules = None
 
@@ -241,7 +241,7 @@ class Fold:
                 self.records[store_id] = record
                 if record.exists:
                     self.ids[record.incarnation] = store_id
-                self._note_texts(record, event)
+                self._record_texts(record, event)
                 self.existing += record.exists - (before is not None and before.exists)
         elif event.stream.startswith(TEMPLATE_PREFIX):
             name = event.stream.removeprefix(TEMPLATE_PREFIX)
@@ -266,7 +266,7 @@ class Fold:
             name = event.stream.removeprefix(SESSION_PREFIX)
             self.logouts.add(name, data["id"], data["until"], to_us(event.created))
 
-    def _note_texts(self, record: Record, event: RecordedEvent) -> None:
+    def _record_texts(self, record: Record, event: RecordedEvent) -> None:
         if any(name in event.data for name in _QUOTED) and with_texts(event.json()):
             self.texts[event.position] = record.incarnation
         if event.position in self.texts or event.data.endswith(b" "):  # redaction pads with spaces
@@ -295,7 +295,7 @@ class Fold:
             self._raft_groups,
         )
 
-    def _note_raft_group(self, record: Record) -> None:
+    def _record_raft_group(self, record: Record) -> None:
         if raft_group := self._setting(record, "raft_group"):
             self._raft_groups[record.incarnation] = raft_group
         else:
@@ -458,7 +458,7 @@ def append_together(
     ]
     command = append_events(uuid7_bytes(), parts, condition, many=len(parts) > 1)
     try:
-        with catalog_errors(), first_event.appending():
+        with catalog_errors(), first_event.guard_append():
             outcome = system.submit(command, 15.0)
     except OutcomeUnknown as error:  # callers have no command id to repeat the append with
         raise OutcomeUnknown(
@@ -527,7 +527,7 @@ class Catalog:
         """The newest id of an incarnation, as far as the catalog was read; "" if it is unknown."""
         return self._fold.ids.get(incarnation, "")
 
-    def former_ids(self, record: Record) -> list[str]:
+    def previous_ids(self, record: Record) -> list[str]:
         """The ids that a store has lost, through a recovery under another id or an erasure."""
         with self._mutex:
             self._update()
@@ -573,7 +573,7 @@ class Catalog:
             ]
         return sorted(trashed, key=lambda record: record.removal)
 
-    def erased(self, incarnation: int) -> bool:
+    def is_erased(self, incarnation: int) -> bool:
         """Whether an incarnation was erased."""
         return self._read(lambda fold: incarnation in fold.erased)
 

@@ -46,7 +46,7 @@ def outside_request() -> Generator[None]:
 
 
 @contextmanager
-def appending() -> Generator[None]:
+def guard_append() -> Generator[None]:
     """Wrap an append to the catalog, and run the pending check first."""
     check = _check.get()
     if check is not None:

@@ -18,7 +18,7 @@ import msgspec
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import catalog as c
-from pyesdb.engine.node.locking import locked, run_without_writers
+from pyesdb.engine.node.locking import run_locked, run_without_writers
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite import files, replace_directory
 from pyesdb.engine.sqlite.errors import typed_errors
@@ -104,7 +104,7 @@ def replace(
         except StoreRemoved:  # another call was faster
             return None
     else:
-        position = locked(node, record.store_id, deadline, action)
+        position = run_locked(node, record.store_id, deadline, action)
     if position is not None:
         for runtime in node.runtimes():
             if (runtime.store_id, runtime.incarnation) == (record.store_id, record.incarnation):

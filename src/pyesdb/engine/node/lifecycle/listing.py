@@ -32,12 +32,12 @@ Visible = Callable[[str], bool]
 """Whether a list may show the store of an id."""
 
 
-def everything(_: str) -> bool:
+def all_visible(_: str) -> bool:
     """Hides no store."""
     return True
 
 
-def existing(node: Node, store_id: str) -> c.Record:
+def get_record(node: Node, store_id: str) -> c.Record:
     """The record of an existing store; raises StoreNotFound, InvalidStoreId."""
     check_store_id(store_id)
     record = node.catalog.get(store_id)
@@ -51,7 +51,7 @@ def info(node: Node, store_id: str) -> StoreInfo:
     node.check()
     if store_id == SYSTEM:
         return _system_info(node)
-    return _info(node, existing(node, store_id))
+    return _info(node, get_record(node, store_id))
 
 
 def status_of(node: Node, record: c.Record) -> tuple[StoreStatus, str]:
@@ -104,7 +104,9 @@ def _stale_since(node: Node, store_id: str, incarnation: int, created: datetime)
     outage = node.replication.stale_since(incarnation)
     times = [] if outage is None else [to_datetime(outage)]
     halted = [
-        replica for replica in (node.running(store_id), node.system) if replica and replica.halted
+        replica
+        for replica in (node.running(store_id), node.system)
+        if replica and replica.is_halted
     ]
     times += [max(to_datetime(replica.applier.clock), created) for replica in halted]
     return min(times, default=None)
@@ -165,7 +167,7 @@ def trash(node: Node, visible: Visible) -> list[TrashedStore]:
             incarnation=record.incarnation,
             removed=to_datetime(record.removed),
             expires=to_datetime(record.trash_until),
-            bytes=_size(node.layout.trashed(record.store_id, record.incarnation)),
+            bytes=_size(node.layout.trash_dir(record.store_id, record.incarnation)),
         )
         for record in node.catalog.trash()
         if visible(record.store_id)

@@ -13,7 +13,7 @@ from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.full_disk import append_event
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
-from pyesdb.engine.node.lifecycle.listing import existing
+from pyesdb.engine.node.lifecycle.listing import get_record
 from pyesdb.engine.node.lifecycle.repeated import RequestEvent
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas import files as replica_files
@@ -74,7 +74,7 @@ def _resume_change(node: Node, _: object, event: RequestEvent) -> None:
 
 def _resume_update(node: Node, request: a.UpdateStore, event: RequestEvent) -> StoreConfig:
     _resume_change(node, request, event)
-    return node.config_of(existing(node, request.store_id))
+    return node.config_of(get_record(node, request.store_id))
 
 
 def _change(
@@ -86,7 +86,7 @@ def _change(
     if store_id == SYSTEM:
         raise RequestError("Store '$system' is the catalog: its settings are fixed.")
     while True:
-        record = existing(node, store_id)
+        record = get_record(node, store_id)
         replica_files.check_here(node, record)
         event = change(record)
         if event is None:
@@ -103,7 +103,7 @@ def _change(
 def apply_to_store(node: Node, store_id: str) -> c.Record:
     """Record the catalog's settings and freeze in a store itself; returns its record."""
     runtime = node.runtime(store_id)
-    if not node.apply_record(runtime, record := existing(node, store_id)):
+    if not node.apply_record(runtime, record := get_record(node, store_id)):
         runtime.barrier()
     return record
 

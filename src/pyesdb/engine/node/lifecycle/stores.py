@@ -112,7 +112,7 @@ def create_from_draft(context: RequestContext, store_id: str, data: dict[str, An
 
 
 @contextmanager
-def keeping_default(context: RequestContext) -> Generator[None]:
+def preserve_default(context: RequestContext) -> Generator[None]:
     """Create the default store again if it was removed and its replacement then failed."""
     try:
         yield
@@ -137,7 +137,7 @@ def _is_replaceable(node: Node, record: c.Record, default: str) -> bool:
     """Whether a new store may replace this one: only the default store, while it is unused."""
     if record.store_id != default:
         return False
-    moving = replace_directory.pending(node.layout.folder(default))  # its key is being changed
+    moving = replace_directory.is_pending(node.layout.folder(default))  # its key is being changed
     if moving or not reconcile.matches(node, record):  # another process may be creating it
         reconcile.reconcile(node, default, time.monotonic() + _TIMEOUT_S)
     if node.replication is not None:
@@ -148,7 +148,7 @@ def _is_replaceable(node: Node, record: c.Record, default: str) -> bool:
     if not is_used(node, record):
         return True
     if node.reconciler is not None:  # the replica may have been created only for this check
-        node.reconciler.check_again(default)
+        node.reconciler.recheck(default)
     return False
 
 
@@ -322,7 +322,7 @@ def _create_replica_from_log(node: Node, record: c.Record) -> None:
     if node.replication is None or not record.ready or replica_files.is_here(node, record):
         return
     with suppress(StoreNotFound, StoreRemoved, StoreStarting):  # removed, or needs a fetch
-        replica_files.check_copy(node, record.store_id)
+        replica_files.check_replica(node, record.store_id)
         node.runtime(record.store_id, _TIMEOUT_S)
 
 

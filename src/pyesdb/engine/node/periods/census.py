@@ -19,7 +19,7 @@ class Census(NamedTuple):
     """The number of shared streams that take no new periods, and are not deleted yet."""
 
     @property
-    def sharing(self) -> int:
+    def shared_count(self) -> int:
         """The number of stores whose open period is in a shared stream."""
         return sum(kind == "shared" for kind in self.kinds.values())
 

@@ -17,7 +17,7 @@ from pyesdb.engine.machine.periods import PERIODS_SINCE
 from pyesdb.engine.node.catalog.catalog import Catalog
 from pyesdb.engine.node.log_records import ONLY_FIRST, LogRecords, OnWritten
 from pyesdb.engine.node.periods.source import StoreSource
-from pyesdb.engine.node.periods.waking import SharedWaking
+from pyesdb.engine.node.periods.waking import SharedWaker
 from pyesdb.engine.node.replication import Replication
 from pyesdb.engine.store.reading import progress
 from pyesdb.engine.store.runtime import StoreRuntime
@@ -49,7 +49,7 @@ class Periods:
         """The default for stores without a `raft_group` setting."""
         self.records = LogRecords(system, catalog.streamless, catalog.id_of)
         self.records.listeners.append(self._advance)
-        self._shared_waking = SharedWaking(self.records, replication)
+        self._shared_waking = SharedWaker(self.records, replication)
         self._mutex = new_lock()
         self._has_caught_up = False
         self._position = 0
@@ -110,9 +110,9 @@ class Periods:
         """The logs that may have streams, by incarnation. It does not visit the other logs."""
         return self._with_unrecorded(self.records.with_streams)
 
-    def needing_upkeep(self) -> dict[int, LogRecord]:
+    def due_for_upkeep(self) -> dict[int, LogRecord]:
         """Like `with_streams`, without the stores whose only period is open in a listed stream."""
-        return self._with_unrecorded(self.records.needing_upkeep)
+        return self._with_unrecorded(self.records.due_for_upkeep)
 
     def _with_unrecorded(self, recorded: Callable[[], set[int]]) -> dict[int, LogRecord]:
         with self._mutex:
@@ -147,20 +147,20 @@ class Periods:
         Returns the number of the period's last entry, once that is applied here and the catalog
         has recorded it. Raises Unavailable at the `deadline` (monotonic).
         """
-        entry, log = runtime.peek(progress.applied), log_of(runtime)
+        entry, log = runtime.peek(progress.last_applied), log_of(runtime)
         answers: SimpleQueue[bool | PyesdbError] = SimpleQueue()
         while True:
             record = self.records.of(runtime.incarnation)
             ends = [*[period.after for period in record.periods], record.last or 0]
             end = min([boundary for boundary in ends if boundary >= entry], default=None)
-            if end is not None and runtime.peek(progress.applied) >= end:
+            if end is not None and runtime.peek(progress.last_applied) >= end:
                 return end
-            if error := runtime.ended or runtime.problem:
+            if error := runtime.end_error or runtime.problem:
                 raise error
-            if self._catalog.erased(runtime.incarnation):
+            if self._catalog.is_erased(runtime.incarnation):
                 raise StoreRemoved(f"Store {runtime.store_id!r} was removed.")
             remaining_s = deadline - time.monotonic()
-            if remaining_s <= 0 or runtime.halted:
+            if remaining_s <= 0 or runtime.is_halted:
                 raise Unavailable(
                     f"The log of store {runtime.store_id!r} does not answer. Try again later."
                 )

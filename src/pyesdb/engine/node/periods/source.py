@@ -11,7 +11,7 @@ from functools import cache, partial
 from pyesdb.engine.log.contract import Log, LogStatus
 from pyesdb.engine.log.periods import End, LogRecord, OnDone, Period
 from pyesdb.engine.node.log_records import LogRecords
-from pyesdb.engine.node.periods.waking import OwnWaking, SharedWaking
+from pyesdb.engine.node.periods.waking import OwnWaker, SharedWaker
 from pyesdb.engine.node.replication import Replication
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.commands import Command
@@ -33,13 +33,13 @@ class StoreSource:
         catalog_log: Log,
         configure: Callable[[StoreRuntime], None],
         shares: Callable[[int], bool],
-        shared_waking: SharedWaking,
+        shared_waking: SharedWaker,
     ) -> None:
         self._records = records
         self._replication = replication
         self._catalog_log = catalog_log
         self._configure = configure
-        self._own_waking = OwnWaking(records, replication)
+        self._own_waking = OwnWaker(records, replication)
         self._shares = shares
         self._shared_waking = shared_waking
 
@@ -57,11 +57,11 @@ class StoreSource:
 
     def is_sealed(self) -> bool:
         """See `log.periods.PeriodSource`."""
-        return self.runtime.applier.sealed
+        return self.runtime.applier.is_sealed
 
-    def sealing(self) -> int:
+    def seal_revision(self) -> int:
         """See `log.periods.PeriodSource`."""
-        return self.runtime.applier.sealing
+        return self.runtime.applier.seal_revision
 
     def due(self) -> list[Command]:
         """See `log.periods.PeriodSource`."""
@@ -99,7 +99,7 @@ class StoreSource:
         """See `log.periods.PeriodSource`."""
         return self._catalog_log.status
 
-    def later(self, delay_s: float, function: Callable[[], None]) -> None:
+    def call_later(self, delay_s: float, function: Callable[[], None]) -> None:
         """See `log.periods.PeriodSource`."""
         call_later(delay_s, function)
 

@@ -59,7 +59,7 @@ class StreamOffer:
         self._replication.new_stream(replicas, previous, on_created, is_shared=self._is_shared)
 
 
-class OwnWaking:
+class OwnWaker:
     """Begins the periods of one store in new streams."""
 
     def __init__(self, records: LogRecords, replication: Replication) -> None:
@@ -88,7 +88,7 @@ class OwnWaking:
         self._offer.make(after, replicas, partial(write, record), on_done)
 
 
-class SharedWaking:
+class SharedWaker:
     """Begins the periods of a node's stores in listed streams, and adds streams to the list."""
 
     def __init__(self, records: LogRecords, replication: Replication) -> None:
@@ -102,7 +102,7 @@ class SharedWaking:
     def wake(
         self, incarnation: int, record: LogRecord, after: int, chain: bytes, on_done: OnDone
     ) -> None:
-        """See `OwnWaking.wake`."""
+        """See `OwnWaker.wake`."""
         records, replicas = self._records, self._replication.log_replicas(incarnation)
         listed = records.listed
         for key in listed.streams:

@@ -36,7 +36,7 @@ from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.node.rebuild import salvage
 from pyesdb.engine.node.rebuild.salvage import OldCatalog
 from pyesdb.engine.node.rebuild.survey import StoreFile, Survey, survey
-from pyesdb.engine.node.registry import closed_here
+from pyesdb.engine.node.registry import keep_closed
 from pyesdb.engine.sqlite import files, replace_directory
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.checking.verify import verify_file
@@ -84,7 +84,7 @@ def rebuild_catalog(base: Path, keys: KeySource | None) -> Rebuilt:
     be read now. Then nothing was changed.
     """
     keyring = Keyring(keys)
-    with closed_here(base):
+    with keep_closed(base):
         marker, layout = prepare(base, create=False), Layout(base)
         make_folders(layout)
         lock = lock_database(layout, exclusive=True, writable=True)
@@ -125,7 +125,8 @@ def _refuse_empty_rebuild(layout: Layout, marker: Marker, scan: Survey, old: Old
 
 def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
     with typed_errors(layout.swap):
-        for store_id in replace_directory.unfinished(layout.base):  # else the survey misses a store
+        # else the survey misses a store
+        for store_id in replace_directory.unfinished_ids(layout.base):
             replace_directory.finish(layout.folder(store_id))
     identity: Identity = {"database": marker.database, "store": SYSTEM, "incarnation": 0}
     scan = survey(layout, marker.database, keyring)

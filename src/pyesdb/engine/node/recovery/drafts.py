@@ -26,7 +26,7 @@ from uuid import uuid4
 from pyesdb.engine.node.catalog.catalog import CREATED
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import Layout
-from pyesdb.engine.node.locking import locked
+from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.sqlite import files, rekeying
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.forking import in_child
@@ -52,7 +52,7 @@ class Draft:
     def __init__(self, layout: Layout, lock: LockFile) -> None:
         self.name = lock.path.name.removesuffix(_LOCK)
         self.lock = lock
-        self.folder = layout.draft(self.name)
+        self.folder = layout.draft_dir(self.name)
         self.file = self.folder / "store.db"
 
     def sync(self) -> None:
@@ -73,8 +73,8 @@ def encrypt(node: Context, draft: Draft, store_id: str, key: Key | None) -> dict
         return {}
     if new_key is None:
         raise without_key(store_id)
-    if key not in node.keys.offered(store_id):
-        rekeying.rewrite_draft(draft.file, lambda: [key] if key else [], new_key)
+    if key not in node.keys.keys_for(store_id):
+        rekeying.rekey_staging(draft.file, lambda: [key] if key else [], new_key)
     return {"encrypted": True}
 
 
@@ -169,7 +169,7 @@ def _sweep(node: Context, path: Path, name: str) -> None:
     lock = LockFile(path)
     try:
         if lock.try_acquire(lock) and name not in _referenced_drafts(node):
-            shutil.rmtree(node.layout.draft(name), ignore_errors=True)
+            shutil.rmtree(node.layout.draft_dir(name), ignore_errors=True)
             path.unlink(missing_ok=True)
     finally:
         lock.close()
@@ -182,7 +182,7 @@ def sweep_empty(node: Context) -> None:
     for match in filter(None, map(_EMPTY.fullmatch, names)):
         sweep_one = partial(_sweep_empty, node, node.layout.stores / match[0], *match.groups())
         try:
-            locked(node, match[1], time.monotonic(), sweep_one)
+            run_locked(node, match[1], time.monotonic(), sweep_one)
         except PyesdbError as error:
             # another process may be creating it; the next open tries again
             logger.info("Leftover files in %s could not be removed: %s", match[0], error)

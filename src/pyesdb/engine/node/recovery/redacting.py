@@ -45,7 +45,7 @@ def redact(node: Context) -> None:
         logger.warning("The catalog still has descriptions of erased stores: %s", error)
 
 
-def clean_catalog_copy(node: Context) -> bool:
+def clean_catalog_replica(node: Context) -> bool:
     """Erase the texts from this node's replica of the catalog. Returns True if none is left.
 
     Another node may have redacted the events before this node read them, so `redact` has nothing to

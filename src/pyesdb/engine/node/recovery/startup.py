@@ -29,6 +29,6 @@ def settle(node: Context) -> None:
 
 def _unreconciled_ids(node: Context) -> list[str]:
     """Store ids whose directories do not match the catalog."""
-    moving = replace_directory.unfinished(node.layout.base)
+    moving = replace_directory.unfinished_ids(node.layout.base)
     records = node.catalog.records().items()
     return [id_ for id_, record in records if id_ in moving or not reconcile.matches(node, record)]

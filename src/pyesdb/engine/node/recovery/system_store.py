@@ -14,7 +14,7 @@ from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog.incarnations import random_beginning
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import MARKER, REBUILD
-from pyesdb.engine.node.locking import locked
+from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.store.checking.verify import unreadable, verify
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import Corrupt, StoreFailed
@@ -40,7 +40,7 @@ def make_system(node: Context, path: Path, begins: int = 0) -> None:
         after = random_beginning() if node.replication is None else begins
         reconcile.make_file(node.layout, identity, node.keys.for_new(SYSTEM), after)
 
-    locked(node, SYSTEM, time.monotonic() + _TIMEOUT_S, make)
+    run_locked(node, SYSTEM, time.monotonic() + _TIMEOUT_S, make)
 
 
 def catalog_lost_error(path: Path) -> StoreFailed:
@@ -57,8 +57,8 @@ def verify_system(node: Context, on_progress: Callable[[int, int], None] | None)
     identity = {"database": node.database, "store": SYSTEM, "incarnation": 0}
 
     def progress(done: int, total: int) -> None:
-        if system.ended is not None:
-            raise system.ended
+        if system.end_error is not None:
+            raise system.end_error
         if on_progress is not None:
             on_progress(done, total)
 

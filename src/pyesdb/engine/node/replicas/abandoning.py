@@ -15,7 +15,7 @@ from pyesdb.engine.node.reconcile import trash_folder
 from pyesdb.engine.node.replicas.files import (
     idle_state,
     is_here,
-    is_under_former_id,
+    is_under_old_id,
     list_copies,
     running_state,
 )
@@ -103,7 +103,7 @@ def _has_replica(node: Context, record: Record) -> bool:
 
     The places are checked in the order in which another thread may move the replica meanwhile.
     """
-    if is_under_former_id(node, record) or trash_folder(node, record).exists():
+    if is_under_old_id(node, record) or trash_folder(node, record).exists():
         return True
     newest_id = node.catalog.id_of(record.incarnation)  # another recovery may have changed it
     return is_here(node, replace(record, store_id=newest_id))

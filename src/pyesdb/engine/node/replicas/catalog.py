@@ -151,5 +151,5 @@ def _fetch(node: Context, replication: Replication) -> None:
         raise Unavailable("The catalog of the other nodes belongs to another database.")
     files.sync(path)
     files.sync(draft)
-    reconcile.place_copy(node, SYSTEM, draft)
+    reconcile.install_replica(node, SYSTEM, draft)
     logger.info("The catalog was copied from another node.")

@@ -21,14 +21,14 @@ from pyesdb.engine.machine.forgetting import CLEAN
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.context import Context
-from pyesdb.engine.node.locking import locked
+from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.node.recovery import drafts, unpacking
 from pyesdb.engine.node.replication import Replication, StoreElsewhere
 from pyesdb.engine.node.upkeep.file_states import FileState
 from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.store.leftovers import cleaned_here
+from pyesdb.engine.store.leftovers import local_cleaned_count
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers, progress
@@ -76,7 +76,7 @@ def create_replica(node: Context, record: c.Record, deadline: float) -> None:
     """
     if node.replication is None:
         return
-    former_ids = node.catalog.former_ids(record) if record.recovered else []
+    former_ids = node.catalog.previous_ids(record) if record.recovered else []
     if former_ids:  # this node may still have it under one of them
         for store_id in *former_ids, record.store_id:
             reconcile.reconcile(node, store_id, deadline)
@@ -92,7 +92,7 @@ def create_replica(node: Context, record: c.Record, deadline: float) -> None:
             if _is_missing(node, record):
                 reconcile.make_empty(node, record)
 
-        locked(node, record.store_id, deadline, make)
+        run_locked(node, record.store_id, deadline, make)
         return
     _fetch(node, record, deadline, again=False)
 
@@ -102,7 +102,7 @@ def is_empty(node: Context, record: c.Record) -> bool:
     return node.periods is not None and node.periods.records.of(record.incarnation).last == 0
 
 
-def check_copy(node: Context, store_id: str) -> None:
+def check_replica(node: Context, store_id: str) -> None:
     """Raise StoreStarting if this node must copy a store from another one, which may take long."""
     record = node.catalog.get(store_id)
     if node.replication is None or record is None or not record.ready or is_here(node, record):
@@ -122,14 +122,14 @@ def _is_only_misplaced(node: Context, record: c.Record) -> bool:
 
     The paths are checked in the order in which another thread may move the replica meanwhile.
     """
-    if record.recovered and is_under_former_id(node, record):
+    if record.recovered and is_under_old_id(node, record):
         return True
     return not reconcile.matches(node, record) or is_here(node, record)
 
 
-def is_under_former_id(node: Context, record: c.Record) -> bool:
+def is_under_old_id(node: Context, record: c.Record) -> bool:
     """Whether this node still has a replica under an id that the store had before a recovery."""
-    former_ids = node.catalog.former_ids(record)
+    former_ids = node.catalog.previous_ids(record)
     return any(is_here(node, replace(record, store_id=store_id)) for store_id in former_ids)
 
 
@@ -196,7 +196,7 @@ def _release(node: Context, replication: Replication, record: c.Record, deadline
         if _exists(node, record) and is_here(node, record):
             reconcile.discard(node, record.store_id)
 
-    locked(node, record.store_id, deadline, delete)
+    run_locked(node, record.store_id, deadline, delete)
     node.close_removed(record, error)  # a call may have opened it meanwhile
     node.file_states.forget(record.incarnation)
     logger.info("Store %s has moved to other nodes.", record.store_id)
@@ -226,9 +226,9 @@ def _fetch(node: Context, record: c.Record, deadline: float, *, again: bool) -> 
 
         def place() -> None:
             if _exists(node, record) if again else _is_missing(node, record):
-                reconcile.place_copy(node, store_id, draft.folder)
+                reconcile.install_replica(node, store_id, draft.folder)
 
-        locked(node, store_id, deadline, place)
+        run_locked(node, store_id, deadline, place)
         if again:  # a call may have opened the old replica meanwhile, and would keep using it
             node.close_removed(record, error)
 
@@ -254,7 +254,8 @@ def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float
     store = node.database, record.incarnation
     command = catalog_command(Seal, store, record.removal, sealed=True, revision=record.removal)
     try:
-        if runtime.peek(answers.sealing) < record.removal:  # a repetition would wake the store
+        # a repetition would wake the store
+        if runtime.peek(answers.seal_revision) < record.removal:
             with suppress(StoreRemoved):  # another seal was first, and its period has ended
                 runtime.submit(command, max(0.0, deadline - time.monotonic()))
         if node.periods and node.periods.is_on and not record.purge:
@@ -262,10 +263,10 @@ def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float
     except StoreRemoved:
         pass  # another thread has sealed it, and moves it now
     except PyesdbError as error:
-        is_moved = runtime.ended is not None or not runtime.path.exists()
+        is_moved = runtime.end_error is not None or not runtime.path.exists()
         if is_moved and isinstance(error, (OutcomeUnknown, Unavailable)):
             return  # another thread moved it while this call was in flight or opening the file
-        is_stuck = runtime.halted and runtime.log_state is not State.SHORT  # that gets repaired
+        is_stuck = runtime.is_halted and runtime.log_state is not State.SHORT  # that gets repaired
         if not (isinstance(error, Corrupt) or is_stuck):
             raise
         # the other nodes seal it, too, and this replica would never apply the seal
@@ -279,7 +280,7 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
     """
     if node.replication is None or runtime.unsealed >= record.recovered:
         return
-    if runtime.peek(answers.sealing) < record.recovered:
+    if runtime.peek(answers.seal_revision) < record.recovered:
         store = node.database, record.incarnation
         command = catalog_command(
             Seal, store, record.recovered, sealed=False, revision=record.recovered
@@ -293,7 +294,7 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
                     raise
                 time.sleep(_MOVED_S)
             except (StoreFailed, NewerFormat):
-                if not runtime.halted:
+                if not runtime.is_halted:
                     raise
                 return  # it takes no entries anyway, and can still be read and backed up
             else:
@@ -327,7 +328,7 @@ def may_lack_runtime(node: Context, incarnation: int) -> bool:
 def _replica_state(node: Context, record: c.Record, request: ListCopies) -> CopyState | None:
     """The state of a replica. An intact idle replica gets no runtime, and stays closed."""
     runtime = node.running(record.store_id)
-    is_idle = runtime is None or not (runtime.open or runtime.halted or runtime.problem)
+    is_idle = runtime is None or not (runtime.open or runtime.is_halted or runtime.problem)
     if is_idle and may_lack_runtime(node, record.incarnation):
         state = idle_state(node, record, durable=request.durable)
         if state is not None:
@@ -368,16 +369,16 @@ def _cached_state(
 def remember_state(node: Context, runtime: StoreRuntime) -> None:
     """Cache the state of a replica that was just closed, which saves opening it again."""
     applier, stamp = runtime.applier, content_stamp(runtime.path)
-    entry, is_clean = applier.newest, applier.cleaned == cleaned_here(runtime.path)
+    entry, is_clean = applier.newest, applier.cleaned_count == local_cleaned_count(runtime.path)
     chain = applier.chain_after(entry)
     # the file of another store, or a new copy, may have taken the place of this one
-    is_same_file = applier.is_in_place() and runtime.ended is None
-    if chain and is_same_file and not (runtime.open or runtime.halted):
+    is_same_file = applier.is_in_place() and runtime.end_error is None
+    if chain and is_same_file and not (runtime.open or runtime.is_halted):
         node.file_states.put(runtime.incarnation, FileState(stamp, entry, chain, is_clean))
 
 
 @contextmanager
-def reading_file(path: Path) -> Generator[Reader]:
+def open_file(path: Path) -> Generator[Reader]:
     """Open a replica's file without a runtime. Raises PyesdbError."""
     with closing(Reader(path, read_only=False, keys=None)) as reader, typed_errors(path):
         yield reader
@@ -385,7 +386,7 @@ def reading_file(path: Path) -> Generator[Reader]:
 
 def _file_state(record: c.Record, path: Path, *, durable: bool) -> CopyState | None:
     """Read the state of a replica from its file; None if the file belongs to another store."""
-    with reading_file(path) as reader:
+    with open_file(path) as reader:
         meta = files.identity_of(reader.connection)
         if meta.get("incarnation") != record.incarnation:
             return None
@@ -396,7 +397,7 @@ def _file_state(record: c.Record, path: Path, *, durable: bool) -> CopyState | N
     last = max(marks)
     names, is_clean = (
         (record.store_id, record.incarnation),
-        meta.get(CLEAN, 0) == cleaned_here(path),
+        meta.get(CLEAN, 0) == local_cleaned_count(path),
     )
     return CopyState(*names, last, marks[last].hex(), marks=marks, is_clean=is_clean)
 
@@ -443,7 +444,7 @@ def set_aside(node: Context, store_id: str, incarnation: int) -> None:
     error = StoreStarting(f"Store {store_id!r} is being copied from another node: try again.")
     node.close_removed(record, error)
     deadline = time.monotonic() + STEP_S
-    locked(node, store_id, deadline, lambda: reconcile.set_aside(node.layout, store_id))
+    run_locked(node, store_id, deadline, lambda: reconcile.set_aside(node.layout, store_id))
     node.close_removed(record, error)  # a call may have opened it meanwhile
 
 

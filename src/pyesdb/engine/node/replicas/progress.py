@@ -18,7 +18,7 @@ from pyesdb.model.names import SYSTEM, check_store_id
 
 def read_progress(node: Context, store_id: str, incarnation: int) -> Progress:
     """Return entry 0 if there is no replica. Raises PyesdbError if its file cannot be read."""
-    for path in _places(node, store_id, incarnation):
+    for path in _replica_paths(node, store_id, incarnation):
         with typed_errors(path):
             if not path.exists():
                 continue
@@ -29,7 +29,7 @@ def read_progress(node: Context, store_id: str, incarnation: int) -> Progress:
     return Progress()
 
 
-def _places(node: Context, store_id: str, incarnation: int) -> list[Path]:
+def _replica_paths(node: Context, store_id: str, incarnation: int) -> list[Path]:
     """The paths that may hold a replica. This node's catalog may know it under another id."""
     if not incarnation:
         return [node.layout.file(SYSTEM)]
@@ -38,6 +38,6 @@ def _places(node: Context, store_id: str, incarnation: int) -> list[Path]:
     ids, removed = [store_id, known_id], list[Path]()
     for record in node.catalog.get(known_id), *node.catalog.trash(known_id):
         if record is not None and record.incarnation == incarnation:
-            ids += node.catalog.former_ids(record) if record.recovered else []
+            ids += node.catalog.previous_ids(record) if record.recovered else []
             removed.append(trash_folder(node, record) / "store.db")
     return [*map(node.layout.file, dict.fromkeys(ids)), *removed]

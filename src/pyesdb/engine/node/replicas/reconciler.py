@@ -11,7 +11,7 @@ from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.context import Context
-from pyesdb.engine.node.locking import locked
+from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.sqlite import replace_directory
 from pyesdb.engine.store import leftovers
@@ -93,7 +93,7 @@ class Reconciler:
             self._waiter.wait(remaining_s if remaining_s > 0 else _RETRY_S)
         head.discard(self._waiter)
 
-    def check_again(self, store_id: str) -> None:
+    def recheck(self, store_id: str) -> None:
         """Reconcile a store although its record has not changed. Any thread may call this."""
         self._requested_ids.put(store_id)
         self._waiter.wake()
@@ -111,7 +111,7 @@ class Reconciler:
             if runtime := self._node.running(store_id):
                 self._node.pending_replicas.add(runtime)
             else:
-                self.check_again(store_id)
+                self.recheck(store_id)
 
     def _is_current(self, incarnation: int, entry: int) -> bool:
         """Whether a log ends with a replica's last entry, as far as this node knows.
@@ -141,12 +141,12 @@ class Reconciler:
         trigger each other without a pause, because each attempt lists the other node's replicas.
         """
         if record.store_id in self._reconciled and self._keeps(record):
-            self.check_again(record.store_id)
+            self.recheck(record.store_id)
 
     def _on_logs_changed(self, incarnations: set[int]) -> None:
         self._node.catalog.count()  # reads the ids of new stores
         for incarnation in incarnations:
-            self.check_again(self._node.catalog.id_of(incarnation))
+            self.recheck(self._node.catalog.id_of(incarnation))
 
     def reconcile_all(self, *, only_changed: bool = False) -> None:
         """Reconcile the stores that have changed, retry failed steps, and check running stores."""
@@ -204,13 +204,13 @@ class Reconciler:
                 self._unfinished.add(runtime.store_id)
             self._node.pending_replicas.discard(runtime)
         for store_id, runtime in list(self._unsettled.items()):
-            if runtime.ended is not None:  # it was set aside
+            if runtime.end_error is not None:  # it was set aside
                 del self._unsettled[store_id]
                 self._unfinished.add(store_id)
             elif record := self._reconciled.get(store_id):
                 self._settle(record)
         for store_id, runtime in list(self._unsettled.items()):
-            if runtime.ended is None and runtime.problem and not runtime.halted:
+            if runtime.end_error is None and runtime.problem and not runtime.is_halted:
                 runtime.follow()  # its file could not be opened
             record = self._reconciled.get(store_id)
             if record and runtime.problem and self._has_lost_file(record):
@@ -257,16 +257,20 @@ class Reconciler:
     def _intact_entry(self, record: c.Record) -> int | None:
         """Return the last entry of a replica; None if the replica is missing or needs work.
 
-        A replica with scavenged data keeps its runtime until `scavenging.clean_copies` rewrites it.
+        A replica with scavenged data keeps its runtime until `clean_replicas` rewrites it.
         """
         runtime = self._node.running(record.store_id)
         if runtime is None:
             state = replica_files.idle_state(self._node, record)
             return state.entry if state is not None and state.is_clean else None
-        if runtime.incarnation != record.incarnation or runtime.halted or runtime.problem:
+        if runtime.incarnation != record.incarnation or runtime.is_halted or runtime.problem:
             return None
-        entry, cleaned = runtime.applier.newest, runtime.applier.cleaned
-        return entry if cleaned == 0 or cleaned == leftovers.cleaned_here(runtime.path) else None
+        entry, cleaned = runtime.applier.newest, runtime.applier.cleaned_count
+        return (
+            entry
+            if cleaned == 0 or cleaned == leftovers.local_cleaned_count(runtime.path)
+            else None
+        )
 
     def _drop_runtime(self, store_id: str) -> None:
         """Drop a settled replica. Its runtime ends with its open files and its last handle.
@@ -294,7 +298,7 @@ class Reconciler:
             if is_in_place and not self._keeps(record) and not replica_files.is_here(node, record):
                 if node.layout.folder(record.store_id).exists():  # of a previous store
                     deadline = time.monotonic() + replica_files.STEP_S
-                    locked(
+                    run_locked(
                         node,
                         record.store_id,
                         deadline,

@@ -53,7 +53,7 @@ class Budget:
         """Count the new usage of a store instead of its old usage."""
         self.used = Usage(*[total - a + b for total, a, b in zip(self.used, old, new, strict=True)])
 
-    def exceeded(self) -> Limit | None:
+    def exceeded_limit(self) -> Limit | None:
         """Return a limit that is exceeded."""
         used = self.used
         if used.stores > self.stores:

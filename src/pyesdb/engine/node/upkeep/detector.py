@@ -82,7 +82,7 @@ class Detector(Generic[K]):
         """The least recently polled store comes first."""
         self._rotated_at = -math.inf
         self.busy: set[K] = set()
-        """The stores that each call of `changed` polls."""
+        """The stores that each call of `iter_changed` polls."""
 
     def add(self, key: K, path: Path, is_locked: Callable[[], bool], now: float) -> bool:
         """Watch a store, and poll it now. Returns True if it may have new commits.
@@ -99,7 +99,7 @@ class Detector(Generic[K]):
         self._rotation.pop(key, None)
         self.busy.discard(key)
 
-    def changed(self, now: float) -> Iterator[K]:
+    def iter_changed(self, now: float) -> Iterator[K]:
         """Yield the stores that may have new commits since the last call."""
         share, self._rotated_at = min(1.0, (now - self._rotated_at) / ROTATION_S), now
         count = math.ceil(share * min(len(self._rotation), ROTATION_MAX))

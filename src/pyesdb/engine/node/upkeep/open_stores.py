@@ -155,7 +155,7 @@ class OpenStores:
     def trim(self, but: StoreRuntime | None = None) -> None:
         """Evict idle stores, except `but`, until the limits are met."""
         is_sorted = False
-        while (limit := self.budget.exceeded()) is not None:
+        while (limit := self.budget.exceeded_limit()) is not None:
             try:
                 runtime, last_active = self._candidates.popitem()
             except KeyError:

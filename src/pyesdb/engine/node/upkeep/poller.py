@@ -88,7 +88,7 @@ class Poller:
                 self.query(runtime)
         if now >= self._next_poll_at():
             self._polled_at = now
-            for runtime in detector.changed(now):
+            for runtime in detector.iter_changed(now):
                 self.query(runtime)
         idle_s = POLL_ALL_S if len(self._watched) > ROTATION_MAX else LINGER_S
         if now >= self._swept_at + (BUSY_S if detector.busy else idle_s):
@@ -101,7 +101,7 @@ class Poller:
 
     def query(self, runtime: StoreRuntime) -> None:
         """Query a store's position, which wakes its waiting calls. A closed store stays closed."""
-        if self._stopped or runtime.ended is not None:
+        if self._stopped or runtime.end_error is not None:
             return
         try:
             with self._visit(runtime.store_id):
@@ -115,14 +115,16 @@ class Poller:
     def _sweep(self) -> None:
         """Forget the stores that no call has waited for at two consecutive sweeps."""
         unwatched = {
-            store for store in list(self._watched) if store.ended or not store.changes.watched
+            store
+            for store in list(self._watched)
+            if store.end_error or not store.changes.is_watched
         }
         for runtime in unwatched & self._without_waiters:
             self._detector.discard(runtime)
             with self._mutex:
                 self._watched.discard(runtime)
                 self._added.discard(runtime)
-            if runtime.changes.watched:  # a call began to wait meanwhile, and found it watched
+            if runtime.changes.is_watched:  # a call began to wait meanwhile, and found it watched
                 self.watch(runtime)
         self._without_waiters = unwatched - self._without_waiters
 

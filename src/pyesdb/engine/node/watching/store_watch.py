@@ -171,7 +171,7 @@ class StoreWatch:
             self._detector.close()
 
     def _check(self) -> None:
-        for store_id in list(self._detector.changed(time.monotonic())):
+        for store_id in list(self._detector.iter_changed(time.monotonic())):
             self._record_change(store_id)
         if self._catalog_changed:
             self._catalog_changed = False

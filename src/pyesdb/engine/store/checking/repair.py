@@ -30,7 +30,7 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.other_programs import Mismatch, Pages
 from pyesdb.engine.store.checking.events import EventCheck
 from pyesdb.engine.store.checking.problems import RESTORE, Findings
-from pyesdb.engine.store.checking.state import checked_head, last_state
+from pyesdb.engine.store.checking.state import check_head, last_state
 from pyesdb.engine.store.checking.tables import TableCheck
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.commands import RecordSnapshot, with_digest
@@ -93,33 +93,33 @@ def _stamp(path: Path) -> Stamp:
     return stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns
 
 
-def _exclude_pages_in_log(path: Path, misfits: dict[int, Mismatch]) -> dict[int, Mismatch]:
+def _exclude_pages_in_log(path: Path, mismatches: dict[int, Mismatch]) -> dict[int, Mismatch]:
     """The pages that SQLite does not read from the log.
 
     A power cut in a checkpoint leaves torn pages in the file. The log has them intact, and the next
     checkpoint writes them again.
     """
-    if not misfits:
-        return misfits
+    if not mismatches:
+        return mismatches
     with closing(files.open_without_checkpoint(path, checked=False)) as connection:
         logged = tail.pages_in_log(connection, path)
-    return {number: page for number, page in misfits.items() if number not in logged}
+    return {number: page for number, page in mismatches.items() if number not in logged}
 
 
-def _are_foreign_pages(path: Path, misfits: dict[int, Mismatch], *, read_only: bool) -> bool:
+def _are_foreign_pages(path: Path, mismatches: dict[int, Mismatch], *, read_only: bool) -> bool:
     """Whether all of these pages belong to tables or indexes of another program."""
     open_file = files.open_without_log if read_only else files.open_without_checkpoint
     with suppress(PyesdbError), typed_errors(path), closing(open_file(path, checked=False)) as file:
-        return other_programs.added_pages(file).issuperset(misfits)
+        return other_programs.added_pages(file).issuperset(mismatches)
     return False
 
 
 def _repair(path: Path, *, read_only: bool) -> Pages:
-    misfits = other_programs.find_mismatches(path)
-    if not misfits:
+    mismatches = other_programs.find_mismatches(path)
+    if not mismatches:
         return Pages.FIT
-    is_bit_rot = all(page.byte_changed() for page in misfits.values())
-    if is_bit_rot and not _are_foreign_pages(path, misfits, read_only=read_only):
+    is_bit_rot = all(page.byte_changed() for page in mismatches.values())
+    if is_bit_rot and not _are_foreign_pages(path, mismatches, read_only=read_only):
         return Pages.DAMAGED
     if not other_programs.has_checksums(path):
         return Pages.DAMAGED
@@ -128,23 +128,23 @@ def _repair(path: Path, *, read_only: bool) -> Pages:
             f"{path} has pages without valid checksums, which another SQLite program or a power "
             "cut can cause. To repair them, open the database once without read_only=True."
         )
-    misfits = _exclude_pages_in_log(path, misfits)
-    if not misfits:
+    mismatches = _exclude_pages_in_log(path, mismatches)
+    if not mismatches:
         return Pages.FIT
-    problem, evidence = _examine(path, misfits)
+    problem, evidence = _examine(path, mismatches)
     if problem:
         logger.error("%s has pages that do not match their checksums: %s", path, problem)
         return Pages.DAMAGED
     # the evidence comes last, so that an interrupted repair can be completed
-    last = {evidence: misfits.pop(evidence)}
-    other_programs.write_checksums(path, misfits)
+    last = {evidence: mismatches.pop(evidence)}
+    other_programs.write_checksums(path, mismatches)
     other_programs.write_checksums(path, last)
     logger.warning(
         "%s: another SQLite program wrote %d pages without their checksums. The data was "
         "verified as intact, and the checksums were written. To avoid this, open the file of a "
         "store read-only (file:...?mode=ro), use the command line (pyesdb read), or open a backup.",
         path,
-        len(misfits) + len(last),
+        len(mismatches) + len(last),
     )
     return (
         Pages.DAMAGED
@@ -153,7 +153,7 @@ def _repair(path: Path, *, read_only: bool) -> Pages:
     )
 
 
-def _examine(path: Path, misfits: dict[int, Mismatch]) -> tuple[str, int]:
+def _examine(path: Path, mismatches: dict[int, Mismatch]) -> tuple[str, int]:
     """Return why these pages cannot be proven intact, or "" if they can.
 
     Also returns the number of a page that proves that another program wrote to the file.
@@ -168,7 +168,7 @@ def _examine(path: Path, misfits: dict[int, Mismatch]) -> tuple[str, int]:
             if message != "ok":
                 return str(message), 0
         reader = Reader(path, read_only=False, connection=connection)
-        proof = _Proof(path, reader, misfits, tail.pages_in_log(connection, path))
+        proof = _PageVerifier(path, reader, mismatches, tail.pages_in_log(connection, path))
         if evidence := proof.evidence_outside_store(other_programs.added_roots(connection)):
             return "", evidence
         return proof.problem(), proof.evidence
@@ -185,20 +185,20 @@ def _merge_ranges(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
     return merged
 
 
-class _Proof:
+class _PageVerifier:
     """Compares the content of pages with the digests and rows that were recorded with it."""
 
     def __init__(
-        self, path: Path, reader: Reader, misfits: dict[int, Mismatch], logged: set[int]
+        self, path: Path, reader: Reader, mismatches: dict[int, Mismatch], logged: set[int]
     ) -> None:
         self._path = path
         self._reader = reader
-        self._misfits = misfits
+        self._misfits = mismatches
         self._pages_in_log = logged
         self._findings = Findings(path)
         self._owners, self._leaves = self._find_owners()
         proven = (number for number, owner in self._owners.items() if owner in _PROVABLE)
-        self.evidence = next((n for n in proven if not misfits[n].byte_changed()), 0)
+        self.evidence = next((n for n in proven if not mismatches[n].byte_changed()), 0)
 
     def evidence_outside_store(self, added: dict[str, int]) -> int:
         """A page that another program wrote, if the store's own data is unchanged. Else 0.
@@ -227,7 +227,7 @@ class _Proof:
             return "nothing proves that another program wrote them"
         with self._reader.transaction():
             state = last_state(self._reader, self._findings)
-            until = checked_head(self._reader, state, self._findings)
+            until = check_head(self._reader, state, self._findings)
             (totals,) = self._reader.all("repair_totals")
             (ids,) = self._reader.all("dictionary_ids")
         if totals != (state.events, state.streams):
@@ -237,7 +237,7 @@ class _Proof:
         tables = TableCheck(self._reader, self._findings, lambda _: None, until)
         for table, check in (
             ("stream", lambda: tables.streams(ids[0], state.clock)),
-            ("pruned", tables.pruned),
+            ("pruned", tables.check_pruned),
             ("mark", lambda: tables.marks({}, state.seq)),
             ("snapshot", tables.snapshots),
             ("snapshot", self._check_snapshots),

@@ -34,7 +34,7 @@ def last_state(reader: Reader, findings: Findings) -> State:
     return newest_state(lambda name: ask(reader, findings, name), decode)
 
 
-def checked_head(reader: Reader, state: State, findings: Findings) -> int:
+def check_head(reader: Reader, state: State, findings: Findings) -> int:
     """Compare the last state with the head that readers see; returns the later of the two."""
     if any(_position(value) != stored for value, stored in ask(reader, findings, "state_row")):
         findings.add("head", "table state", "its head differs from the one in its value", RESTORE)

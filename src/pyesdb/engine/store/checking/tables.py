@@ -187,7 +187,7 @@ class TableCheck:
 
         return self._walk("verify_streams", (0,), (last,), check)
 
-    def pruned(self) -> None:
+    def check_pruned(self) -> None:
         """Check the records of the appends from which a scavenge removed events."""
 
         def check(row: Row) -> None:

@@ -27,7 +27,7 @@ from pyesdb.engine.sqlite.forking import yield_to_fork
 from pyesdb.engine.store.checking.events import EventCheck, Tally
 from pyesdb.engine.store.checking.problems import COUNTERS, IDENTITY, LISTED_MAX, RESTORE, Findings
 from pyesdb.engine.store.checking.repair import try_repair
-from pyesdb.engine.store.checking.state import ask, checked_head, last_state
+from pyesdb.engine.store.checking.state import ask, check_head, last_state
 from pyesdb.engine.store.checking.tables import TableCheck
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.errors import Corrupt, DiskFull, StoreFailed
@@ -93,7 +93,7 @@ def verify(
     findings = Findings(path)
     with reader.transaction():
         start = last_state(reader, findings)
-        until = checked_head(reader, start, findings)
+        until = check_head(reader, start, findings)
         (ids,) = ask(reader, findings, "dictionary_ids") or [(start.streams, 0, 0)]
         begins = _check_identity(reader, identity, findings)
         removals = _count_removals(reader)
@@ -105,7 +105,7 @@ def verify(
     tables.structure()
     tables.indexes()
     streams = tables.streams(ids[0], start.clock)
-    tables.pruned()
+    tables.check_pruned()
     tables.marks(tally.marks, start.seq)
     tables.snapshots()
     tables.subscriptions()

@@ -14,7 +14,7 @@ from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.browsing import causes, deliveries, lists, previews, texts
 from pyesdb.engine.store.reading.plan import TOP
 from pyesdb.engine.store.reading.poll import events_at, poll
-from pyesdb.engine.store.reading.progress import applied, head, state
+from pyesdb.engine.store.reading.progress import head, last_applied, state
 from pyesdb.engine.store.reading.read import (
     Source,
     build,
@@ -60,7 +60,7 @@ def answer(store: Source, clock: LogClock, query: q.Query[Any], reader: Reader) 
     return handler(reader, store, clock, query)
 
 
-def sealing(reader: Reader) -> int:
+def seal_revision(reader: Reader) -> int:
     """The revision with which the store was last sealed or unsealed, as far as its own log says."""
     return dict(reader.all("meta")).get(SEALING, 0)
 
@@ -98,7 +98,7 @@ def streams(
 def stream_info(reader: Reader, stream: str) -> StreamInfo:
     """The facts about a stream, deleted or not; raises StreamNotFound."""
     with reader.transaction():
-        rows = reader.all("stream_info", stream) or reader.erased("stream_info", stream)
+        rows = reader.all("stream_info", stream) or reader.erased_rows("stream_info", stream)
         if not rows:
             raise StreamNotFound(f"There is no stream {stream!r}: check the name.")
         revision = _revision(reader, rows[0])
@@ -134,7 +134,7 @@ def last_touched(reader: Reader) -> int:
 
 def outcome(reader: Reader, command_id: bytes) -> q.Recorded:
     """The recorded outcome of a command id, and the names of the streams it appended to."""
-    last = applied(reader)
+    last = last_applied(reader)
     outcomes = [decode_outcome(row[0]) for row in reader.all("outcome", command_id)]
     best = next(
         (o for o in outcomes if not isinstance(o, Refused)), outcomes[0] if outcomes else None
@@ -146,7 +146,7 @@ def outcome(reader: Reader, command_id: bytes) -> q.Recorded:
     return q.Recorded(best, ["" if name.startswith(MARK) else name for name in result_names], last)
 
 
-def tracked(reader: Reader, source: str) -> int | None:
+def tracked_position(reader: Reader, source: str) -> int | None:
     """The recorded position of a source; None if there is none."""
     rows = reader.all("tracked", source)
     return rows[0][0] if rows else None
@@ -251,14 +251,14 @@ def parked_events(
 _Answer = Callable[[Reader, Source, LogClock, Any], Any]
 
 
-def _browsing(function: Callable[[Reader, Any], Any]) -> _Answer:
+def _browse(function: Callable[[Reader, Any], Any]) -> _Answer:
     return lambda reader, _, __, query: function(reader, query)
 
 
 _ANSWERS: dict[type, _Answer] = {
     q.LastVersion: lambda reader, _, __, query: version(reader, query.stream),
     q.Head: lambda reader, _, __, ___: head(reader),
-    q.Progress: lambda reader, _, __, ___: q.Reached(applied(reader), head(reader)),
+    q.Progress: lambda reader, _, __, ___: q.Reached(last_applied(reader), head(reader)),
     q.ReadStream: lambda reader, store, _, query: first_page(reader, store, query),
     q.ReadAll: lambda reader, store, _, query: first_page(reader, store, query),
     q.ContinueRead: lambda reader, store, _, query: next_page(reader, store, query),
@@ -270,7 +270,7 @@ _ANSWERS: dict[type, _Answer] = {
     q.StreamNames: lambda reader, _, __, query: streams(
         reader, query.prefix, query.after, query.limit, system=query.system
     ),
-    q.TrackedPosition: lambda reader, _, __, query: tracked(reader, query.source),
+    q.TrackedPosition: lambda reader, _, __, query: tracked_position(reader, query.source),
     q.CommandOutcome: lambda reader, _, __, query: outcome(reader, query.command_id),
     q.SnapshotToLoad: lambda reader, _, __, query: snapshot_to_load(
         reader, query.source, query.stream, query.to_version
@@ -288,22 +288,22 @@ _ANSWERS: dict[type, _Answer] = {
         reader, store, query.name, query.after, query.limit
     ),
     q.Poll: poll,
-    b.Previews: _browsing(previews.previews),
-    b.TextSearch: _browsing(texts.text_search),
-    b.PositionOfId: _browsing(texts.position_of_id),
-    b.PositionsAt: _browsing(previews.positions_at),
-    b.Related: _browsing(causes.related),
+    b.Previews: _browse(previews.previews),
+    b.TextSearch: _browse(texts.text_search),
+    b.PositionOfId: _browse(texts.position_of_id),
+    b.PositionsAt: _browse(previews.positions_at),
+    b.Related: _browse(causes.find_related),
     b.EventTypes: lambda reader, store, _, query: lists.event_types(reader, store.names, query),
-    b.StreamRows: _browsing(lists.stream_rows),
+    b.StreamRows: _browse(lists.stream_rows),
     b.StreamSearch: lambda reader, _, __, query: lists.stream_rows(
         reader, query.within, query.text
     ),
-    b.SnapshotRows: _browsing(lists.snapshot_rows),
-    b.SubscriptionStates: _browsing(deliveries.subscription_states),
-    b.DeliveriesOf: _browsing(deliveries.deliveries_of),
-    b.ParkedGroups: _browsing(deliveries.parked_groups),
-    b.ParkedPositions: _browsing(deliveries.parked_positions),
-    b.ParkedPreviews: _browsing(deliveries.parked_previews),
+    b.SnapshotRows: _browse(lists.snapshot_rows),
+    b.SubscriptionStates: _browse(deliveries.subscription_states),
+    b.DeliveriesOf: _browse(deliveries.deliveries_of),
+    b.ParkedGroups: _browse(deliveries.parked_groups),
+    b.ParkedPositions: _browse(deliveries.parked_positions),
+    b.ParkedPreviews: _browse(deliveries.parked_previews),
 }
 """The handler of each query. A `match` would be slower, because it calls the metaclass of structs
 for each case."""

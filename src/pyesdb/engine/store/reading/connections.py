@@ -110,18 +110,18 @@ class ReaderPool:
             except FAILURES as error:
                 self._close(reader)
                 is_too_early = reader.read_only and index_is_not_ready(error)  # a reopen waits
-                if not (is_too_early or reader.torn(self._path)):
+                if not (is_too_early or reader.may_be_torn(self._path)):
                     raise self._translate_error(error) from error
             except PyesdbError:
                 self._release(reader)
-                if not reader.torn(self._path):
+                if not reader.may_be_torn(self._path):
                     raise
             except BaseException:
                 self._close(reader)
                 raise
             else:
                 self._release(reader)
-                if not (reader.immutable and reader.torn(self._path)):
+                if not (reader.immutable and reader.may_be_torn(self._path)):
                     return answer
 
     def read_nowait(self, question: Callable[[Reader], T], value_bytes: int) -> T:
@@ -234,7 +234,7 @@ class ReaderPool:
         """Whether nothing beside the file may be created or changed."""
         return self._read_only
 
-    def beside_writer(self, *, read_only: bool) -> None:
+    def set_open_mode(self, *, read_only: bool) -> None:
         """Set how files are opened from now on, and close idle connections.
 
         A read-only connection makes the index of the write-ahead log read-only for the whole

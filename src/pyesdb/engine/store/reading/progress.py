@@ -17,7 +17,7 @@ def state(reader: Reader) -> State:
     return newest_state(reader.all)
 
 
-def applied(reader: Reader) -> int:
+def last_applied(reader: Reader) -> int:
     """The number of the last entry."""
     return last(reader).seq
 

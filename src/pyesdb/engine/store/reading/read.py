@@ -179,7 +179,7 @@ class Source(Protocol):
         """The cached names of streams and types."""
         ...
 
-    def ask_briefly(self, question: Callable[[Reader], Any]) -> Any:
+    def ask_short(self, question: Callable[[Reader], Any]) -> Any:
         """Run a query on a read connection."""
         ...
 
@@ -192,7 +192,7 @@ class OneConnection:
         self.origin = origin
         self.names = names or NameCache()
 
-    def ask_briefly(self, question: Callable[[Reader], Any]) -> Any:
+    def ask_short(self, question: Callable[[Reader], Any]) -> Any:
         """Run a query on the connection."""
         return question(self.reader)
 
@@ -300,13 +300,13 @@ class Read(Repeatable):
 
     def begin(self) -> list[RecordedEvent]:
         """Fix the end and return the first piece. It may be empty although the read is not over."""
-        events = self._source.ask_briefly(self._first)
+        events = self._source.ask_short(self._first)
         self._saved = None
         return events
 
     def next_piece(self) -> list[RecordedEvent]:
         """The next piece, which may be empty. Only after `begin`, and while not `is_done`."""
-        events = self._source.ask_briefly(self._next)
+        events = self._source.ask_short(self._next)
         self._saved = None
         return events
 
@@ -466,7 +466,7 @@ class StreamRead(Read):
         if not rows:  # read the head first, so that a condition sees later appends
             self._head = int(reader.all("head")[0][0])
             rows = reader.all("stream_at", self._stream)
-            rows = rows or reader.erased("stream_at", self._stream)
+            rows = rows or reader.erased_rows("stream_at", self._stream)
         if rows:
             self._head = int(rows[0][6])
         until = last_position_of(reader, self._query)

@@ -46,7 +46,7 @@ class SqlSource(Protocol):
 
     path: Path
     incarnation: int
-    ended: PyesdbError | None
+    end_error: PyesdbError | None
     readers: ReaderPool
 
     def ask(self, question: Callable[[Reader], int]) -> int:
@@ -63,8 +63,8 @@ def run_sql(
 
     def check_cancelled() -> None:
         check_caller()
-        if store.ended is not None:
-            raise store.ended
+        if store.end_error is not None:
+            raise store.end_error
         if time.monotonic() > deadline:
             raise DeadlineExceeded(
                 "The deadline passed before the statement finished. Try again with a longer "

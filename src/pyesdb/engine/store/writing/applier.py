@@ -167,7 +167,7 @@ class Applier:
         return 0 if self._tx is None else self._tx.state.seq
 
     @property
-    def loaded(self) -> bool:
+    def is_loaded(self) -> bool:
         """Whether the file is open and its state is known."""
         return self._tx is not None
 
@@ -188,18 +188,18 @@ class Applier:
         return end_in(self._meta)
 
     @property
-    def sealed(self) -> bool:
+    def is_sealed(self) -> bool:
         """Whether the store is sealed. Kept while the file is closed."""
         return bool(self._meta.get("sealed"))
 
     @property
-    def sealing(self) -> int:
+    def seal_revision(self) -> int:
         """The revision of the last `Seal` that had an effect. Kept while the file is closed."""
         return int(self._meta.get(SEALING, 0))
 
     @property
-    def cleaned(self) -> int | None:
-        """See `leftovers.cleaned`. Kept while the file is closed; None if it was never opened."""
+    def cleaned_count(self) -> int | None:
+        """See `leftovers.cleaned_count`. Kept while the file is closed; None if never opened."""
         meta = self._meta
         return int(meta.get(CLEAN, 0)) if meta else None
 

@@ -140,7 +140,7 @@ class WriteBatch:
         self.calls = [] if calls is self.calls else [c for c in self.calls if c.state is not DONE]
 
     def _acquire(self) -> None:
-        if not self._lock.owned(self._applier) and not self._lock.try_acquire(self._applier):
+        if not self._lock.is_owned_by(self._applier) and not self._lock.try_acquire(self._applier):
             raise LockBusyError
 
     def _answer(self, answers: dict[bytes, Outcome]) -> None:

@@ -44,7 +44,7 @@ from pyesdb.engine.store.writing.pending import (
     outcome_unknown,
     wake_all,
 )
-from pyesdb.engine.store.writing.pool import Prepared, Turn, WritePool
+from pyesdb.engine.store.writing.pool import PreparedCommit, Turn, WritePool
 from pyesdb.model import limits
 from pyesdb.model.commands import Barrier, Command, Entry, with_digest
 from pyesdb.model.error_text import advice, process
@@ -92,7 +92,7 @@ class WaitingCalls:
         self.on_error: Callable[[BaseException], None] = lambda _: None
         """Called with the error of a call before the call raises it."""
 
-    def full(self) -> bool:
+    def is_full(self) -> bool:
         """Whether the queue has reached a limit."""
         return (
             len(self._queued) >= limits.QUEUE_CALLS_MAX
@@ -103,7 +103,7 @@ class WaitingCalls:
         """Wait until the queue has space; the caller holds the mutex."""
         self._blocked += 1  # an interrupt may leave it too high, which costs needless wake-ups
         try:
-            while self.full():
+            while self.is_full():
                 remaining_s = deadline - time.monotonic()
                 if remaining_s <= 0 or not self._space.wait(remaining_s):
                     raise self.deadline_exceeded("the store's queue is full")
@@ -116,7 +116,7 @@ class WaitingCalls:
         """Like `_wait_for_space`, without blocking. `deadline` uses the loop's clock."""
         from asyncio import sleep
 
-        while self.full():
+        while self.is_full():
             if loop.time() >= deadline:
                 raise self.deadline_exceeded("the store's queue is full")
             await sleep(POLL_S)
@@ -224,7 +224,7 @@ class WriteQueue(WaitingCalls):
     called after its COMMIT and before its calls are answered.
     """
 
-    halted = needs_copy = False
+    is_halted = needs_copy = False
     log_state = State.OPEN
     problem: PyesdbError | None = None
     stopped: PyesdbError | None = None
@@ -286,7 +286,7 @@ class WriteQueue(WaitingCalls):
         Cancelling withdraws the call if it is still queued.
         """
         deadline = loop.time() + timeout_s
-        if self.full():
+        if self.is_full():
             await self._wait_for_space_on(loop, deadline)
         call = AsyncCall(command, loop)
         deadlines = self._deadlines_on(loop)
@@ -340,7 +340,7 @@ class WriteQueue(WaitingCalls):
         with self._mutex:
             if self._closed is not None:
                 raise self._closed
-            if self.full():
+            if self.is_full():
                 self._wait_for_space(deadline)
             self._queued.append(call)
             self._queued_bytes += call.bytes
@@ -538,13 +538,13 @@ class WriteQueue(WaitingCalls):
         is_short = len(self._queued) <= _SMALL_CALLS and self._queued_bytes <= _SMALL_BYTES
         return is_short and self._applier.open
 
-    def _prepare(self, handover: Handover, wake: Wake) -> Prepared | None:
+    def _prepare(self, handover: Handover, wake: Wake) -> PreparedCommit | None:
         """In a sweep: claim leadership and prepare one batch."""
         if not self._claim(handover, _WORKER):
             return None
         if self._fill_batch():
             self._batch.prepare(wake)
-        return Prepared(self._batch.run_commit, partial(self._lead_on_worker, 1))
+        return PreparedCommit(self._batch.run_commit, partial(self._lead_on_worker, 1))
 
     def _claim_and_lead(self, handover: object) -> None:
         """On another thread: claim leadership and lead, unless another thread was faster."""

@@ -39,7 +39,7 @@ T = TypeVar("T")
 Work = Callable[[], None]
 
 
-class Prepared(NamedTuple):
+class PreparedCommit(NamedTuple):
     """The two steps that remain of a transaction in a sweep."""
 
     commit: Work
@@ -55,7 +55,7 @@ class Turn(NamedTuple):
     """Commits the calls, outside a sweep."""
     is_small: Callable[[], bool]
     """Whether the transaction is quickly prepared."""
-    prepare: Callable[[Wake], Prepared | None]
+    prepare: Callable[[Wake], PreparedCommit | None]
     """Does all that precedes COMMIT. Returns None if another thread leads the store. The answered
     calls will be passed to the given function."""
 
@@ -67,7 +67,7 @@ class _Sweep:
         self.ended = threading.Event()
         self._committers = committers
         self._mutex = new_lock()
-        self._prepared: deque[Prepared] = deque()
+        self._prepared: deque[PreparedCommit] = deque()
         self._committed: deque[Work] = deque()
         """The last steps of the stores whose COMMIT has ended."""
         self._held_calls: list[PendingCall] = []

@@ -184,7 +184,7 @@ class Proposer(WaitingCalls):
     ) -> Outcome:
         """Like `submit`, without blocking the running `loop`."""
         deadline = loop.time() + timeout_s
-        if self.full():
+        if self.is_full():
             await self._wait_for_space_on(loop, deadline)
         call = AsyncCall(command, loop)
         deadlines = self._deadlines_on(loop)
@@ -242,7 +242,7 @@ class Proposer(WaitingCalls):
         with self._mutex:
             if self._closed is not None:
                 raise self._closed
-            if deadline is not None and self.full():
+            if deadline is not None and self.is_full():
                 self._wait_for_space(deadline)
             self._queued.append(call)
             self._queued_bytes += call.bytes
@@ -269,7 +269,7 @@ class Proposer(WaitingCalls):
 
     def _send_nowait(self) -> None:
         """Send what is queued, on another thread if the file must be opened first."""
-        if self._applier.loaded or not self._run_in_pool(self._send):
+        if self._applier.is_loaded or not self._run_in_pool(self._send):
             self._send()
 
     def _send(self) -> None:
@@ -294,7 +294,7 @@ class Proposer(WaitingCalls):
     def _send_batches(self) -> None:
         error = self._refusal()
         in_use = self._queued or self._flights  # else only an entry opens a closed file
-        if error is None and (not self._is_following or (in_use and not self._applier.loaded)):
+        if error is None and (not self._is_following or (in_use and not self._applier.is_loaded)):
             self._open_error = self._open()
             error = self._open_error or self._refusal()  # the log may not fit the opened file
         if error is not None:
@@ -347,7 +347,7 @@ class Proposer(WaitingCalls):
             unexpired = sum(flight.batch.expires >= now for flight in self._flights)
             # without a leader, send only one batch, so that the other calls are never in doubt
             batches_max = BATCHES_MAX if self._log.status.state is State.OPEN else 1
-            if unexpired >= batches_max or not (self._is_following and self._applier.loaded):
+            if unexpired >= batches_max or not (self._is_following and self._applier.is_loaded):
                 return None
             if not self._is_worth_an_entry(beside_another=unexpired > 0):
                 return None
@@ -681,11 +681,11 @@ class Proposer(WaitingCalls):
         return isinstance(self.stopped, Corrupt) or self._log.status.state is State.BEHIND
 
     @property
-    def halted(self) -> bool:
+    def is_halted(self) -> bool:
         """Whether no entries are applied until the replica is replaced or is writable again."""
-        standing = self._log.status
-        error = self.stopped or self._apply_error or standing.error
-        return error is not None or standing.state is State.BEHIND
+        status = self._log.status
+        error = self.stopped or self._apply_error or status.error
+        return error is not None or status.state is State.BEHIND
 
     def _fail_in_flight(self, error: PyesdbError) -> None:
         """Answer the calls in flight: other nodes may have stored their commands."""

@@ -10,7 +10,7 @@ from pyesdb.config.settings import BY_NAME
 from pyesdb.model import administration as a
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.events import RecordedEvent
-from pyesdb.server.console import audited, formats, setting_fields
+from pyesdb.server.console import audit_log, formats, setting_fields
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
@@ -78,7 +78,7 @@ def _to_entry(visit: Visit, event: RecordedEvent, target: tuple[str, str] | None
     if kind == "action":
         kind = "store"
         details += [
-            (name.replace("_", " "), f"{data[name]:,}") for name in audited.FIELDS if name in data
+            (name.replace("_", " "), f"{data[name]:,}") for name in audit_log.FIELDS if name in data
         ]
     title = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", event.type).capitalize()
     actor = event.metadata.get("actor", {})
@@ -94,7 +94,7 @@ def _text(value: Any) -> str:
 async def audit(visit: Visit) -> View:
     """Show who did what, when, and from where."""
     events, next_before = await _read_newest(visit)
-    names = await attempt(audited.names(visit, events))
+    names = await attempt(audit_log.names(visit, events))
     names = names if isinstance(names, dict) else {}
     entries = [_to_entry(visit, event, names.get(event.position)) for event in events]
     values = {"entries": entries, "following": next_before}

@@ -14,7 +14,7 @@ from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.selectors import select
 from pyesdb.model.wording import plural
-from pyesdb.server.console import charts, filter_line, formats, panel, places, snippets
+from pyesdb.server.console import charts, filter_line, formats, lookup, panel, snippets
 from pyesdb.server.console.charts import Column
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import View, page
@@ -109,7 +109,7 @@ async def _search(visit: Visit) -> b.PreviewPage:
     return await visit.ask(filter_line.search(visit.trimmed("q"), query))
 
 
-async def _suggestions(visit: Visit, types: list[b.TypeCount]) -> list[places.SearchResult]:
+async def _suggestions(visit: Visit, types: list[b.TypeCount]) -> list[lookup.SearchResult]:
     """Suggest index matches for the filter's text. A text search may not reach old events."""
     text = visit.trimmed("q")
     if not text or visit.is_poll or text.startswith(("type:", "stream:", "tag:", "data.")):
@@ -121,8 +121,8 @@ async def _suggestions(visit: Visit, types: list[b.TypeCount]) -> list[places.Se
     with suppress(PyesdbError):  # the text may be invalid as a tag
         if (await visit.ask(b.Previews(select.tags(text), limit=1))).events:
             lines.append(filter_line.format_term("tag", text))
-    return await places.in_store(visit, visit.store_id, text, OFFERS_SHOWN) + [
-        places.SearchResult(
+    return await lookup.in_store(visit, visit.store_id, text, OFFERS_SHOWN) + [
+        lookup.SearchResult(
             "filter", line, "Filter", visit.here(q=line, before=None, event=None, top=None)
         )
         for line in lines
@@ -132,7 +132,7 @@ async def _suggestions(visit: Visit, types: list[b.TypeCount]) -> list[places.Se
 def _looser_line(visit: Visit) -> str:
     """Return a filter that ignores letter case and JSON types, or "" if this one already does."""
     terms = filter_line.parse(visit.trimmed("q"))
-    return filter_line.as_words(terms) if filter_line.without_words(terms) else ""
+    return filter_line.as_words(terms) if filter_line.selector_terms(terms) else ""
 
 
 async def _histogram(visit: Visit) -> Histogram:

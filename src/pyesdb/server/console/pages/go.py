@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyesdb.model import monitoring as m
-from pyesdb.server.console.places import SHOWN_MAX, SearchResult, in_store
+from pyesdb.server.console.lookup import SHOWN_MAX, SearchResult, in_store
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import Visit
 

@@ -9,7 +9,7 @@ from pyesdb.model import browsing as b
 from pyesdb.model.errors import ConflictError, NotFound
 from pyesdb.model.subscriptions import SubscriptionInfo
 from pyesdb.model.wording import plural
-from pyesdb.server.console import audited
+from pyesdb.server.console import audit_log
 from pyesdb.server.console.pages.subscriptions import page_of, state_of
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, action
 from pyesdb.server.console.visit import Visit
@@ -60,7 +60,7 @@ async def _positions(visit: Visit, last: int) -> AsyncIterator[list[int]]:
         after = page.next
 
 
-async def _question(visit: Visit, *, is_replay: bool) -> ActionForm:
+async def _action_form(visit: Visit, *, is_replay: bool) -> ActionForm:
     state, name, position = await state_of(visit), visit.text("name"), visit.number("position")
     selection = await _select_parked(visit, state.info)
     description = plural(selection.events, "event") if position is None else f"event {position:,}"
@@ -76,7 +76,7 @@ async def _question(visit: Visit, *, is_replay: bool) -> ActionForm:
             )
         count = sum([await unpark(name, page) for page in pages])
         verb = "Replayed" if is_replay else "Discarded"
-        entry = f"ParkedEvents{verb}", audited.subscription(state, events=count)
+        entry = f"ParkedEvents{verb}", audit_log.subscription(state, events=count)
         return ActionResult(f"{verb} {plural(count, 'event')}.", back, audit=entry)
 
     if is_replay:
@@ -102,10 +102,10 @@ async def _question(visit: Visit, *, is_replay: bool) -> ActionForm:
 @action("/stores/{store}/subscription/replay", needs="write")
 async def replay(visit: Visit) -> ActionForm:
     """Deliver parked events again."""
-    return await _question(visit, is_replay=True)
+    return await _action_form(visit, is_replay=True)
 
 
 @action("/stores/{store}/subscription/discard", needs="write")
 async def discard(visit: Visit) -> ActionForm:
     """Discard parked events."""
-    return await _question(visit, is_replay=False)
+    return await _action_form(visit, is_replay=False)

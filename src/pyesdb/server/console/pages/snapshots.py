@@ -6,7 +6,7 @@ from starlette.responses import Response
 
 from pyesdb.model import browsing as b
 from pyesdb.model.results import Snapshot, stored_metadata
-from pyesdb.server.console import audited
+from pyesdb.server.console import audit_log
 from pyesdb.server.console.forms import check_started_here
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import ActionForm, ActionResult, Form, View, action, page
@@ -53,7 +53,7 @@ async def delete(visit: Visit) -> ActionForm:
     async def submit(_: Form) -> ActionResult:
         entry = (
             "SnapshotDeleted",
-            await audited.stream(visit, record.stream, version=record.version),
+            await audit_log.stream(visit, record.stream, version=record.version),
         )
         await visit.store.delete_snapshot(record.source, record.stream, record.version)
         return ActionResult("Deleted the snapshot.", back, audit=entry)

@@ -10,7 +10,7 @@ from pyesdb.model import administration as a
 from pyesdb.model import browsing as b
 from pyesdb.model.states import StreamState
 from pyesdb.model.wording import plural
-from pyesdb.server.console import audited, hiding
+from pyesdb.server.console import audit_log, hiding
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.setting_fields import check_unit, duration_text
@@ -60,7 +60,7 @@ async def retention(visit: Visit) -> ActionForm:
             {name: own[name] or getattr(config, name) for name in own} for own in (old, new)
         )
         hiding.confirm(form, info.stream, before, after)
-        entry = "StreamRetentionChanged", await audited.stream(visit, info.stream, settings=new)
+        entry = "StreamRetentionChanged", await audit_log.stream(visit, info.stream, settings=new)
         await visit.store.set_stream_metadata(info.stream, **new)
         return ActionResult("Saved the retention of this stream.", _stream_url(visit), audit=entry)
 
@@ -85,7 +85,10 @@ async def truncate(visit: Visit) -> ActionForm:
     async def submit(form: Form) -> ActionResult:
         form.required("version")
         version = form.number("version") or 0
-        entry = "StreamTruncated", await audited.stream(visit, info.stream, before_version=version)
+        entry = (
+            "StreamTruncated",
+            await audit_log.stream(visit, info.stream, before_version=version),
+        )
         result = await visit.store.truncate_stream(info.stream, before_version=version)
         return ActionResult(
             f"Truncated. The stream has {plural(result.count, 'event')}.",
@@ -111,7 +114,7 @@ async def delete(visit: Visit) -> ActionForm:
     info = await visit.store.stream_info(visit.required("name"))
 
     async def submit(form: Form) -> ActionResult:
-        entry = "StreamDeleted", await audited.stream(visit, info.stream, events=info.count)
+        entry = "StreamDeleted", await audit_log.stream(visit, info.stream, events=info.count)
         await visit.store.delete_stream(info.stream, expected=info.version)
         return ActionResult("Deleted the stream.", _stream_url(visit), audit=entry)
 
@@ -134,7 +137,7 @@ async def tombstone(visit: Visit) -> ActionForm:
     async def submit(form: Form) -> ActionResult:
         is_unused = info.version < 0
         expected = StreamState.NO_STREAM if is_unused else info.version
-        entry = "StreamTombstoned", await audited.stream(visit, info.stream, events=info.count)
+        entry = "StreamTombstoned", await audit_log.stream(visit, info.stream, events=info.count)
         await visit.store.tombstone_stream(info.stream, expected=expected, missing_ok=is_unused)
         return ActionResult("Tombstoned the stream.", _stream_url(visit), audit=entry)
 

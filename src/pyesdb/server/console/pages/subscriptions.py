@@ -16,7 +16,7 @@ from pyesdb.model.errors import PyesdbError
 from pyesdb.model.selectors import Clause, select
 from pyesdb.model.subscriptions import Rules
 from pyesdb.model.wording import plural
-from pyesdb.server.console import audited, filter_line, formats, panel
+from pyesdb.server.console import audit_log, filter_line, formats, panel
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.setting_fields import duration_text
@@ -248,7 +248,7 @@ async def reset(visit: Visit) -> ActionForm:
 
     async def submit(form: Form) -> ActionResult:
         result = await visit.store.reset_subscription(info.name, after=_parse_start(form))
-        entry = "SubscriptionReset", audited.subscription(state, new_position=result.position)
+        entry = "SubscriptionReset", audit_log.subscription(state, new_position=result.position)
         return ActionResult(
             f"Reset {info.name} to position {result.position:,}.", page_of(visit), audit=entry
         )
@@ -278,7 +278,7 @@ async def remove(visit: Visit) -> ActionForm:
     async def submit(_: Form) -> ActionResult:
         await visit.store.remove_subscription(info.name)
         back = visit.url("/stores/{store}/subscriptions")
-        entry = "SubscriptionRemoved", audited.subscription(state)
+        entry = "SubscriptionRemoved", audit_log.subscription(state)
         return ActionResult(f"Removed the subscription {info.name}.", back, audit=entry)
 
     return ActionForm(

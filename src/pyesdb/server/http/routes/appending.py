@@ -190,7 +190,7 @@ async def append_to_stream(request: Request, query: OfStream, headers: Condition
 
     events, expected_in_body, guards = await request.read(convert)
     expected = await headers.expected(request, expected_in_body)
-    with headers.failing_with_412():
+    with headers.conflict_as_412():
         result = await request.store.append(
             query.stream,
             events,

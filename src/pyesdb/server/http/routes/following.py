@@ -13,7 +13,7 @@ from pyesdb.model import queries as q
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.versions import Cursor
 from pyesdb.server.gateway.fetching import CATCHING_UP_S, fetch
-from pyesdb.server.gateway.streamed import Streamed
+from pyesdb.server.gateway.streamed import StreamedResponse
 from pyesdb.server.http.events import CloudEvent, Event, Format, encode_event, one_line
 from pyesdb.server.http.fields import EVENT_STREAM, CursorText, Hidden, Number, Reading, Strict, doc
 from pyesdb.server.http.problems import Problem, problem_of
@@ -81,7 +81,7 @@ async def follow(request: Request, query: FollowQuery, headers: FollowHeaders) -
     await request.ask(q.Head())  # a cursor must not be compared with an outdated cached store
     follower = request.store.follow(filter_of(query), after=after, hidden=query.hidden)
     await follower.__aenter__()  # before the response, so that an early error sets the status
-    return Streamed(_messages(request, follower, query.format), EVENT_STREAM)
+    return StreamedResponse(_messages(request, follower, query.format), EVENT_STREAM)
 
 
 async def _messages(

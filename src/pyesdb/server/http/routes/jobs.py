@@ -11,7 +11,7 @@ from starlette.responses import Response
 
 from pyesdb.api.backend import OnProgress
 from pyesdb.server.gateway.exchange import exchange_of
-from pyesdb.server.gateway.streamed import Streamed
+from pyesdb.server.gateway.streamed import StreamedResponse
 from pyesdb.server.http.events import one_line
 from pyesdb.server.http.fields import EVENT_STREAM, Parameters, doc
 from pyesdb.server.http.problems import Problem, problem_of
@@ -58,7 +58,7 @@ class _Job(Generic[T]):
         await self._wait_for_update()
         if self._task.done():
             self._task.result()
-        return Streamed(self._messages(), EVENT_STREAM)
+        return StreamedResponse(self._messages(), EVENT_STREAM)
 
     async def _wait_for_update(self) -> None:
         with suppress(TimeoutError):

@@ -15,7 +15,7 @@ from pyesdb.model.encoding import OCTETS
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.selectors import Selector
 from pyesdb.model.versions import Cursor
-from pyesdb.server.gateway.streamed import Streamed
+from pyesdb.server.gateway.streamed import StreamedResponse
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import CloudEvent, Event, Format, Time, encode_event, one_line
 from pyesdb.server.http.fields import (
@@ -145,7 +145,7 @@ async def _answer(request: Request, query: Paged, fill: _Fill) -> Response:
     await fill(page, query.page)
     await set_etag(request, page.fields.get("version"))
     if is_ndjson:
-        return Streamed(_ndjson_lines(request, query, fill, page), NDJSON)
+        return StreamedResponse(_ndjson_lines(request, query, fill, page), NDJSON)
     body = msgspec.json.encode({"events": list(map(Raw, page.events)), **page.fields})
     return Response(body, media_type=JSON if query.format == "json" else CLOUDEVENTS_PAGE)
 

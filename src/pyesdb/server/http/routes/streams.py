@@ -167,7 +167,7 @@ async def delete_stream(request: Request, query: DeleteQuery, headers: Condition
     command = requests.delete(
         query.stream, expected, tombstone=query.tombstone, missing_ok=query.missing_ok
     )
-    with headers.failing_with_412():
+    with headers.conflict_as_412():
         await request.submit(command)
     return stream_of(await request.store.stream_info(query.stream))
 

@@ -304,7 +304,7 @@ class Unparked(msgspec.Struct):
 async def _unpark(request: Request, name: str, choice: ParkedChoice, *, replay: bool) -> Unparked:
     if choice.all == (choice.positions is not None):
         raise e.RequestError('Send either `positions` or `"all": true`. Nothing was changed.')
-    unparking = requests.Unparking(name, choice.positions, replay=replay)
+    unparking = requests.UnparkSteps(name, choice.positions, replay=replay)
     for step, command in enumerate(iter(unparking.next, None)):
         outcome = await request.submit(command, step)
         unparking.done(outcome.value if isinstance(outcome, Done) else (0, None))

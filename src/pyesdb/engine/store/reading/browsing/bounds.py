@@ -25,7 +25,7 @@ class Deadline:
         self._end = monotonic() + (SEARCH_S if seconds is None else seconds)
 
     @property
-    def passed(self) -> bool:
+    def has_passed(self) -> bool:
         """Whether the query must stop."""
         return monotonic() >= self._end
 
@@ -61,6 +61,6 @@ def page_of(
                 if len(page) == limit:
                     return page, page[-1]
                 page.append(row)
-            if count % _STEP == 0 and deadline.passed:
+            if count % _STEP == 0 and deadline.has_passed:
                 return page, row
     return page, None

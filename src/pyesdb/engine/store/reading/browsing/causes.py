@@ -57,7 +57,7 @@ def _event_at(reader: Reader, position: int) -> _Event | None:
     return _parse_event(*rows[0]) if rows else None
 
 
-def related(reader: Reader, query: b.Related) -> b.Chain:
+def find_related(reader: Reader, query: b.Related) -> b.Chain:
     """Answer `Related`."""
     position = query.position
     check_int(len(query.known), "The number of known events", most=2 * LINKS_MAX + 1)
@@ -101,11 +101,11 @@ def _add_causes(reader: Reader, causes: list[_Event], low: int) -> int:
                 if is_cause and (cause := _event_at(reader, position)):
                     causes.append(cause)
                     break
-                if deadline.passed:
+                if deadline.has_passed:
                     return low
             else:
                 return end
-        if deadline.passed:
+        if deadline.has_passed:
             break
     return low
 
@@ -127,7 +127,7 @@ def _add_effects(reader: Reader, effects: list[_Event], high: int, last: int) ->
             if event.cause in ids:
                 effects.append(event)
                 ids.add(event.id)
-            if deadline.passed:
+            if deadline.has_passed:
                 return high
     return end
 

@@ -62,7 +62,7 @@ def _next_selected(reader: Reader, info: SubscriptionInfo) -> int | None:
         return None
     steps = search(reader, info.select, info.position, last + 1, backwards=False, system=False)
     for position, is_selected in steps:
-        if is_selected or (position < last and deadline.passed):
+        if is_selected or (position < last and deadline.has_passed):
             return position
     return None
 
@@ -77,7 +77,7 @@ def subscription_states(reader: Reader, query: b.SubscriptionStates) -> b.Subscr
             return b.SubscriptionPage([subscription_state(reader, query.name)], None)
         for name, selector_bytes in reader.all("subscriptions_after", query.after, limit + 1):
             size += selector_bytes
-            if states and (len(states) == limit or size > 1 << 20 or deadline.passed):
+            if states and (len(states) == limit or size > 1 << 20 or deadline.has_passed):
                 return b.SubscriptionPage(states, states[-1].info.name)
             states.append(subscription_state(reader, name))
             size += len(states[-1].last_reason.encode())
@@ -121,7 +121,7 @@ def parked_groups(reader: Reader, query: b.ParkedGroups) -> b.ParkedSummary:
         number = subscription_row(reader, query.name).number
         with scan(reader, "parked_after", number, 0) as rows:
             for position, _, reason, parked in rows:
-                if groups and deadline.passed:
+                if groups and deadline.has_passed:
                     exact = False
                     break
                 count, first, _, newest = groups.get(reason) or (0, position, 0, 0)
@@ -160,7 +160,7 @@ def parked_previews(reader: Reader, query: b.ParkedPreviews) -> b.ParkedPage:
     with reader.transaction():
         rows, next_after = _parked_page(reader, query)
         for position, attempts, reason, parked in rows:
-            if previews and (page.is_full or deadline.passed):
+            if previews and (page.is_full or deadline.has_passed):
                 return b.ParkedPage(previews, previews[-1].event.position)
             if event := page.add(reader, position, len(reason.encode())):
                 previews.append(b.ParkedPreview(event, attempts, reason, to_datetime(parked)))

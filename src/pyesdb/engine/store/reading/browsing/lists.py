@@ -40,7 +40,7 @@ def event_types(reader: Reader, names: NameCache, query: b.EventTypes) -> b.Type
             while reached < current.position and not timed_out:
                 end = min(current.position, reached + COUNT_SPAN)
                 count += reader.all("count_of_type", number, reached, end)[0][0]
-                reached, timed_out = end, deadline.passed
+                reached, timed_out = end, deadline.has_passed
             names.type_counts[number] = removed, reached, count
             exact = exact and reached == current.position
             counts.append(b.TypeCount(name, number, count))

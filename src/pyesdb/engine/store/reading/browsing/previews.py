@@ -91,7 +91,7 @@ def previews(
                 if len(page.events) == limit or page.is_full:
                     return b.PreviewPage(page.events, last, page.events[-1].position, False)  # noqa: FBT003
                 page.add(reader, position)
-            if position != end and deadline.passed:
+            if position != end and deadline.has_passed:
                 return b.PreviewPage(page.events, last, position, len(page.events) < limit)
     return b.PreviewPage(page.events, last, None, timed_out=False)
 
@@ -101,7 +101,7 @@ def _within_stream(
 ) -> tuple[int, int]:
     """Narrow a range of positions to the visible versions that the query asks for."""
     first, last = check_optional_int(query.first, "first"), check_optional_int(query.last, "last")
-    rows = reader.all("stream_at", stream) or reader.erased("stream_at", stream)
+    rows = reader.all("stream_at", stream) or reader.erased_rows("stream_at", stream)
     if not rows or rows[0][1] != ACTIVE:
         raise missing_stream_error(stream, rows[0][1] if rows else None)
     number, _, visible, _, _, last_position, _ = rows[0]

@@ -59,6 +59,6 @@ def position_of_id(reader: Reader, query: b.PositionOfId) -> int:
         for position, is_match in rows:
             if is_match:
                 return position
-            if deadline.passed:
+            if deadline.has_passed:
                 break
     return 0

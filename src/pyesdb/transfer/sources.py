@@ -129,7 +129,7 @@ class ExportFile:
                 return
             digest.update(raw)
             yield raw
-        raise self.lines.truncated("its last line, which marks it as complete, is missing")
+        raise self.lines.truncated_error("its last line, which marks it as complete, is missing")
 
     def _line(self, raw: bytes) -> export_format.Line:
         try:
@@ -152,7 +152,7 @@ class ExportFile:
 
     def _to_file_error(self, error: Exception) -> InvalidExport:
         if not self.lines.has_line_end:
-            return self.lines.truncated("its last line is incomplete")
+            return self.lines.truncated_error("its last line is incomplete")
         return self.lines.invalid(str(error))
 
     def _position(self, line: export_format.Line, last: int) -> int:

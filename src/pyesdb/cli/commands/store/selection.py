@@ -7,7 +7,7 @@ import click
 
 import pyesdb
 from pyesdb.cli.failures import Failures, report_warning
-from pyesdb.cli.options.completing import store_ids
+from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.settings import F, current
 
 

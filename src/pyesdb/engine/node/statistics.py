@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
-from pyesdb.engine.node.lifecycle.listing import Visible, everything, status_of
+from pyesdb.engine.node.lifecycle.listing import Visible, all_visible, status_of
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.replicas.files import reading_file
+from pyesdb.engine.node.replicas.files import open_file
 from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.engine.sqlite.files import identity_of
 from pyesdb.engine.store.reader import Reader
@@ -72,7 +72,7 @@ class StoreSampler:
         return self.all(context.node, first_reads_s=request.first_reads_s)
 
     def all(
-        self, node: Node, visible: Visible = everything, first_reads_s: float | None = None
+        self, node: Node, visible: Visible = all_visible, first_reads_s: float | None = None
     ) -> list[StoreSample]:
         """Sample all visible stores on this node, in order of their ids.
 
@@ -102,7 +102,7 @@ class StoreSampler:
                     first_reads_left_s -= time.monotonic() - started
             return sorted(samples, key=lambda sample: sample.figures.store_id)
 
-    def one(self, node: Node, record: Record) -> StoreSample | None:
+    def sample_store(self, node: Node, record: Record) -> StoreSample | None:
         """Sample one store without waiting for `all`. Returns None if this node has no replica."""
         cached = self._cached_sample(node, record)
         if node.replication is not None and not os.path.exists(cached.path):
@@ -174,7 +174,7 @@ def _peek(node: Node, record: Record, status: StoreStatus) -> StoreSample:
     path = node.layout.file(record.store_id)
     if node.replication and node.running(record.store_id) is None and path.exists():
         # A runtime would follow the log. It is needed only to replace a faulty replica.
-        with suppress(PyesdbError), reading_file(path) as reader:
+        with suppress(PyesdbError), open_file(path) as reader:
             if identity_of(reader.connection).get("incarnation") == record.incarnation:
                 return _read(reader, record.store_id, status)
     with node.open_stores.visit(record.store_id):

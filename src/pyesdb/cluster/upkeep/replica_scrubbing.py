@@ -33,7 +33,7 @@ A page can look damaged while it is being written.
 """
 
 
-class Scrubbing:
+class ReplicaScrubber:
     """A task that checks the replicas one at a time. The node replaces damaged replicas."""
 
     def __init__(self, node: Node, placement: Placement) -> None:
@@ -72,7 +72,7 @@ class Scrubbing:
                 return
         node.file_states.forget(record.incarnation)  # damage does not change a file's stamp
         if node.reconciler is not None:  # it replaces a replica that is missing or unreadable
-            node.reconciler.check_again(record.store_id)
+            node.reconciler.recheck(record.store_id)
         with suppress(PyesdbError):
             if path.exists():
                 self._due.pop(record.incarnation, None)
@@ -85,7 +85,7 @@ class Scrubbing:
     def _scrub(self, replicas: list[StoreRuntime]) -> None:
         for replica in replicas:
             is_due = self._due.get(replica.incarnation, 0.0) <= time.monotonic()
-            if replica.ended is not None or replica.needs_copy or not is_due:
+            if replica.end_error is not None or replica.needs_copy or not is_due:
                 continue
             self._due[replica.incarnation] = time.monotonic() + RETRY_S
             try:
@@ -94,15 +94,15 @@ class Scrubbing:
             except DatabaseClosed:
                 raise
             except PyesdbError as error:
-                if replica.ended is None and replica.path.exists():
+                if replica.end_error is None and replica.path.exists():
                     logger.warning("Store %s cannot be checked: %s", replica.store_id, error)
 
     def _check(self, copy: StoreRuntime) -> None:
         def check_active(*_: int) -> None:
             if self._stopped.is_set():
                 raise DatabaseClosed
-            if copy.ended is not None:
-                raise copy.ended
+            if copy.end_error is not None:
+                raise copy.end_error
 
         def pause(*_: int) -> None:
             self._stopped.wait(PAUSE_S)

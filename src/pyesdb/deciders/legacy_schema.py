@@ -1,6 +1,6 @@
 """The JSON schema of a state as msgspec 0.22 wrote it.
 
-The snapshot names of PyESDB 0.1.0 contain a digest of that schema (see `former`). This module
+The snapshot names of PyESDB 0.1.0 contain a digest of that schema (see `legacy`). This module
 cannot reproduce it for a TypedDict with a generic base or with `NotRequired` inside `Annotated`,
 for an enum with its own metaclass, or for types that msgspec 0.21 wrote differently, such as an
 optional Struct.
@@ -14,7 +14,7 @@ import msgspec
 from msgspec import inspect
 
 
-def former_schema(kind: Any) -> dict[str, Any]:
+def legacy_schema(kind: Any) -> dict[str, Any]:
     """Return the schema of a type without what later releases of msgspec have added or changed."""
     classes = list(_classes_in(inspect.type_info(kind), set()))
     kinds = [kind, *[info.cls for info in classes]]

@@ -13,7 +13,7 @@ from typing import Any, cast
 
 import msgspec
 
-from pyesdb.deciders.former_schema import former_schema
+from pyesdb.deciders.legacy_schema import legacy_schema
 from pyesdb.model import encoding
 from pyesdb.model.event_classes import name_of
 from pyesdb.model.fingerprints import bytecode
@@ -22,12 +22,12 @@ _NAME_MAX = 120
 _SchemaOf = Callable[[Any], dict[str, Any]]
 
 
-def former_sources(evolve: Callable[..., Any], kinds: dict[str, Any]) -> list[str]:
+def legacy_sources(evolve: Callable[..., Any], kinds: dict[str, Any]) -> list[str]:
     """Return the sources under which 0.1.0 stored these states, on this version of Python.
 
     The first source assumes msgspec 0.22, and the second assumes the installed msgspec.
     """
-    return [_source(evolve, kinds, schema) for schema in (former_schema, msgspec.json.schema)]
+    return [_source(evolve, kinds, schema) for schema in (legacy_schema, msgspec.json.schema)]
 
 
 def _source(evolve: Callable[..., Any], kinds: dict[str, Any], schema_of: _SchemaOf) -> str:
