@@ -134,19 +134,27 @@ def cluster(folder: Path) -> Iterator[Cluster]:
     with tempfile.TemporaryDirectory(prefix="bench-pg-") as sockets:
         if account:
             shutil.chown(sockets, account)
-        log = folder / "log"
-        settings = [word for setting in _SETTINGS for word in ("-c", setting)]
-        with log.open("wb") as output:
-            child = subprocess.Popen(
-                [programs() / "postgres", "-D", home / "data", "-k", sockets, *settings],
-                stdout=output, stderr=output, user=account, cwd="/",
-            )  # fmt: skip
-        try:
-            made = Cluster(sockets, 5432, child.pid, programs())
-            _await(made, child, log)
-            yield made
-        finally:
-            _stop(child)
+        with running(folder, sockets) as server:
+            yield server
+
+
+@contextmanager
+def running(folder: Path, sockets: str) -> Iterator[Cluster]:
+    """Run the server of the stopped cluster under `folder`."""
+    account, home = _account(), folder / "cluster"
+    log = folder / "log"
+    settings = [word for setting in _SETTINGS for word in ("-c", setting)]
+    with log.open("wb") as output:
+        child = subprocess.Popen(
+            [programs() / "postgres", "-D", home / "data", "-k", sockets, *settings],
+            stdout=output, stderr=output, user=account, cwd="/",
+        )  # fmt: skip
+    try:
+        made = Cluster(sockets, 5432, child.pid, programs())
+        _await(made, child, log)
+        yield made
+    finally:
+        _stop(child)
 
 
 def _stop(child: subprocess.Popen[bytes]) -> None:

@@ -9,7 +9,7 @@ from pyesdb.projections import Projection
 
 FOLDER = Path("read-models")
 
-free_places = Projection("free_places")
+free_places = Projection("free_places", version=1)
 
 
 def read_model(store_id: str) -> Path:

@@ -1,7 +1,7 @@
 """The web application. Run it with `uvicorn booking.web:app`."""
 
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Annotated
 from uuid import uuid4
 
@@ -12,7 +12,8 @@ import pyesdb
 from booking import rules
 from booking.events import CourseScheduled, CustomerRegistered, types
 from booking.halls import change_course, find_customer
-from booking.places import count_free_places
+from booking.places import count_free_places, free_places, read_model
+from booking.sales import SALES_URL, sales
 
 
 @asynccontextmanager
@@ -42,6 +43,17 @@ Text = Annotated[str, Body(min_length=1)]
 def open_hall(request: Request, hall: str) -> None:
     """Create the hall's store. The worker finds it by itself."""
     request.app.state.db.create_store(f"hall-{hall}", exist_ok=True, record_traceparent=True)
+
+
+@app.delete("/halls/{hall}", status_code=204)
+def close_hall(request: Request, hall: str) -> None:
+    """Remove the hall's store and its rows in the read models. Repeat the request if it fails."""
+    store_id = f"hall-{hall}"
+    with suppress(pyesdb.StoreNotFound):
+        request.app.state.db.remove_store(store_id)
+    free_places.forget(store_id, read_model(store_id))
+    if SALES_URL:
+        sales.forget(store_id, SALES_URL)
 
 
 @app.put("/halls/{hall}/courses/{course}")

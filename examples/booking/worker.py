@@ -1,5 +1,6 @@
 """The background work of all halls. Run it with `pyesdb work booking.worker:worker`."""
 
+import atexit
 import os
 from datetime import timedelta
 
@@ -7,11 +8,13 @@ from booking import rules, services
 from booking.events import types
 from booking.halls import change_course, find_customer
 from booking.places import free_places, read_model
+from booking.sales import SALES_URL, sales
 from pyesdb import DeliveredEvent, Store, select
 from pyesdb.worker import Worker
 
 TIME_TO_PAY = timedelta(seconds=float(os.environ.get("BOOKING_SECONDS_TO_PAY", "900")))
 MAILS = {
+    "WaitingListJoined": "You are on the waiting list for {course}.",
     "PlaceReserved": "A place in {course} is reserved for you. Please pay now.",
     "PlacePaid": "Thank you for your payment. See you at {course}!",
     "PlaceReleased": "Your reservation for {course} has expired.",
@@ -19,6 +22,12 @@ MAILS = {
 
 worker = Worker(prefix="hall-", types=types)
 worker.projection(free_places, into=read_model)
+if SALES_URL:
+    from psycopg_pool import ConnectionPool
+
+    pool = ConnectionPool(SALES_URL, open=True)
+    atexit.register(pool.close)
+    worker.projection(sales, into=pool)
 
 
 @worker.consumer("deadlines", select.event_type("PlaceReserved"), delay=TIME_TO_PAY)
@@ -34,7 +43,7 @@ def refund(hall: Store, event: DeliveredEvent) -> None:
     services.refund(event.body.payment, idempotency_key=event.effect_id("refund"))
 
 
-@worker.consumer("mails", select.event_type(*MAILS))
+@worker.consumer("mails-2", select.event_type(*MAILS), replaces="mails")
 def send_mail(hall: Store, event: DeliveredEvent) -> None:
     """Inform the customer, unless the customer has been erased."""
     if customer := find_customer(hall, event.body.customer):

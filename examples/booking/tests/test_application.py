@@ -76,3 +76,11 @@ def test_an_erased_customer_gets_no_mail(bern: TestClient, capsys: Output) -> No
     worker.run_until_idle()
     assert capsys.readouterr().out == ""
     assert book(bern, ada) == "The customer is not registered."
+
+
+def test_a_hall_that_opens_again_has_no_courses(bern: TestClient) -> None:
+    worker.run_until_idle()
+    for method in "DELETE", "DELETE", "PUT":
+        bern.request(method, "http://testserver/halls/bern").raise_for_status()
+    worker.run_until_idle()
+    assert bern.get("/places").json() == {}

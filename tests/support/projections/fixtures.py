@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import importlib.util
 import os
+import signal
 import tempfile
 from collections.abc import Collection, Iterator
+from contextlib import ExitStack, contextmanager
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -17,13 +19,14 @@ import pytest
 
 from tests.support.options import absent
 from tests.support.projections.kits import KINDS, OFTEN, Kit, needs_postgres
+from tests.support.waiting import until
 
 
 class Server:
     """A cluster of this session, with a schema for each test."""
 
-    def __init__(self, cluster: Any) -> None:
-        self._cluster = cluster
+    def __init__(self, cluster: Any, folder: Path, stack: ExitStack) -> None:
+        self._cluster, self._folder, self._stack = cluster, folder, stack
         self._numbers = count(1)
 
     def url(self, schema: str) -> str:
@@ -37,6 +40,20 @@ class Server:
         with psycopg.connect(self.url(name)) as connection:
             connection.execute(f"CREATE SCHEMA {name}")
         return name
+
+    @contextmanager
+    def stopped(self) -> Iterator[None]:
+        """Shut the server down, and start it again after the block."""
+        from benchmarks.peers import postgres as peer
+
+        os.kill(self._cluster.pid, signal.SIGINT)
+        until(lambda: not any(self._folder.glob("*/*/postmaster.pid")))
+        try:
+            yield
+        finally:
+            self._cluster = self._stack.enter_context(
+                peer.running(self._folder, self._cluster.host)
+            )
 
 
 @pytest.fixture(scope="session")
@@ -53,8 +70,8 @@ def postgres() -> Iterator[Server]:
     with tempfile.TemporaryDirectory(prefix="tests-pg-", dir=root) as folder:
         os.chmod(folder, 0o755)
         try:
-            with peer.cluster(Path(folder)) as cluster:
-                yield Server(cluster)
+            with peer.cluster(Path(folder)) as cluster, ExitStack() as stack:
+                yield Server(cluster, Path(folder), stack)
         except Missing as error:
             absent("postgresql", str(error))
 

@@ -61,12 +61,23 @@ class Booking:
         return (self._folder / log).read_text()
 
     @contextmanager
-    def worker(self, seconds_to_pay: float) -> Iterator[None]:
-        variables = {**self._targets[-1], "BOOKING_SECONDS_TO_PAY": str(seconds_to_pay)}
-        process = self._start([*COMMAND, "work", "booking.worker:worker"], "worker", variables)
+    def worker(
+        self, seconds_to_pay: float, log: str = "worker", **variables: str
+    ) -> Iterator[None]:
+        variables = {
+            **self._targets[-1],
+            "BOOKING_SECONDS_TO_PAY": str(seconds_to_pay),
+            **variables,
+        }
+        process = self._start([*COMMAND, "work", "booking.worker:worker"], log, variables)
         yield
         process.terminate()
-        assert process.wait() == 0, self.output()
+        assert process.wait() == 0, self.output(log)
+
+    def rebuild(self, name: str, **variables: str) -> None:
+        command = [*COMMAND, "work", "booking.worker:worker", "--rebuild", name]
+        process = self._start(command, "rebuild", {**self._targets[-1], **variables})
+        assert process.wait() == 0, self.output("rebuild")
 
     def call(self, method: str, path: str, web: int = 0, **body: object) -> Any:
         answer = self.webs[web % len(self.webs)].request(method, path, json=body or None)

@@ -173,7 +173,7 @@ def test_a_table_of_an_earlier_release_gets_the_new_columns(kit: Kit) -> None:
 
 
 @pytest.mark.slow
-def test_a_user_that_cannot_alter_the_table_runs_without_versions(
+def test_a_postgres_user_that_cannot_alter_the_table_runs_without_versions(
     request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
     with closing(kit_of("psycopg", tmp_path, request)) as kit:
@@ -266,6 +266,7 @@ def test_a_pool_keeps_its_factories_and_its_connection(
         kit.call(kit.target.open)
         kit.stack.callback(kit.call, kit.target.close)
         projection, connections = kit.projection(), list[Any]()
+        projection.setup(lambda tx: tx.execute(TABLE))
         projection.on("Noted")(lambda tx, _: connections.append(tx) or tx.execute("SELECT 1"))
         for position in 1, 2:
             kit.append("a", 1, type="Noted")

@@ -1,0 +1,41 @@
+"""The head office's report: one PostgreSQL table for all halls, if BOOKING_SALES_URL is set."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+from pyesdb import RecordedEvent
+from pyesdb.projections import Projection
+
+if TYPE_CHECKING:
+    from psycopg import Connection
+
+SALES_URL = os.environ.get("BOOKING_SALES_URL")
+
+sales = Projection("sales", version=1)
+
+
+@sales.setup
+def create_table(tx: Connection) -> None:
+    """Run before the first event."""
+    tx.execute(
+        "CREATE TABLE IF NOT EXISTS sales "
+        "(hall TEXT, course TEXT, step TEXT, bookings INT, PRIMARY KEY (hall, course, step))"
+    )
+
+
+@sales.reset
+def delete_hall(tx: Connection, hall: str) -> None:
+    """Run before a hall is rebuilt, and when it is forgotten."""
+    tx.execute("DELETE FROM sales WHERE hall = %s", (hall,))
+
+
+@sales.on("PlaceReserved", "PlacePaid")
+def count_booking(tx: Connection, event: RecordedEvent) -> None:
+    """Count the bookings that have reached each step."""
+    tx.execute(
+        "INSERT INTO sales VALUES (%s, %s, %s, 1) "
+        "ON CONFLICT (hall, course, step) DO UPDATE SET bookings = sales.bookings + 1",
+        (event.store, event.body.course, event.type),
+    )
