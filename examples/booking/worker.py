@@ -5,12 +5,12 @@ import os
 from datetime import timedelta
 
 from booking import rules, services
-from booking.events import types
+from booking.events import PaymentRejected, PlaceReserved, types
 from booking.halls import change_course, find_customer
 from booking.places import free_places, read_model
 from booking.sales import SALES_URL, sales
 from pyesdb import DeliveredEvent, Store, select
-from pyesdb.worker import Worker
+from pyesdb.worker import TypedEvent, Worker
 
 TIME_TO_PAY = timedelta(seconds=float(os.environ.get("BOOKING_SECONDS_TO_PAY", "900")))
 MAILS = {
@@ -30,20 +30,20 @@ if SALES_URL:
     worker.projection(sales, into=pool)
 
 
-@worker.consumer("deadlines", select.event_type("PlaceReserved"), delay=TIME_TO_PAY)
-def release_unless_paid(hall: Store, event: DeliveredEvent) -> None:
+@worker.consumer("deadlines", PlaceReserved, delay=TIME_TO_PAY)
+def release_unless_paid(hall: Store, event: TypedEvent[PlaceReserved]) -> None:
     """When the time to pay is over, pass the place on if it is still unpaid."""
     release = rules.release(event.body.customer)
     change_course(hall, event.body.course, release, event.effect_id("release"))
 
 
-@worker.consumer("refunds", select.event_type("PaymentRejected"))
-def refund(hall: Store, event: DeliveredEvent) -> None:
+@worker.consumer("refunds", PaymentRejected, timeout=20)
+def refund(hall: Store, event: TypedEvent[PaymentRejected]) -> None:
     """Return a payment that came too late."""
     services.refund(event.body.payment, idempotency_key=event.effect_id("refund"))
 
 
-@worker.consumer("mails-2", select.event_type(*MAILS), replaces="mails")
+@worker.consumer("mails-2", select.event_type(*MAILS), replaces="mails", timeout=20)
 def send_mail(hall: Store, event: DeliveredEvent) -> None:
     """Inform the customer, unless the customer has been erased."""
     if customer := find_customer(hall, event.body.customer):

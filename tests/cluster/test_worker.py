@@ -15,7 +15,7 @@ from pyesdb.cluster.logs.receiver import Receiver
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.worker import Worker
 from tests.support.cluster.placement import hosts
-from tests.support.cluster.served import Served
+from tests.support.cluster.served import Served, overview
 from tests.support.cluster.serving import Cluster
 from tests.support.worker.deploys import check_replacing_a_consumer
 from tests.support.worker.harness import Harness
@@ -86,6 +86,7 @@ def test_a_turn_makes_no_linearizable_read(
 
 
 def test_a_consumer_is_replaced(served: Served, tmp_path: Path) -> None:
+    overview(served.nodes).upgrade()
     with pyesdb.open(served.url(1), timeout=60) as db:
         check_replacing_a_consumer(Harness(db, served.url(1), tmp_path, is_async=True))
 

@@ -39,7 +39,7 @@ NEXT_RELEASE = [
     ("sales.py", '"PlacePaid"', '"PlacePaid", "PlaceReleased"'),
     (
         "worker.py",
-        '"deadlines", select.event_type("PlaceReserved")',
+        '"deadlines", PlaceReserved',
         '"deadlines-2", select.pattern(type="PlaceRes*"), replaces="deadlines"',
     ),
 ]
