@@ -1,5 +1,6 @@
 """Writes a base, which is an ordinary backup, into the bucket."""
 
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -12,10 +13,10 @@ from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import CHUNK_BYTES, Bucket
 from pyesdb.engine.shipping.history import Base, Change, Point, Span
 from pyesdb.engine.shipping.local_stores import LocalStore
-from pyesdb.engine.sqlite import archive
+from pyesdb.engine.sqlite import archive, files
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.reading import progress
-from pyesdb.model.errors import StoreRemoved
+from pyesdb.model.errors import DiskFull, StoreRemoved
 from pyesdb.runtime.telemetry.clock import now_us
 
 EVERY_US = 7 * 86_400_000_000
@@ -75,6 +76,9 @@ def _back_up(node: Node, order: BaseOrder, path: Path, check_running: Callable[[
 
     with node.open_stores.visit(store_id, keep_if_used=False):
         runtime = node.runtime(store_id)
+        needed = 2 * files.size_with_log(runtime.path)
+        if shutil.disk_usage(path.parent).free < needed:  # a full disk would fail the appends
+            raise DiskFull(f"A base needs {needed:,} free bytes in the database's directory.")
         if not order.span:  # a stale replica must not begin the newest span
             runtime.catch_up(CATCH_UP_S)
         write_backup(node, store_id, path, on_progress)

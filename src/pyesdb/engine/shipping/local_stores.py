@@ -41,12 +41,22 @@ class LocalStore:
     behind: tuple[int, int] | None = None
     """An entry that the bucket lacks, and the time up to which the bucket has all changes."""
     error: str = ""
+    retry_at: float = 0.0
+    """After a failed base: when to order the next one (monotonic seconds)."""
+    unlinked_rounds: int = 0
+    """For how many rounds its journal has not continued the bucket's entries."""
     stamp: tuple[int, ...] = ()
     """Its stamp when it last became idle."""
     closed_state: tuple[tuple[int, ...], Point] | None = None
     """The stamp and the state of its closed file, so that the file is opened only once."""
     cursor: tuple[int, int] = (-1, 0)
     """An entry, and the offset after its record."""
+
+    def mark_shipped(self) -> None:
+        """Record that the bucket has its state. A base's error stays until the next attempt."""
+        self.behind, self.unlinked_rounds = None, 0
+        if time.monotonic() >= self.retry_at:
+            self.error = ""
 
     def read_stamp(self) -> tuple[int, ...]:
         """A value that each commit changes. Two commits may have the same file time."""
@@ -141,6 +151,9 @@ class LocalStores:
         self.position = position
         for store in {*self._watcher.take(), *self._polled} - self.active:
             self._watch(store)
+        for runtime in node.unsettled():  # the file of a stuck replica does not change
+            if runtime.problem and runtime.incarnation in self.all:
+                self.active.add(self.all[runtime.incarnation])
 
     def _track(self, record: Record) -> None:
         folder = self._node.layout.folder(record.store_id)
@@ -165,7 +178,7 @@ class LocalStores:
         if not record.ready:
             return self._read_trash(store)
         runtime = node.running(record.store_id)
-        if runtime is not None and runtime.applier.open:
+        if runtime is not None and (runtime.applier.open or runtime.problem):
             return self._peek(record)
         stamp = store.read_stamp()
         if store.closed_state and store.closed_state[0] == stamp:
@@ -187,6 +200,11 @@ class LocalStores:
             raise Unavailable(f"The replica does not follow its log: {problem}")
         state = runtime.peek(progress.state, is_brief=True)
         return Point(state.seq, state.chain, 0)
+
+    def catch_up(self, store: LocalStore) -> Point:
+        """The state of a replica after it has applied every committed entry."""
+        self._runtime(store.record).catch_up(_LOCK_S)
+        return self._peek(store.record)
 
     def _read_trash(self, store: LocalStore) -> Point | None:
         path, store_id = store.folder / "store.db", store.record.store_id

@@ -113,8 +113,9 @@ class Packer:
     def _save_receipt(self, number: int) -> None:
         receipts = dict(list(self._receipts.items())[-_SESSIONS_MAX:])
         if previous := self._view.index.sessions.get(self._name):
-            receipts[previous] = number - 1
-        receipts[self.session] = number
+            receipts[previous] = self._receipts.get(previous, number - 1)
+        # A directory for backups that is unmounted for a while looks like an empty bucket.
+        receipts[self.session] = max(number, receipts.get(self.session, 0))
         path = self._node.base / RECEIPTS
         write_synced(
             staged := path.with_suffix(".packs-new"), msgspec.json.encode(receipts), os.O_TRUNC

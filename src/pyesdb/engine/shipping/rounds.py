@@ -7,6 +7,7 @@ sends no request.
 from collections.abc import Callable, Collection, Generator
 from contextlib import contextmanager
 from functools import partial
+from time import monotonic
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -83,7 +84,9 @@ class Rounds:
         self.checked = began
 
     def _has_other_changes(self) -> bool:
-        return bool(self.written) or self._position != self.stores.position
+        erasures = self._node.catalog.shipping.erasures  # this node may have to fold for them
+        is_erasing = any(erasure > self._view.erasure_of(key) for key, erasure in erasures.items())
+        return is_erasing or bool(self.written) or self._position != self.stores.position
 
     @contextmanager
     def _isolating(self, store: LocalStore) -> Generator[None]:
@@ -104,7 +107,7 @@ class Rounds:
             if store.state is not None and not self._is_current(store):
                 store.behind = store.behind or (store.state.seq, self.checked)
                 return True
-            store.behind, store.error = None, ""
+            store.mark_shipped()
             self.stores.settle(store)
         return False
 
@@ -121,11 +124,13 @@ class Rounds:
 
     def _is_current(self, store: LocalStore) -> bool:
         span, state = self._usable_span(store), store.state
-        if state is None or (not store.record.ready and (span is None or span.has_gap)):
-            return True  # a store in the trash gets no base
-        return (
-            span is not None and span.end.chain == state.chain and not (span.lost or span.has_gap)
-        )
+        if state is None:
+            return True
+        if span is None or span.has_gap:
+            return not store.record.ready  # a store in the trash gets no base
+        if not store.record.ready and state.seq < span.end.seq:
+            return True  # another replica has shipped more
+        return span.end.chain == state.chain and not span.lost
 
     def _compare_catalog(self) -> set[LocalStore]:
         """Add changed records and erasures to the pack. Returns further stores to ship."""
@@ -213,15 +218,30 @@ class Rounds:
             store.behind = state.seq, max(store.behind[1], min(span.end.time, self.checked))
         if not (is_urgent or self._has_turn(store, TAKE_OVER_ROUNDS)):
             return
-        replication = self._node.replication
-        if span and replication and state.seq < span.end.seq <= replication.last_entry(key):
-            return  # this replica is behind the bucket
         if span and self._add_entries(store, span, state):
+            store.unlinked_rounds = 0
+            return
+        if span and self._may_link_later(store, span, state):
             return
         if (newest := self._view.newest_span(key)) and not newest.has_gap:
             self.packer.changes.append(Change(key, span=newest.id, has_gap=True))
         if self._has_turn(store, TAKE_OVER_BASE_ROUNDS):
             self._order(store, "")
+
+    def _may_link_later(self, store: LocalStore, span: Span, state: Point) -> bool:
+        """In a cluster, another journal may have the link, or this replica may be behind."""
+        replication = self._node.replication
+        if replication is None:
+            return False
+        store.unlinked_rounds += 1
+        if store.unlinked_rounds <= TAKE_OVER_ROUNDS + 2:
+            return True
+        if state.seq >= span.end.seq:
+            return False
+        if replication.last_entry(store.record.incarnation) < span.end.seq:
+            with self._isolating(store):  # a recovery may have lost entries that the bucket has
+                return self.stores.catch_up(store).seq >= span.end.seq
+        return True
 
     def _add_entries(self, store: LocalStore, span: Span, state: Point) -> bool:
         """Add a store's entries up to `state`. Returns False if its journal lacks one."""
@@ -244,7 +264,7 @@ class Rounds:
         if state is None:
             return
         if self._is_current(store):
-            store.behind, store.error = None, ""
+            store.mark_shipped()
         if span and not span.has_gap and span.end.seq <= state.seq:
             with self._isolating(store):
                 store.cut(span.end.seq)
@@ -259,7 +279,7 @@ class Rounds:
 
     def _order(self, store: LocalStore, span_id: str) -> None:
         key = store.record.incarnation
-        if key not in self.orders and store.record.ready:
+        if key not in self.orders and store.record.ready and monotonic() >= store.retry_at:
             newest = self._view.newest_span(key)
             after = newest.bases[-1].point.time if newest else 0
             self.orders[key] = order = BaseOrder(store, span_id, self._erasure(key), after)

@@ -16,10 +16,10 @@ from pyesdb.engine.shipping.view import View
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.continuous_backup import ROUND_S, WINDOW_S, BackupWindow
 from pyesdb.model.errors import (
+    Ended,
     InvalidConfig,
     PyesdbError,
     StoreNotFound,
-    StoreRemoved,
     Unavailable,
 )
 from pyesdb.runtime.concurrency.background import in_background
@@ -33,6 +33,9 @@ STOP_S = 60.0
 """How long an orderly stop waits for the last round."""
 _BASE_THREADS = 2
 """With two, the base of a large store does not delay the first base of a new store."""
+_BACK_OFF = 10
+"""A failed base or fold waits this many times its duration, because both can be expensive."""
+_BACK_OFF_MAX_S = 600.0
 _POLL_S = 0.2
 _GRACE_US = 5_000_000
 
@@ -99,6 +102,8 @@ class Shipper:
         self._check_complete()
 
     def _catch_up(self) -> None:
+        for store in self._rounds.stores.active:
+            store.retry_at = 0.0
         self._round(None)
         for _ in range(3):  # a base may be outdated when it arrives, for example by an erasure
             if not self._rounds.orders:
@@ -164,6 +169,10 @@ class Shipper:
 
     def _write_base(self, order: BaseOrder) -> None:
         rounds, record = self._rounds, order.store.record
+        newest, began = self._view.newest_span(record.incarnation), time.monotonic()
+        if newest and newest.bases[-1].point.time > order.after:  # another node was faster
+            del rounds.orders[record.incarnation]
+            return
         check = self._check_running if order.span else self._node.check
         try:
             check()
@@ -171,7 +180,9 @@ class Shipper:
                 self._node, self._view.bucket, order, rounds.packer.session, check
             )
         except Exception as error:  # noqa: BLE001  (the next round orders it again)
-            if not isinstance(error, (_Stopped, StoreRemoved, StoreNotFound)):
+            if not isinstance(error, (_Stopped, Ended, StoreNotFound)):
+                if self._has_threads:
+                    order.store.retry_at = time.monotonic() + self._back_off_s(began)
                 order.store.error = f"Store {record.store_id} has no new base: {error}"
                 logger.error("%s", order.store.error, exc_info=not isinstance(error, PyesdbError))
             del rounds.orders[record.incarnation]
@@ -179,6 +190,10 @@ class Shipper:
             rounds.written[record.incarnation] = result
             if self._orders.empty():
                 self._wake.set()
+
+    def _back_off_s(self, began: float) -> float:
+        pause_s = min(_BACK_OFF * (time.monotonic() - began), _BACK_OFF_MAX_S)
+        return max(pause_s, self._options.round_us / 1e6)
 
     def _check_running(self) -> None:
         if self._stop.is_set():
@@ -278,5 +293,8 @@ class Shipper:
     def _run_folds(self) -> None:
         while not self._stop.is_set():
             if self._fold_wanted.wait(_POLL_S):
-                with suppress(Exception):  # `_reporting` has logged it
+                began = time.monotonic()
+                try:
                     self.fold()
+                except Exception:  # noqa: BLE001  (`_reporting` has logged it)
+                    self._stop.wait(self._back_off_s(began))
