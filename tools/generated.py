@@ -190,7 +190,9 @@ def _settings_table(settings: Iterable[Any], *, flags: bool) -> Iterator[str]:
         default = sample.default(setting)
         cells = [
             f"`{setting.name}`",
-            kind or _TYPES[text.KINDS[setting.name]],
+            kind
+            if kind and text.KINDS[setting.name] != "bool"
+            else _TYPES[text.KINDS[setting.name]],
             f"`{default}`" if default else "none",
             f"`{variable(setting.name)}`",
             *([f"`{flag(setting.name)}`"] if flags else []),

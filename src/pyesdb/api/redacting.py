@@ -53,4 +53,5 @@ def _encode_values(part: str, values: Any) -> Replacements:
         raise RequestError(
             f"The argument {part} must map paths to new values, as in {{'customer.email': '***'}}."
         )
-    return {f"{part}.{path}": encode(value, "A new value") for path, value in pairs.items()}
+    # Spaces around a raw value would make each repetition a change.
+    return {f"{part}.{path}": encode(value, "A new value").strip() for path, value in pairs.items()}

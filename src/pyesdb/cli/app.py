@@ -25,6 +25,7 @@ from pyesdb.cli.commands.doctor import doctor
 from pyesdb.cli.commands.key import key, rekey
 from pyesdb.cli.commands.mcp import mcp
 from pyesdb.cli.commands.read import read, streams
+from pyesdb.cli.commands.redact import redact
 from pyesdb.cli.commands.schema import schema
 from pyesdb.cli.commands.serve import serve
 from pyesdb.cli.commands.snapshot import snapshot
@@ -158,6 +159,6 @@ sub.add_command(push)
 for _command in (
     demo, store, append, read, tail, streams, stream, sub, snapshot, export, import_, audit, config,
     doctor, bench, key, schema, completion, serve, console, cluster, access, top, work, sql, mcp,
-    kurrent_position, backup,
+    kurrent_position, backup, redact,
 ):  # fmt: skip
     main.add_command(_command)

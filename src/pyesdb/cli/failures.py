@@ -48,6 +48,7 @@ TERMS = {
     "max_stores": ". Remove a store with `pyesdb store remove`, or raise max_stores",
     "save_template": ": `pyesdb store template save` creates one",
     "give_key": ": provide the keys with --config or PYESDB_CONFIG",
+    "keep_snapshots": "--keep-snapshots",
     "recreate_stream": "; an append without --expected recreates it",
 }
 """The text of advice codes, for the errors that are not in `NEXT`."""

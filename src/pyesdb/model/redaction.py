@@ -10,7 +10,7 @@ from typing import NamedTuple
 import msgspec
 
 from pyesdb.model import limits
-from pyesdb.model.encoding import json_problem
+from pyesdb.model.encoding import encode_metadata, json_problem
 from pyesdb.model.errors import LimitExceeded, RequestError
 from pyesdb.model.json_paths import Span, find_values
 from pyesdb.model.refusals import over_limit
@@ -54,6 +54,8 @@ def check_replacements(replacements: Replacements) -> None:
             raise RequestError(f"The path {inner!r:.80} is inside another replaced value. Omit it.")
         if path != DATA and (reason := json_problem(value)):
             raise RequestError(f"The new value of {inner!r:.80} is not JSON: {reason}.")
+        if part == METADATA:  # readers must be able to decode it, unlike the number 1e400
+            encode_metadata({inner: msgspec.Raw(value)}, "The new metadata")
 
 
 def redact(data: bytes, metadata: bytes, replacements: Replacements) -> Redacted | None:

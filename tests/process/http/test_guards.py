@@ -27,7 +27,7 @@ from tests.support.waiting import until
 __all__ = ["api", "shop"]
 KEY = {"Idempotency-Key": "key"}
 OF_ONE_APPEND = re.compile(r'"duplicate":\w+,"token":"[^"]+"')
-IN_MEMORY = "claim_events", "scavenge_store"
+IN_MEMORY = "claim_events", "scavenge_store", "redact_events"
 
 
 @contextmanager

@@ -101,7 +101,8 @@ def summary_of(response: httpx.Response) -> dict[str, Any]:
 def run_reference(document: Any, port: int, token: str) -> dict[str, Any]:
     """Request each route on a missing store, then twice on a real one, then without a token."""
     names = {each["operationId"] for path in document["paths"].values() for each in path.values()}
-    tour, missing, responses = Tour("tour"), Tour("missing"), dict[str, Any]()
+    tour, missing = (Tour(name, allow_redaction=None) for name in ("tour", "missing"))
+    responses: dict[str, Any] = {}
     routes = [route for route in tour.routes() if route.name in names - {"get_openapi"}]
     assert len(routes) == len(names) - 1  # `test_http_and_mcp` compares the document
     with http_client(port, token) as client, http_client(port) as anonymous:

@@ -18,7 +18,7 @@ class Tour:
     """The examples for one store. All names and data contain the store's id."""
 
     def __init__(self, store_id: str, node: str = "a", **settings: Any) -> None:
-        self.id, self._node, self._settings = store_id, node, settings
+        self.id, self._node, self._settings = store_id, node, {"allow_redaction": True} | settings
         self._lease, self._backup = "none", b"none"
 
     def examples(self) -> dict[str, dict[str, Any]]:
@@ -30,7 +30,9 @@ class Tour:
         append = {"events": events, "tracking": {"source": own, "position": 1}}
         parking = [{"position": 1, "action": "park", "reason": own}]
         operations = http_requests(own)
-        operations["create_store"]["json"] |= self._settings
+        operations["create_store"]["json"] |= {
+            key: value for key, value in self._settings.items() if value is not None
+        }
         operations["restore_backup"]["content"] = self._backup
         return {
             "get_about": {},
@@ -76,6 +78,7 @@ class Tour:
             "reset_subscription": {"params": name, "json": {"after": 0}},
             "delete_subscription": {"params": name},
             "delete_snapshot": {"params": snapshot},
+            "redact_events": {"json": {"positions": [1], "whole_data": 0, "reason": "tour"}},
             "truncate_stream": {"params": stream, "json": {"before_version": 1}},
             "delete_stream": {"params": stream},
             "scavenge_store": {},

@@ -44,7 +44,7 @@ def _prepared(operation: str) -> str:
         url = f"/stores/{operation}{path}"
         _client.request(method, url, json=body, params=query).raise_for_status()
 
-    send("PUT", "", {"durability": "os"})
+    send("PUT", "", {"durability": "os", "allow_redaction": True})
     send("POST", "/stream/events", {"events": [{"type": "E"}] * 3}, stream=NAME)
     if re.search("subscription|claim|settle|parked", operation):
         send("PUT", "/subscription", {}, name=NAME)
@@ -90,6 +90,7 @@ RULES = (
     "is not a cursor of this read|is not a lease of",
     # A portable pattern cannot describe these formats and exceptions.
     "is not a backup of|printable characters|are reserved|must not be a device",
+    "^Invalid path|^The reason",
     # These depend on the state of the server.
     "There is no template|is beyond it|applies only to clusters|Idempotency-Key was refused",
     # JSON Schema counts characters, and takes 1.0 for an integer. The document says so in words.
@@ -100,6 +101,7 @@ RULES = (
     "data is declared as|first_version needs a stream|only with the store pattern",
     "Only a retry can have|needs `until`|occurs twice in `ack`|needs order=",
     "accept no expected version|needs tombstone=true",
+    "^A redaction (needs|has)|only one position|inside another replaced value",
     # The phase "coverage" ignores the documented pattern of these headers.
     "^The header '(Last-Event-ID|If-Match)' is invalid: .* does not match",
     # A CloudEvent may have any subject, unless that becomes its stream.

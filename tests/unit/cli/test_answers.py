@@ -53,6 +53,7 @@ LINES: dict[str, list[str]] = {
     "store stats": ["store stats", "store stats a"],
     "store verify": ["store verify a", "store verify --all"],
     "store update": ["store update a --timeout 9 --set description=null"],
+    "redact": ["redact 1 --set n=0 --reason 7 --store a"],
     "store scavenge": ["store scavenge a"],
     "store template save": ["store template save small --max-events 10"],
     "store template show": ["store template show small"],
@@ -124,7 +125,7 @@ def test_every_answer_is_what_its_schema_says(
     shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    shell("store", "create", "a", "--description", "first")
+    shell("store", "create", "a", "--description", "first", "--allow-redaction", "true")
     shell("append", "s", "Placed", '{"n": 1}', "--store", "a")
     _park(shell)
     empty: list[str] = []

@@ -548,6 +548,18 @@ class Unparked(Document):
     events: int
 
 
+class Redacted(Document):
+    """How many of the selected events were changed, or would be. `paths` counts them by path."""
+
+    store: str
+    dry_run: bool
+    events: int
+    selected: int
+    paths: dict[str, int]
+    snapshots_dropped: int
+    snapshots_kept: int
+
+
 class Scavenged(Document):
     """What was removed, which subscriptions need hidden events, and whether traces are left.
 

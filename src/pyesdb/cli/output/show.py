@@ -82,9 +82,14 @@ def print_result(words: str, document: Document) -> None:
         click.echo(text.printable(words))
 
 
+def asks(*, yes: bool) -> bool:
+    """True if `confirm` would ask its question."""
+    return not (yes or current().json) and sys.stdin.isatty() and sys.stdout.isatty()
+
+
 def confirm(question: str, *, yes: bool) -> None:
     """Ask before an action that cannot be undone, if stdin and stdout are a terminal."""
-    if yes or current().json or not (sys.stdin.isatty() and sys.stdout.isatty()):
+    if not asks(yes=yes):
         return
     if not click.confirm(text.printable(question)):
         click.echo("nothing was changed", err=True)

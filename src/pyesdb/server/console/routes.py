@@ -27,10 +27,10 @@ class View:
 class ConfirmationRequired(Exception):
     """Returns a form to the user, who must first confirm a consequence of its values."""
 
-    def __init__(self, consequence: str) -> None:
+    def __init__(self, consequence: str, preview: str, inputs: Sequence[str]) -> None:
         super().__init__(consequence)
-        self.consequence = consequence
-        self.digest = sha256(consequence.encode()).hexdigest()[:32]
+        self.consequence, self.preview = consequence, preview
+        self.digest = sha256("\0".join((consequence, *inputs)).encode()).hexdigest()[:32]
 
 
 class Form(Values):
@@ -49,9 +49,9 @@ class Form(Values):
         self.file = file
         """The content of an uploaded file, as it arrives."""
 
-    def confirm(self, consequence: str) -> None:
-        """Raise Unconfirmed, unless the user has read and confirmed exactly this text."""
-        unconfirmed = ConfirmationRequired(consequence)
+    def confirm(self, consequence: str, preview: str = "", inputs: Sequence[str] = ()) -> None:
+        """Raise ConfirmationRequired, unless the user has confirmed this text and these inputs."""
+        unconfirmed = ConfirmationRequired(consequence, preview, inputs)
         if self.text("confirmed") != unconfirmed.digest:
             raise unconfirmed
 

@@ -10,14 +10,25 @@ import msgspec
 from starlette.responses import Response
 
 from pyesdb.api.backend import OnProgress
+from pyesdb.model.errors import InvalidConfig, LimitExceeded, RequestError, SnapshotConflict
+from pyesdb.model.limits import POSITION_MAX
 from pyesdb.server.gateway.exchange import exchange_of
 from pyesdb.server.gateway.streamed import StreamedResponse
-from pyesdb.server.http.events import one_line
-from pyesdb.server.http.fields import EVENT_STREAM, Parameters, doc
+from pyesdb.server.http.events import data_fields, one_line, raw_object
+from pyesdb.server.http.fields import (
+    EVENT_STREAM,
+    JsonObject,
+    JsonValue,
+    Parameters,
+    Strict,
+    absent,
+    doc,
+)
 from pyesdb.server.http.problems import Problem, problem_of
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routes.following import PROGRESS_S
 from pyesdb.server.http.routing import STORE, Routes
+from pyesdb.server.http.selectors import Alternative, selector_of
 
 T = TypeVar("T")
 routes = Routes("Stores")
@@ -166,5 +177,85 @@ async def scavenge_store(request: Request, query: ScavengeQuery) -> Scavenged | 
         scavenge = partial(request.store.scavenge, on_progress=on_progress, rewrite=query.rewrite)
         result = await request.run_once(("scavenge", query.rewrite), scavenge)
         return msgspec.convert(result, Scavenged, from_attributes=True)
+
+    return await _answer(request, run)
+
+
+class Redaction(Strict, kw_only=True):
+    """Which values to replace in which events. It has either `select` or `positions`."""
+
+    select: Annotated[
+        tuple[Alternative, ...], doc("The events that match any alternative. `[{}]` selects all.")
+    ] = ()
+    positions: tuple[Annotated[int, msgspec.Meta(ge=1, lt=POSITION_MAX)], ...] = ()
+    data: Annotated[
+        dict[str, JsonValue] | None,
+        doc('New values by path: `{"customer.email": "***", "guests.*.name": null}`.'),
+    ] = None
+    metadata: Annotated[dict[str, JsonValue] | None, doc("Like `data`.")] = None
+    whole_data: Annotated[JsonValue, doc("Replaces all data, for one position.")] = absent()
+    whole_data_base64: Annotated[bytes | None, doc("The same for data that is not JSON.")] = None
+    reason: Annotated[str, doc("For the audit. Only a dry run may omit it.")] = ""
+    keep_snapshots: Annotated[bool, doc("Keep snapshots that cannot be rebuilt.")] = False
+    dry_run: Annotated[bool, doc("Change nothing, and report what would change.")] = False
+
+
+class RedactedEvent(msgspec.Struct):
+    """The content of an event after a redaction."""
+
+    position: int
+    metadata: JsonObject
+    data: Any = msgspec.UNSET
+    data_base64: bytes | msgspec.UnsetType = msgspec.UNSET
+
+
+class Redacted(msgspec.Struct):
+    """The result of a redaction."""
+
+    events: Annotated[int, doc("How many events were changed.")]
+    selected: Annotated[int, doc("How many events were examined.")]
+    paths: Annotated[dict[str, int], doc("The changed events for each path.")]
+    snapshots_dropped: int
+    snapshots_kept: int
+    preview: Annotated[list[RedactedEvent], doc("The first three changed events.")]
+
+
+@routes.add(
+    "POST",
+    f"{STORE}/redact",
+    right="manage",
+    errors=[InvalidConfig, LimitExceeded, SnapshotConflict],
+    answers={EVENT_STREAM: (JobProgress, Redacted, Problem)},
+)
+async def redact_events(request: Request, body: Redaction) -> Redacted | Response:
+    """Replace values inside stored events. This cannot be undone.
+
+    The store needs the setting `allow_redaction`. The next scavenge erases the old bytes. The job
+    reports its progress like a verification. If it is interrupted, repeat it.
+    """
+    if bool(body.select) == bool(body.positions):
+        raise RequestError("A redaction needs either `select` or `positions`.")
+    if body.whole_data and body.whole_data_base64 is not None:
+        raise RequestError("A redaction has `whole_data` or `whole_data_base64`, not both.")
+
+    async def run(on_progress: OnProgress | None) -> Redacted:
+        redact = partial(
+            request.store.redact,
+            body.positions or selector_of(body.select),
+            data=body.data,
+            metadata=body.metadata,
+            whole_data=bytes(body.whole_data) or body.whole_data_base64,
+            reason=body.reason,
+            keep_snapshots=body.keep_snapshots,
+            dry_run=body.dry_run,
+            on_progress=on_progress,
+        )
+        result = await request.run_once(("redact", body), redact)
+        fields = msgspec.structs.asdict(result)
+        fields["preview"] = [
+            RedactedEvent(event.position, raw_object(event.metadata), **data_fields(event.data))
+            for event in result.preview
+        ]
+        return Redacted(**fields)
 
     return await _answer(request, run)

@@ -1,0 +1,109 @@
+"""`pyesdb redact`: replace values inside stored events."""
+
+from collections.abc import Sequence
+from functools import partial
+from typing import BinaryIO
+
+import click
+import msgspec
+
+import pyesdb
+from pyesdb.cli.options.selection import selection, selection_options
+from pyesdb.cli.options.settings import common_options, current, database
+from pyesdb.cli.output import show, text
+from pyesdb.cli.output.documents import Redacted
+from pyesdb.cli.output.progress import progress
+from pyesdb.model.encoding import json_problem
+from pyesdb.model.redaction_text import describe, preview_lines
+
+
+@click.command(cls=show.JsonCommand, prints=Redacted)
+@click.argument("positions", nargs=-1, type=click.IntRange(min=1), metavar="[POSITION]...")
+@selection_options
+@click.option("--all", "everything", is_flag=True, help="All events of the store.")
+@click.option(
+    "--set",
+    "data_pairs",
+    multiple=True,
+    metavar="PATH=VALUE",
+    help="A new value in the data: JSON, or else a text (repeatable).",
+)
+@click.option(
+    "--set-metadata",
+    "metadata_pairs",
+    multiple=True,
+    metavar="PATH=VALUE",
+    help="A new value in the metadata (repeatable).",
+)
+@click.option(
+    "--whole-data",
+    type=click.File("rb"),
+    metavar="FILE",
+    help="Replace all data of one event with this file; - is stdin.",
+)
+@click.option("--reason", default="", help="For the audit. Only --dry-run may omit it.")
+@click.option("--keep-snapshots", is_flag=True, help="Keep snapshots that cannot be rebuilt.")
+@click.option("--dry-run", is_flag=True, help="Show what would change.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@common_options
+def redact(
+    positions: Sequence[int],
+    *,
+    everything: bool,
+    data_pairs: Sequence[str],
+    metadata_pairs: Sequence[str],
+    whole_data: BinaryIO | None,
+    reason: str,
+    keep_snapshots: bool,
+    dry_run: bool,
+    yes: bool,
+) -> None:
+    """Replace values inside stored events. This cannot be undone.
+
+    A PATH has dots between its keys, and * matches every key or element. The store needs the
+    setting allow_redaction. Afterwards, `pyesdb store scavenge --rewrite` erases the old bytes.
+    """
+    selector = selection()
+    if bool(positions) + (selector is not None) + everything != 1:
+        raise click.UsageError("Specify either positions, or filters such as --tag, or --all.")
+    if not (data_pairs or metadata_pairs or whole_data):
+        raise click.UsageError("Specify --set, --set-metadata or --whole-data.")
+    if not (reason or dry_run):
+        raise click.UsageError("Specify --reason for the audit, such as a ticket number.")
+    data, metadata = _parse_pairs(data_pairs), _parse_pairs(metadata_pairs)
+    with database() as db:
+        store = db.store(current().store)
+        run = partial(
+            store.redact,
+            positions or selector or pyesdb.select.everything,
+            data=data,
+            metadata=metadata,
+            whole_data=whole_data and whole_data.read(),
+            reason=reason,
+            keep_snapshots=keep_snapshots,
+        )
+        if not dry_run and show.asks(yes=yes) and (preview := run(dry_run=True)).events:
+            _print(store.id, preview, dry_run=True)
+            show.confirm("Replace these values permanently?", yes=yes)
+        with progress(f"redacting {store.id}") as bar:
+            result = run(dry_run=dry_run, on_progress=bar.at)
+    _print(store.id, result, dry_run=dry_run)
+
+
+def _parse_pairs(pairs: Sequence[str]) -> dict[str, object]:
+    values: dict[str, object] = {}
+    for pair in pairs:
+        path, separator, value = pair.partition("=")
+        if not separator or path in values:
+            raise click.UsageError(f"Specify the path {path!r:.80} once, as PATH=VALUE.")
+        encoded = value.encode(errors="surrogateescape")
+        values[path] = value if json_problem(encoded) else msgspec.Raw(encoded)
+    return values
+
+
+def _print(store_id: str, result: pyesdb.RedactionResult, *, dry_run: bool) -> None:
+    if current().json:
+        show.line(Redacted.of(result, store=store_id, dry_run=dry_run))
+        return
+    for line in *(preview_lines(result) if dry_run else ()), describe(result, dry_run=dry_run):
+        click.echo(text.printable(line))

@@ -1,0 +1,30 @@
+"""The form that redacts events."""
+
+import pyesdb
+from pyesdb import NewEvent
+from tests.support.server.console import Browser
+
+
+def test_only_the_previewed_redaction_runs(
+    admin: Browser, db: pyesdb.Database, store: pyesdb.Store
+) -> None:
+    store.append("a", [NewEvent("Named", {"name": "Ada", "note": "<b>"}) for _ in range(2)])
+    address = admin.get(f"/stores/{store.id}/event?position=1").link("Redact…")
+    values = {"data": '{"name": "***"}', "reason": "ticket 7"}
+    assert "allow_redaction" in admin.act(address, **values).errors[0]
+    admin.act(f"/stores/{store.id}/settings/edit?name=allow_redaction", allow_redaction="true")
+    for data, cause in ("name", "JSON object"), ('{"nmae": 0}', "data.nmae"):
+        assert cause in admin.act(address, **values | {"data": data}).errors[0]
+
+    page = admin.act(address, **values)
+    assert '{"name":"***","note":"<b>"}' in page.one("#preview").text
+    page = admin.submit(page, q="stream:a", confirmed=page.one("#confirmed")["value"])
+    assert "would redact 2 of 2" in page.one("#consequence").text
+    assert not any(event.redacted for event in store.read("a"))
+
+    page = admin.submit(page, confirmed=page.one("#confirmed")["value"])
+    assert page.one("#message").text.startswith("Redacted 2 of 2")
+    assert "Redacted" in page.one(".facts").text
+    assert "ticket 7" in admin.get(f"/stores/{store.id}/audit").text
+    created, *_, finished = db.audit(store_id=store.id)
+    assert finished.metadata["actor"]["user"] == created.metadata["actor"]["user"]

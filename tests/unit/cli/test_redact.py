@@ -1,0 +1,21 @@
+"""`pyesdb redact`."""
+
+from tests.support.cli.fixtures import Shell, run_here
+
+
+def test_a_preview_and_a_redaction(shell: Shell) -> None:
+    shell("append", "a", "Named", '{"name":"Ada","n":1}')
+    shell("store", "update", "default", "--allow-redaction", "true")
+    line = "redact", "--payload", "name=Ada", "--set", "name=***", "--set", "n=1.10"
+    preview = shell(*line, "--set-metadata", "by=null", "--dry-run").out
+    assert '{"name":"***","n":1.10}' in preview
+    assert "No event has a value to replace at metadata.by." in preview
+    assert shell(*line, "--reason", "7").out.startswith("Redacted 1 of 1 selected event.")
+    shell("redact", "1", "--whole-data", "-", "--reason", "7", stdin="[]")
+    assert shell("read", "a", "--json").documents[0]["data"] == []
+
+
+def test_an_incomplete_line_is_a_usage_error() -> None:
+    for line in "--set a=1", "1 --all --set a=1", "1", "1 --set a", "1 --set a=1 --set a=2":
+        answer = run_here("redact", *line.split(), "--reason", "7")
+        assert (answer.code, "Specify" in answer.err) == (2, True)

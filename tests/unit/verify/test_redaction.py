@@ -1,0 +1,146 @@
+"""A redaction beside other work: checks, decisions, consumers, copies and imports."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import Decider, NewEvent, select, transfer
+from pyesdb.engine.node import redaction
+from pyesdb.model import commands as c
+from tests.support.contract.erasing import MARKER, found
+from tests.support.machine.lab import Lab, event, value
+
+pytestmark = pytest.mark.slow
+MASK: dict[str, Any] = {"data": {"name": "***"}, "reason": "ticket 7"}
+
+
+@pytest.fixture
+def database(tmp_path: Path) -> Iterator[pyesdb.Database]:
+    with pyesdb.open(tmp_path / "db", durability="os") as opened:
+        yield opened
+
+
+@pytest.fixture
+def shop(database: pyesdb.Database) -> pyesdb.Store:
+    store = database.create_store("shop", allow_redaction=True)
+    store.append("a", [NewEvent("Named", {"name": MARKER}) for _ in range(3)])
+    return store
+
+
+def test_a_verification_tolerates_a_redaction(shop: pyesdb.Store) -> None:
+    assert shop.verify(on_progress=lambda *_: shop.redact(1, **MASK)).ok
+    assert next(shop.read("a")).redacted
+
+
+def first_name(state: str, recorded: pyesdb.RecordedEvent) -> str:
+    return state or recorded.json()["name"]
+
+
+def test_a_state_from_before_the_redaction_is_not_stored(shop: pyesdb.Store) -> None:
+    def decide(_: str) -> NewEvent:
+        shop.redact(select.everything, **MASK)
+        return NewEvent("Seen")
+
+    decider = Decider(initial=str, evolve=first_name)
+    assert shop.handle(decider, "a", decide, snapshot_every=1).state == MARKER
+    assert shop.list_snapshots() == []
+    assert shop.handle(decider, "a", decide, snapshot_every=1).state == "***"
+    assert len(shop.list_snapshots()) == 1
+
+
+def test_a_truncation_after_the_search_keeps_the_snapshot(shop: pyesdb.Store) -> None:
+    snapshot = shop.record_snapshot("s", "a", 2, {})
+    with pytest.raises(pyesdb.SnapshotConflict):
+        shop.redact(2, on_progress=lambda *_: shop.truncate_stream("a", before_version=1), **MASK)
+    assert shop.list_snapshots() == [snapshot]
+
+
+def test_an_interrupted_redaction_is_audited_and_can_be_repeated(
+    database: pyesdb.Database, shop: pyesdb.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(*_: int) -> None:
+        if next(shop.read("a")).redacted:
+            raise InterruptedError
+
+    monkeypatch.setattr(redaction, "STEP_EVENTS", 1)
+    with pytest.raises(InterruptedError):
+        shop.redact(select.everything, on_progress=interrupt, **MASK)
+    assert list(database.audit())[-1].type == "RedactionStarted"
+    assert shop.verify().ok
+    assert shop.redact(select.everything, **MASK).events == 2
+
+
+def test_large_events_take_several_steps(shop: pyesdb.Store) -> None:
+    for _ in range(5):
+        shop.append("a", NewEvent("Named", {"scan": "x" * 300_000, "name": MARKER}))
+    before = shop.verify().entries
+    assert shop.redact(select.everything, **MASK).events == 8
+    assert shop.verify().entries == before + 3
+
+
+def test_nothing_is_delivered_again_and_a_parked_reason_is_erased(
+    shop: pyesdb.Store, tmp_path: Path
+) -> None:
+    shop.save_subscription("mail", select.everything, order="none")
+    with shop.consume("mail") as consumer:
+        consumer.ack(next(consumer))
+        consumer.nack(next(consumer), "park", reason=f"no mailbox {MARKER}")
+    shop.redact(select.everything, **MASK)
+    assert [parked.reason for parked in shop.parked("mail")] == ["redacted"]
+    with shop.consume("mail") as consumer:
+        delivered = next(consumer)
+        assert (delivered.position, delivered.json()) == (3, {"name": "***"})
+    assert shop.scavenge().erased
+    assert not found(tmp_path)
+
+
+def test_copies_have_the_mark_and_no_old_byte_even_before_a_scavenge(
+    database: pyesdb.Database, shop: pyesdb.Store, tmp_path: Path
+) -> None:
+    shop.append("a", NewEvent("Named", {"name": MARKER * 5000}))
+    shop.redact(select.everything, **MASK)
+    transfer.export_events(shop, tmp_path / "export.jsonl")
+    transfer.import_events(database.create_store("imported"), tmp_path / "export.jsonl")
+    database.backup_store("shop", tmp_path / "backup")
+    copies = [
+        database.store("imported"),
+        database.restore_backup(tmp_path / "backup", as_="restored"),
+        database.copy_store("shop", "whole"),
+        database.copy_store("shop", "earlier", as_of=2),
+        database.copy_store("shop", "selected", select=select.stream("a")),
+    ]
+    for copy in copies:
+        assert copy.verify().ok
+        assert {recorded.redacted for recorded in copy.read("a")} == {("data.name",)}
+    assert {Path(name).parent.name for name in found(tmp_path)} == {"shop"}
+
+
+@pytest.mark.parametrize("has_header", [True, False])
+def test_a_repeated_import_brings_nothing_back(
+    database: pyesdb.Database, shop: pyesdb.Store, tmp_path: Path, has_header: bool
+) -> None:
+    path, target = tmp_path / "export.jsonl", database.create_store("target", allow_redaction=True)
+    lines = [
+        f'{{"stream":"a","type":"T","id":"{each.id}","data":{each.data.decode()}}}\n'
+        for each in shop.read("a")
+    ]
+    transfer.export_events(shop, path) if has_header else path.write_text("".join(lines))
+    transfer.import_events(target, path)
+    target.redact(select.everything, **MASK)
+    if not has_header:
+        path.write_text("".join(lines[:2]))  # each event of a shorter file is looked up
+    transfer.import_events(target, path)
+    assert [recorded.json() for recorded in target.read_all()] == [{"name": "***"}] * 3
+
+
+def test_a_damaged_append_gets_no_new_digest(tmp_path: Path) -> None:
+    lab = Lab(tmp_path / "store.db")
+    lab.append("a", [event(data=b'{"name":1}'), event()])
+    digests = lab.rows("SELECT digest FROM event")
+    lab.tx.run("set_event_content", b"damage", b"", 2)
+    assert value(lab.do(c.RedactEvents, (1,), {"data.name": b"0"}, ()))[0] == 1
+    assert lab.rows("SELECT digest FROM event") == digests
+    lab.close()
