@@ -27,7 +27,7 @@ FIELDS = {
     "subscription_not_found": {"name": "sub"},
     "subscription_already_exists": {"name": "sub"},
 }
-MACHINE = Path(pyesdb.__file__).with_name("machine")
+MACHINE = Path(pyesdb.__file__).with_name("engine") / "machine"
 
 
 def codes() -> set[str]:
