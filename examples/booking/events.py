@@ -8,7 +8,7 @@ from pyesdb import EventTypes
 
 @dataclass(frozen=True)
 class CustomerRegistered:
-    """The only event with personal data. All other events know a customer by id."""
+    """A customer's personal data. Other events have only the id, and a payment its payer's name."""
 
     name: str
     email: str
@@ -48,6 +48,7 @@ class PlacePaid(BookingEvent):
     """The place is the customer's to keep."""
 
     payment: str
+    payer: str = ""
 
 
 @dataclass(frozen=True)
@@ -55,6 +56,7 @@ class PaymentRejected(BookingEvent):
     """A payment arrived when there was no place to pay for. It must be refunded."""
 
     payment: str
+    payer: str = ""
 
 
 CourseEvent = (

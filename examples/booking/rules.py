@@ -87,7 +87,7 @@ def book(customer: str) -> Decision:
     return decide
 
 
-def pay(customer: str, payment: str) -> Decision:
+def pay(customer: str, payment: str, payer: str = "") -> Decision:
     """Record a payment once, however often and however late it is reported."""
 
     def decide(course: Course) -> list[CourseEvent]:
@@ -96,8 +96,8 @@ def pay(customer: str, payment: str) -> Decision:
         if payment in course.payments:
             return []
         if course.bookings.get(customer) == "reserved":
-            return [PlacePaid(course.id, customer, payment)]
-        return [PaymentRejected(course.id, customer, payment)]
+            return [PlacePaid(course.id, customer, payment, payer)]
+        return [PaymentRejected(course.id, customer, payment, payer)]
 
     return decide
 

@@ -14,6 +14,7 @@ from booking.events import CourseScheduled, CustomerRegistered, types
 from booking.halls import change_course, find_customer
 from booking.places import count_free_places, free_places, read_model
 from booking.sales import SALES_URL, sales
+from pyesdb import select
 
 
 @asynccontextmanager
@@ -42,7 +43,9 @@ Text = Annotated[str, Body(min_length=1)]
 @app.put("/halls/{hall}", status_code=204)
 def open_hall(request: Request, hall: str) -> None:
     """Create the hall's store. The worker finds it by itself."""
-    request.app.state.db.create_store(f"hall-{hall}", exist_ok=True, record_traceparent=True)
+    request.app.state.db.create_store(
+        f"hall-{hall}", exist_ok=True, allow_redaction=True, record_traceparent=True
+    )
 
 
 @app.delete("/halls/{hall}", status_code=204)
@@ -79,9 +82,11 @@ def show_free_places(store: Hall, position: int = 0) -> dict[str, int]:
 
 
 @app.post("/halls/{hall}/payments", status_code=204)
-def receive_payment(store: Hall, course: Text, customer: Text, payment: Text) -> None:
+def receive_payment(
+    store: Hall, course: Text, customer: Text, payment: Text, payer: Text = ""
+) -> None:
     """Take the payment provider's webhook, which may arrive twice, and late."""
-    change_course(store, course, rules.pay(customer, payment))
+    change_course(store, course, rules.pay(customer, payment, payer))
 
 
 @app.post("/halls/{hall}/customers", status_code=201)
@@ -94,8 +99,12 @@ def register_customer(store: Hall, details: CustomerRegistered) -> object:
 
 @app.delete("/halls/{hall}/customers/{customer}")
 def erase_customer(store: Hall, customer: str) -> object:
-    """Erase a customer's name and address. The bookings remain, and are anonymous."""
-    store.delete_stream(f"customer-{customer}")
+    """Erase a customer's name and address. Bookings and payments remain, and are anonymous."""
+    if find_customer(store, customer):  # an interrupted request can be repeated
+        store.delete_stream(f"customer-{customer}")
+    payments = select.event_type("PlacePaid", "PaymentRejected")
+    own_payments = payments & select.payload({"customer": customer})
+    store.redact(own_payments, data={"payer": ""}, reason="request for erasure")
     return {"erased": store.scavenge(rewrite=True).erased}
 
 

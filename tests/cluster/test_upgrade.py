@@ -217,6 +217,20 @@ def test_newer_arguments_are_refused_until_the_upgrade(nodes: Nodes) -> None:
     assert {db.store("shop").stream_info("kept").revision for db in nodes.databases} == {3}
 
 
+def test_nothing_is_redacted_before_the_upgrade(nodes: Nodes) -> None:
+    db = nodes.databases[0]
+    store, counter = db.create_store("shop"), pyesdb.Decider(initial=int, evolve=lambda n, _: n + 1)
+    store.handle(counter, "a", lambda _: NewEvent("Named", {"name": "Ada"}), snapshot_every=1)
+    with pytest.raises(InvalidConfig, match="pyesdb cluster upgrade"):
+        db.update_store("shop", allow_redaction=True)
+    with pytest.raises(NewerFormat, match="pyesdb cluster upgrade"):
+        store.redact(1, data={"name": ""}, reason="7")
+    overview(nodes).upgrade()
+    db.update_store("shop", allow_redaction=True)
+    result = store.redact(1, data={"name": ""}, reason="7")
+    assert (result.events, result.snapshots_dropped) == (1, 1)
+
+
 def test_no_subscription_is_replaced_before_the_upgrade(nodes: Nodes) -> None:
     store = nodes.databases[0].create_store("shop")
     store.save_subscription("old", select.everything)

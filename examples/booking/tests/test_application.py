@@ -38,7 +38,12 @@ def book(hall: TestClient, customer: str) -> str:
 
 
 def pay(hall: TestClient, customer: str) -> None:
-    webhook = {"course": "lead", "customer": customer, "payment": "payment-1"}
+    webhook = {
+        "course": "lead",
+        "customer": customer,
+        "payment": "payment-1",
+        "payer": "A. Lovelace",
+    }
     hall.post("/payments", json=webhook).raise_for_status()
 
 
@@ -84,3 +89,13 @@ def test_a_hall_that_opens_again_has_no_courses(bern: TestClient) -> None:
         bern.request(method, "http://testserver/halls/bern").raise_for_status()
     worker.run_until_idle()
     assert bern.get("/places").json() == {}
+
+
+def test_an_erased_customers_payment_stays_without_the_name(bern: TestClient) -> None:
+    ada = register(bern, "ada")
+    book(bern, ada)
+    pay(bern, ada)
+    assert bern.delete(f"/customers/{ada}").json() == {"erased": True}
+    paid = app.state.db.store("hall-bern").read_all().to_list()[-1]
+    assert (paid.json()["payment"], paid.json()["payer"]) == ("payment-1", "")
+    assert paid.redacted == ("data.payer",)

@@ -62,6 +62,7 @@ class ConsumerPlan:
     handler: Callable[[Any, pyesdb.DeliveredEvent], Any]
     delay: timedelta | None
     timeout_s: float | None
+    hidden: bool
 
 
 @dataclass(frozen=True)
@@ -116,6 +117,7 @@ class Declaration:
         after: Literal[0, "end"] = 0,
         delay: pyesdb.Duration | None = None,
         timeout: pyesdb.Duration | None = None,
+        hidden: bool = True,
         **settings: Unpack[pyesdb.SubscriptionSettings],
     ) -> Callable[[H], H]: ...
 
@@ -129,6 +131,7 @@ class Declaration:
         after: Literal[0, "end"] = 0,
         delay: pyesdb.Duration | None = None,
         timeout: pyesdb.Duration | None = None,
+        hidden: bool = True,
         **settings: Unpack[pyesdb.SubscriptionSettings],
     ) -> Callable[[TypedHandler[B]], Callable[[Any, pyesdb.DeliveredEvent], Any]]: ...
 
@@ -141,6 +144,7 @@ class Declaration:
         after: Literal[0, "end"] = 0,
         delay: pyesdb.Duration | None = None,
         timeout: pyesdb.Duration | None = None,
+        hidden: bool = True,
         **settings: Unpack[pyesdb.SubscriptionSettings],
     ) -> Callable[[Any], Any]:
         """Register `handler(store, event)` for the selected events of every store.
@@ -152,7 +156,8 @@ class Declaration:
         to an existing one. A new subscription starts at the store's first event, or with
         `after="end"` at the moment when the worker first serves the store. With `delay`, each
         event is deferred until that long after it was created, and only then given to the handler.
-        An event that is already deferred keeps its time if you change `delay`.
+        An event that is already deferred keeps its time if you change `delay`. With `hidden=False`,
+        deleted, truncated and expired events are skipped.
 
         To change `select`, choose a new name and pass the previous names as `replaces`. The
         consumer continues at their position, with their deferred and parked events.
@@ -166,6 +171,7 @@ class Declaration:
             select = self._select_classes(select if isinstance(select, tuple) else (select,))
         timeout_s = None if timeout is None else seconds(timeout, "timeout")
         requests.save_subscription(name, select, after, exist_ok=True, settings=settings)  # checks
+        requests.check_hidden(hidden)
         previous_names = check_replaces(name, replaces)
         if after not in (0, "end"):
             raise RequestError(
@@ -179,7 +185,7 @@ class Declaration:
                 raise RequestError("An asynchronous handler needs AsyncWorker.")
             self._add(
                 ConsumerPlan(
-                    name, previous_names, select, after, settings, handler, wait, timeout_s
+                    name, previous_names, select, after, settings, handler, wait, timeout_s, hidden
                 )
             )
             return handler

@@ -172,7 +172,7 @@ class Turns:
                 job.prepared = True
             # a linearizable read commits, which would cause another turn
             with q.from_any_replica():
-                consumer = await enter_context(store.consume(plan.name))
+                consumer = await enter_context(store.consume(plan.name, hidden=plan.hidden))
         turn.consumer = consumer
         end, claimed = time.monotonic() + TURN_S, False
         while not self._stopped:

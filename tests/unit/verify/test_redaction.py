@@ -35,6 +35,11 @@ def test_a_verification_tolerates_a_redaction(shop: pyesdb.Store) -> None:
     assert next(shop.read("a")).redacted
 
 
+def test_a_scavenge_without_a_rewrite_has_not_erased_the_values(shop: pyesdb.Store) -> None:
+    shop.redact(1, **MASK)
+    assert not shop.scavenge(rewrite=False).erased
+
+
 def first_name(state: str, recorded: pyesdb.RecordedEvent) -> str:
     return state or recorded.json()["name"]
 
