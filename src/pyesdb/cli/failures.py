@@ -128,6 +128,8 @@ def _wrap(text: str) -> str:
 def _next_step(error: pyesdb.PyesdbError) -> str:
     if message_of(error).get("recover_store"):
         return "`pyesdb store recover` brings it back, `pyesdb store list` shows the stores"
+    if vars(error).keys() & {"replaced_by", "continued_by", "beside"}:  # --exist-ok would not help
+        return NEXT["SubscriptionNotFound"]
     names = (kind.__name__ for kind in type(error).__mro__)
     return next((NEXT[name] for name in names if name in NEXT), "")
 

@@ -309,6 +309,15 @@ def test_a_lease_settles_only_its_own_events(shop: Shop) -> None:
     assert mailer.figures("parked", "in_flight") == [1, 1]
 
 
+def test_a_subscription_replaces_another(shop: Shop) -> None:
+    old = Mailer(shop, "ab", "old")
+    old.settle(old.claim(limit=1), ack=[1])
+    new = Mailer(shop, name="new", replaces=["old"])
+    assert attempts(claimed := new.claim()) == [(2, 1, "")]
+    assert new.settle(claimed, ack=[2]) == 1
+    problem(old.send("PUT", "", {}), 409, "subscription_already_exists")
+
+
 def test_a_lease_ends_with_a_reset_its_subscription_and_its_store(api: Api, shop: Shop) -> None:
     mailer = Mailer(shop, "a")
     old = mailer.claim()

@@ -66,6 +66,13 @@ def test_made_twice(filled: Shell) -> None:
     assert status(filled)["settings"]["window"] == 512
 
 
+def test_a_replaced_name_cannot_be_created_again(filled: Shell) -> None:
+    filled("sub", "create", "next", "--replaces", "all")
+    error = filled("sub", "create", "all", "--exist-ok", "--json", code=4).error
+    assert error["replaced_by"] == "next"
+    assert "--exist-ok" not in error["next"]
+
+
 def test_status_tells_how_far_it_is(filled: Shell) -> None:
     assert (status(filled)["position"], status(filled)["lag"]) == (0, 10)
     assert handle(filled, 4) == [1, 2, 3, 4]
