@@ -99,7 +99,7 @@ FOLLOWED = {
 WRITERS = {
     "cli/commands/cluster_state.py": "_print _status _upgrade_notes _problems _notes _verdict",
     "cluster/admin/status.py": "describe _short_of_nodes _stores _node",
-    "cluster/logs/comparison.py": "compared _problem_of _replica_status _remedy_for "
+    "cluster/logs/comparison.py": "compare_replicas _problem_of _replica_status _remedy_for "
     "_remedy_for_history",
     "cluster/admin/sharing_warnings.py": "stream_problems held_streams differing_defaults",
     "cluster/placement.py": "warnings _weakness",

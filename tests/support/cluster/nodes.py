@@ -201,7 +201,7 @@ class Nodes:
         for backend in self._having(store_id, incarnation, self.names):
             write_backup(backend.node, store_id, path, None)
             return
-        raise Unavailable("no other node has a copy")
+        raise Unavailable("No other node has a copy")
 
     def wait_for_copies(
         self, store_id: str, incarnation: int, hosts: Collection[str], count: int, wait_s: float
