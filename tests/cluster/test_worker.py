@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import threading
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -89,6 +90,26 @@ def test_a_consumer_is_replaced(served: Served, tmp_path: Path) -> None:
     overview(served.nodes).upgrade()
     with pyesdb.open(served.url(1), timeout=60) as db:
         check_replacing_a_consumer(Harness(db, served.url(1), tmp_path, is_async=True))
+
+
+def test_other_streams_pass_a_hanging_handler(served: Served, tmp_path: Path) -> None:
+    with pyesdb.open(served.url(1), timeout=60) as db:
+        rig, release = Harness(db, served.url(0), tmp_path, is_async=False), threading.Event()
+        store, worker = db.create_store("t-1"), rig.worker()
+
+        @worker.consumer("notes", select.everything, ack_timeout=3600)
+        def note(store: Any, event: Any) -> None:
+            if event.position == 1:
+                release.wait(100)
+            rig.note(store, event)
+
+        for stream in "aab":
+            store.append(stream, NewEvent("E"))
+        with rig.running(worker):
+            rig.until(lambda: rig.handled and worker.lag("notes", db) == 2)
+            release.set()
+            rig.until(lambda: worker.status().ready and not worker.lag("notes", db))
+    assert [position for _, position in rig.handled] == [3, 1, 2]
 
 
 def test_a_worker_continues_when_its_node_is_killed(cluster: Cluster, tmp_path: Path) -> None:

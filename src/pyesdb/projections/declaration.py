@@ -9,6 +9,7 @@ from typing import Any, Protocol, Self, TypeVar
 
 import pyesdb
 from pyesdb.projections.selections import Selection
+from pyesdb.projections.turn import WorkerTurn
 
 NAME_MAX = 200
 BATCH_MAX = 10_000
@@ -34,6 +35,7 @@ class BaseProjection:
     """The declaration of a sync or async projection; see `Projection`."""
 
     is_async = False
+    turn: WorkerTurn | None = None
     resumes = False
     """Whether `setup` is skipped if the read model has a checkpoint; see `resuming`."""
 
@@ -144,6 +146,12 @@ class BaseProjection:
             self._active.discard(projector)
 
     # -- used by the engine
+
+    def in_turn(self, turn: WorkerTurn) -> Self:
+        """A copy for one turn of a worker."""
+        clone = copy.copy(self)
+        clone.turn = turn
+        return clone
 
     def resuming(self) -> Self:
         """A copy for a worker's later turns in a store, which does not repeat `setup`.

@@ -177,6 +177,11 @@ class PostgresModel:
         self._key = key if row[0] else None
         return bool(row[0])
 
+    def pool_session(self) -> LockSession | None:
+        """Return the session that holds the locks for a pool, or None for other targets."""
+        key = self._session_key() if self._is_pool else None
+        return session_for(key, self._connect) if key else None
+
     def _session_key(self) -> object:
         """Return the database's key in `sessions`, or None if we cannot open a connection to it."""
         target = self._target

@@ -22,6 +22,7 @@ from pyesdb.projections.errors import ProjectionGap, handler_failed
 from pyesdb.projections.readmodel import POSTGRES, ReadModel, is_retryable_conflict
 from pyesdb.projections.selections import Absence, continue_with, find_absence
 from pyesdb.projections.status import ProjectionStatus
+from pyesdb.projections.turn import WorkerTurn
 from pyesdb.runtime.concurrency.blocking import run_inline
 from pyesdb.runtime.telemetry.spans import process_span
 
@@ -68,6 +69,22 @@ class Origin(Protocol):
     ) -> AbstractAsyncContextManager[Feed]: ...
 
 
+class _TurnOrigin:
+    """An `Origin` that does not query what the worker already knows."""
+
+    def __init__(self, origin: Origin, turn: WorkerTurn) -> None:
+        self.id, self.sleep, self.follow = origin.id, origin.sleep, origin.follow
+        self._origin = origin
+        self._turn = turn
+
+    async def history(self) -> History:
+        self._turn.history = self._turn.history or await self._origin.history()
+        return self._turn.history
+
+    async def head(self) -> int:
+        return self._turn.head
+
+
 class _StoppedError(Exception):
     """A run was stopped while it waited for the store's server."""
 
@@ -92,7 +109,7 @@ class Work(ModelAccess):
         whole: StepRunner = run_inline,
     ) -> None:
         super().__init__(declared, origin.id, model, do, whole)
-        self._origin = origin
+        self._origin = _TurnOrigin(origin, declared.turn) if declared.turn else origin
         self._selector = declared.selector()
         self._selection = declared.selection()
         self._previous_release: Release | None = None
@@ -109,6 +126,14 @@ class Work(ModelAccess):
         feed = self._feed  # another thread may reset it now
         if feed is not None:
             feed.stop()
+
+    def _stops_waiting(self) -> bool:
+        """Whether to give up on a locked read model. A worker needs its thread for other stores."""
+        turn = self._declared.turn
+        if turn is not None and time.monotonic() >= turn.end:
+            turn.is_locked_out = True
+            self.stop()
+        return self.stopped
 
     # -- public operations
 
@@ -281,7 +306,7 @@ class Work(ModelAccess):
         has_lock = await self._shield(model.lock(self._name, self._origin.id))
         if not has_lock and not rebuilding:
             raise checkpoint.busy("another projector runs it", await self._owner())
-        if not await self._shield(model.begin(lambda: self.stopped)):
+        if not await self._shield(model.begin(self._stops_waiting)):
             mark = await self._select_mark()
             self._position = 0 if mark is None else mark.position
             return
@@ -325,7 +350,7 @@ class Work(ModelAccess):
         any other owner means that locks do not work here.
         """
         model = self._model
-        if not await self._shield(model.begin(lambda: self.stopped)):
+        if not await self._shield(model.begin(self._stops_waiting)):
             return True
         try:
             mark = await self._checkpoint.read(lock=True)
@@ -408,7 +433,7 @@ class Work(ModelAccess):
 
     async def _commit_release(self, previous: Release) -> None:
         model = self._model
-        if not await self._shield(model.begin(lambda: self.stopped)):
+        if not await self._shield(model.begin(self._stops_waiting)):
             return
         try:
             await self._checkpoint.claim(self._position)
@@ -515,7 +540,7 @@ class Work(ModelAccess):
 
     async def _try_batch(self, batch: ProjectionBatch) -> None:
         model = self._model
-        if not await self._shield(model.begin(lambda: self.stopped)):
+        if not await self._shield(model.begin(self._stops_waiting)):
             return
         try:
             await self._checkpoint.claim(self._position)

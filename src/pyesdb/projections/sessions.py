@@ -28,13 +28,25 @@ def session_for(place: object, connect: Callable[[], Awaitable[Any]]) -> "LockSe
 
 
 class LockSession:
-    """Connects for its first lock, and disconnects after its last one."""
+    """Connects for its first lock, and disconnects after its last one, unless it is kept."""
 
     def __init__(self, place: object, connect: Callable[[], Awaitable[Any]]) -> None:
         self._place = place
         self._connect = connect
         self._connection: Any = None
         self._owners: dict[int, object] = {}
+        self._keepers: set[object] = set()
+
+    def keep(self, keeper: object) -> None:
+        """Stay connected without locks, until `release`. A worker takes a lock for each turn."""
+        with _mutex:
+            self._keepers.add(keeper)
+            _sessions[self._place] = self
+
+    async def release(self, keeper: object) -> None:
+        """Undo `keep`."""
+        self._keepers.discard(keeper)
+        await self._close_if_unused()
 
     async def take(self, key: int, owner: object) -> Any:
         """Try to take a lock. Returns the connection that holds it, or None.
@@ -46,7 +58,14 @@ class LockSession:
                 return None
             _sessions[self._place] = self
         connection = await self._get_connection()
-        if await _fetch_value(connection, _TRY_LOCK, key):
+        try:
+            is_taken = await _fetch_value(connection, _TRY_LOCK, key)
+        except Exception:
+            if not connection.closed:
+                raise
+            connection = await self._get_connection()  # the server has ended an idle session
+            is_taken = await _fetch_value(connection, _TRY_LOCK, key)
+        if is_taken:
             return connection
         await self.free(key, owner)
         return None
@@ -77,7 +96,11 @@ class LockSession:
                 await resolve(connection.close())
         with _mutex:
             self._owners.pop(key, None)
-            if self._owners:
+        await self._close_if_unused()
+
+    async def _close_if_unused(self) -> None:
+        with _mutex:
+            if self._owners or self._keepers:
                 return
             connection, self._connection = self._connection, None
             _sessions.pop(self._place, None)

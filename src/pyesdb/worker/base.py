@@ -9,7 +9,8 @@ from typing import Any, TypeVar, cast
 from pyesdb.model.errors import RequestError
 from pyesdb.worker.declaration import Declaration
 from pyesdb.worker.metrics import Meter
-from pyesdb.worker.running import Run, Waiter, stop_on_signal
+from pyesdb.worker.progress import Waiter
+from pyesdb.worker.running import Run, stop_on_signal
 from pyesdb.worker.status import WorkerStatus
 
 T = TypeVar("T")

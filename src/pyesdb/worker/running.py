@@ -30,11 +30,11 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.results import StoreReport
 from pyesdb.runtime.concurrency.blocking import resolve
-from pyesdb.runtime.concurrency.signals import AsyncWaiter, SyncWaiter
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.worker.declaration import ConsumerPlan, Declaration
 from pyesdb.worker.deploys import is_superseded
 from pyesdb.worker.detaching import ActiveTurn, Detacher
+from pyesdb.worker.progress import ProgressQueries, Waiter
 from pyesdb.worker.schedule import Job, Schedule, Tenant
 from pyesdb.worker.status import WorkerStatus
 from pyesdb.worker.turns import Misuse, Turns
@@ -48,7 +48,6 @@ REPORT_S = 0.01
 UNANSWERED_S = 5.0
 """A connected database counts as unreachable if it sends no requested report for this long."""
 
-Waiter = SyncWaiter | AsyncWaiter
 _OUTAGES = Unavailable, OutcomeUnknown
 _TRANSIENT = (
     StoreFrozen,
@@ -83,7 +82,9 @@ class Run:
         strict = timeout_s is not None
         detached_max = 0 if strict else declaration.concurrency // 2
         detacher = Detacher(self.schedule, detached_max, self._wake_one)
-        self._turns = Turns(declaration, database, detacher, strict=strict)
+        self._turns = Turns(
+            declaration, database, detacher, ProgressQueries(new_waiter), strict=strict
+        )
         self._has_report = False
         self._requested_at = inf
         """When the first unanswered request for a report was sent."""

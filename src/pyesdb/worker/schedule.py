@@ -18,7 +18,9 @@ from math import inf
 from typing import Any
 
 from pyesdb.model.mutexes import new_lock
+from pyesdb.model.queries import Reached
 from pyesdb.model.results import StoreReport, WatchedStore
+from pyesdb.projections.checkpoint import History
 from pyesdb.worker.declaration import Plan, ProjectionPlan
 from pyesdb.worker.queues import CONSUMERS, Queue, Shares
 from pyesdb.worker.status import Failure, Turn, WorkerStatus
@@ -41,6 +43,18 @@ class Tenant:
     """The store's handle, while the store is open."""
     jobs: "list[Job]" = field(default_factory=list["Job"])
     is_removed: bool = False
+    reports: int = 0
+    """How often the store was reported."""
+    progress: tuple[int, Reached] | None = None
+    """The store's progress, and the value of `reports` before it was read."""
+    history: tuple[object, History | None] = None, None
+    """The database and incarnation for which a projector has read the history, and that history."""
+
+    def progress_after(self, report: int) -> Reached | None:
+        """Return the known progress if it covers the report with this number."""
+        known = self.progress
+        is_current = known and known[0] >= report and known[1].applied >= self.entry
+        return known[1] if known and is_current else None
 
 
 @dataclass(eq=False, slots=True)
@@ -117,6 +131,9 @@ class Schedule:
             tenant = self._tenants[store_id] = Tenant(store_id, reported.incarnation)
             tenant.jobs = [Job(tenant, plan) for plan in self._plans]
         tenant.entry = reported.entry
+        tenant.reports += 1
+        if complete:
+            tenant.history = None, None
         for job in tenant.jobs:
             job.lags_since = min(job.lags_since, now)
             if complete:  # the server may have an older copy of the store now

@@ -4,23 +4,18 @@ Written once as coroutines. With a synchronous database they block instead of wa
 `concurrency.blocking`.
 """
 
-import asyncio
 import inspect
 import time
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
 from math import inf
 from typing import Any
 
-from pyesdb.api.aio.consumer import is_cancelling
-from pyesdb.api.handler_outage import stray_cancellation
 from pyesdb.api.sync.consumer import retry_after_s
 from pyesdb.model import queries as q
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import (
     DeadlineExceeded,
-    ProjectionBusy,
     RequestError,
 )
 from pyesdb.model.subscriptions import DeliveredEvent, SubscriptionInfo
@@ -29,10 +24,12 @@ from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.runtime.telemetry.spans import fail_current_span, process_span
 from pyesdb.worker.calls import Calls, Overdue
-from pyesdb.worker.declaration import ConsumerPlan, Declaration, Defer, ProjectionPlan
+from pyesdb.worker.declaration import ConsumerPlan, Declaration, Defer
 from pyesdb.worker.deploys import ensure_subscription
 from pyesdb.worker.detaching import ActiveTurn, Detacher
 from pyesdb.worker.metrics import Meter
+from pyesdb.worker.progress import ProgressQueries
+from pyesdb.worker.projecting import BUSY_S, ProjectionTurns
 from pyesdb.worker.schedule import Job, Tenant
 from pyesdb.worker.status import Failure
 
@@ -40,10 +37,6 @@ TURN_S = 0.1
 """After this time, a turn ends with the current event or batch."""
 KEEP_S = 1.0
 """A consumer stays open if its next turn is due within this time."""
-BUSY_S = 0.25
-"""The pause while another process runs a projection. That process may die before it finishes."""
-CHECK_S, STALLED_S = 2.0, 10.0
-"""How often a blocked projection reads its checkpoint, and when it fails for lack of progress."""
 LATE_S, LATE_MAX_S = 0.02, 1.0
 """The pause while a replica lacks a log entry that was reported. It grows with each turn."""
 WAIT_MAX_S = 3600.0
@@ -57,15 +50,6 @@ class Misuse(BaseException):
         self.error = error
 
 
-@dataclass(slots=True)
-class _Blocked:
-    """A projection that waits for a lock. Its checkpoint has been at `position` since `since`."""
-
-    since: float
-    checked: float
-    position: int | None = None
-
-
 class Turns:
     """Runs the turns of one worker on a sync or async database.
 
@@ -73,22 +57,28 @@ class Turns:
     """
 
     def __init__(
-        self, declaration: Declaration, database: Any, detacher: Detacher, *, strict: bool
+        self,
+        declaration: Declaration,
+        database: Any,
+        detacher: Detacher,
+        progress: ProgressQueries,
+        *,
+        strict: bool,
     ) -> None:
         self._declaration = declaration
         self._database = database
         self._strict = strict
         self._detacher = detacher
+        self._progress = progress
         self.calls = Calls(is_async=declaration.is_async)
         self.meter = Meter(declaration.plans)
-        self._blocked: dict[Job, _Blocked] = {}
+        self._projections = ProjectionTurns(database, self.meter, self.record_failure)
         self._warned: set[str] = set()
         """The consumers whose handler has returned a time instead of `Defer`."""
         self._consumers: dict[Job, Any] = {}
         """The consumers whose next turn is near. During a turn, only the turn has the consumer."""
         self._unfinished: dict[Job, Any] = {}
         """The consumers whose turn ran out of time. They may hold events and unsent acks."""
-        self._projectors: set[Any] = set()
         self._handlers_failed: set[Job] = set()
         self._stopped = False
         self.worked = False
@@ -97,8 +87,7 @@ class Turns:
     def stop(self) -> None:
         """End the turns after their current event or batch. Safe in a signal handler."""
         self._stopped = True
-        for projector in list(self._projectors):
-            projector.stop()
+        self._projections.stop()
 
     def record_failure(self, job: Job, error: BaseException) -> Failure:
         """Record an error for the worker's status and metrics."""
@@ -111,7 +100,7 @@ class Turns:
 
     def is_blocked(self, job: Job) -> bool:
         """Whether a lock or a failed event keeps the job from catching up."""
-        return job in self._handlers_failed or job in self._blocked
+        return job in self._handlers_failed or job in self._projections.blocked
 
     async def run(self, turn: ActiveTurn) -> float:
         """Run a turn, and return when the next one is due (monotonic).
@@ -123,7 +112,6 @@ class Turns:
         job = turn.job
         tenant, plan = job.tenant, job.plan
         if tenant.is_removed:
-            self._blocked.pop(job, None)
             self._handlers_failed.discard(job)
             await self._close(job)
             return inf
@@ -132,7 +120,7 @@ class Turns:
                 tenant.store_id, types=self._declaration.types
             )
             tenant.store, entry = store, tenant.entry
-            progress: q.Reached = await resolve(store._ask(q.Progress()))
+            progress = await self._progress.ask(tenant, store)
             mark = progress.applied if isinstance(plan, ConsumerPlan) else progress.position
             if mark == job.seen and time.monotonic() < job.due:
                 due = job.due
@@ -141,13 +129,14 @@ class Turns:
                 if isinstance(plan, ConsumerPlan):
                     wait_s = await self._consume(turn, plan, store)
                 else:
-                    wait_s = await self._project(job, plan, store)
+                    wait_s = await self._projections.run(job, plan, store, mark, TURN_S)
                 due = time.monotonic() + wait_s
         except BaseException as error:
             if turn.consumer is not None:
                 await exit_context(turn.consumer, error)
             if not turn.detached:
-                job.seen, job.prepared, tenant.store = None, False, None
+                job.seen, job.prepared = None, False
+                tenant.store = tenant.progress = None
                 await self._close(job, error)
             raise
         if turn.detached:
@@ -175,7 +164,10 @@ class Turns:
                 consumer = await enter_context(store.consume(plan.name, hidden=plan.hidden))
         turn.consumer = consumer
         end, claimed = time.monotonic() + TURN_S, False
+        token = consumer._steps.store.token
+        first_entry = token().applied
         while not self._stopped:
+            entry = token().applied
             event_or_wait: DeliveredEvent | float = await resolve(
                 consumer._poll(job, eager=self._strict)
             )
@@ -185,6 +177,8 @@ class Turns:
                     await exit_context(consumer)
                     return inf
             elif event_or_wait > 0:
+                if entry > first_entry:  # an earlier token may come from a restored store's past
+                    job.seen = entry  # the poll has seen this turn's claims and acks
                 self._consumers[job] = consumer
                 return await self._end_idle_turn(job, store, event_or_wait)
             elif not claimed:  # a turn that only claims would make no progress
@@ -278,13 +272,15 @@ class Turns:
         consumer = self._unfinished.pop(job, None) or self._consumers.pop(job, None)
         if consumer is not None:
             await exit_context(consumer, cause)
+        await self._projections.close(job)
 
     async def release(self, tenant: Tenant) -> None:
         """Before a store is closed: close the consumers that would write to it in the background.
 
         If one of its jobs begins a turn meanwhile, that turn opens another consumer.
         """
-        tenant.store = None
+        if tenant.progress_after(tenant.reports):  # else the next turn is already queued
+            tenant.store = None
         for job in tenant.jobs:
             if (consumer := self._unfinished.pop(job, None)) is not None:
                 await exit_context(consumer)
@@ -295,69 +291,13 @@ class Turns:
         Several threads or tasks may call this, once their turns have ended.
         """
         self.calls.close()
-        for job in [*list(self._consumers), *list(self._unfinished)]:
+        for job in [
+            *list(self._consumers),
+            *list(self._unfinished),
+            *list(self._projections.sessions),
+        ]:
             if not job.running:
                 await self._close(job, cause)
-
-    # -- projections
-
-    async def _project(self, job: Job, plan: ProjectionPlan, store: Any) -> float:
-        projection = plan.projection.resuming() if job.prepared else plan.projection
-        projector = projection.projector(store, plan.into(store.id))
-        batch_start = time.monotonic()
-        end = batch_start + TURN_S
-
-        def after_batch(_done: int, _total: int) -> None:
-            nonlocal batch_start
-            self.meter.count_call(plan.name, time.monotonic() - batch_start)
-            batch_start = time.monotonic()
-            if time.monotonic() >= end:
-                projector.stop()
-
-        self._projectors.add(projector)
-        try:
-            if self._stopped:  # checked after the line above, so that no stop is missed
-                return 0.0
-            status = await resolve(projector.catch_up(on_progress=after_batch))
-        except ProjectionBusy:
-            return await self._end_blocked_turn(job, projector)
-        except asyncio.CancelledError as error:
-            if self._declaration.is_async and is_cancelling():
-                raise
-            raise stray_cancellation() from error
-        finally:
-            self._projectors.discard(projector)
-        job.prepared = True
-        self._blocked.pop(job, None)
-        return 0.0 if status.lag else inf
-
-    async def _end_blocked_turn(self, job: Job, projector: Any) -> float:
-        """Report a lock whose holder makes no progress. Return the time until the next turn.
-
-        There is no back-off, so that the job takes over as soon as the lock is free.
-        """
-        now = time.monotonic()
-        blocked = self._blocked.setdefault(job, _Blocked(now, now))
-        if now < blocked.checked + CHECK_S:
-            return BUSY_S
-        blocked.checked = now
-        with q.from_any_replica():
-            status = await resolve(projector.status())
-        if not status.lag or blocked.position not in (None, status.position):
-            blocked.since, job.failure = now, None
-        elif now >= blocked.since + STALLED_S:
-            error = ProjectionBusy(
-                f"Projection {job.plan.name!r} of store {status.store!r} is locked, and has stayed "
-                f"at position {status.position} of {status.head}. Check for a long transaction in "
-                f"the read model, and check the last projector ({status.owner or 'none'})."
-            )
-            if self.record_failure(job, error).count == 1:
-                logger.warning("%s", error)
-        blocked.position = status.position
-        if status.lag:
-            return BUSY_S
-        del self._blocked[job]
-        return inf
 
 
 def _delay_of(plan: ConsumerPlan, event: DeliveredEvent) -> Defer | None:

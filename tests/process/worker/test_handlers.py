@@ -113,6 +113,16 @@ def test_a_timeout_fails_the_attempt_and_frees_the_thread(rig: Harness) -> None:
     assert next(store.parked("notes")).event.position == 1
 
 
+def test_run_until_idle_raises_a_timeout(local: Harness) -> None:
+    worker, handler = local.worker(), Hanging(local)
+    worker.consumer("notes", select.everything, timeout=0.01)(handler)
+    local.db.create_store("t-1").append("a", NewEvent("Hang"))
+    with pytest.raises(pyesdb.DeadlineExceeded, match="did not return"):
+        worker.run_until_idle()
+    handler.release.set()
+    assert worker.lag("notes") == 1
+
+
 def test_abandoned_threads_are_limited(local: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(calls, "ABANDONED_MAX", 1)
     store, worker = local.db.create_store("t-1"), local.worker()

@@ -14,7 +14,7 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.projections import Projection
 from pyesdb.server.access.rights import Identity
-from pyesdb.worker import calls, probes, turns
+from pyesdb.worker import calls, probes, projecting
 from tests.support.server.tools import serving
 from tests.support.worker.harness import Harness, probe, result_of
 
@@ -72,8 +72,8 @@ def test_an_idle_worker_notices_a_lost_server(local: Harness, *, is_async: bool)
 def test_a_lock_without_progress_is_a_failure(
     rig: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(turns, "CHECK_S", 0.0)
-    monkeypatch.setattr(turns, "STALLED_S", 0.0)
+    monkeypatch.setattr(projecting, "CHECK_S", 0.0)
+    monkeypatch.setattr(projecting, "STALLED_S", 0.0)
     store, worker = rig.db.create_store("t-1"), rig.worker()
     store.append("s", NewEvent("E"))
     worker.projection(rig.projection(), into=rig.into)

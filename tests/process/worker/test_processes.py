@@ -100,6 +100,13 @@ def test_a_wrong_name_is_explained(monkeypatch: pytest.MonkeyPatch, name: str, s
     assert said in answer.err
 
 
+@pytest.mark.parametrize("options", ["x", "65536", "127.0.0.1:", "::1:80", "80 --rebuild counts"])
+def test_a_wrong_address_is_explained(monkeypatch: pytest.MonkeyPatch, options: str) -> None:
+    monkeypatch.syspath_prepend(ROOT)
+    answer = run_here("work", f"{APPLICATION}:threads", "--listen", *options.split())
+    assert (answer.code, "--listen" in answer.err) == (2, True)
+
+
 def write_until(stop: threading.Event, stores: list[Any]) -> None:
     """Append to all stores. Every tenth event is a reminder, which the handler defers."""
     for number in range(100_000):

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack
+import sqlite3
+from contextlib import ExitStack, closing
 from typing import Any
 
 import pytest
 
-from pyesdb import NewEvent
+from pyesdb import NewEvent, select
 from pyesdb.projections import Projection
+from pyesdb.worker import projecting
 from tests.support.projections.fixtures import Server, postgres  # noqa: F401
-from tests.support.worker.harness import Harness
+from tests.support.waiting import until
+from tests.support.worker.harness import Harness, counted
 
 
 def test_setup_runs_again_only_for_a_new_read_model(local: Harness) -> None:
@@ -69,3 +72,68 @@ def test_two_workers_fill_one_postgresql_table(
         local.until(lambda: len(rows()) >= 60)
         assert rows() == [(store.id, position) for store in stores for position in range(1, 11)]
     assert "failed" not in caplog.text
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_locked_file_does_not_keep_the_only_thread(
+    local: Harness, monkeypatch: pytest.MonkeyPatch, *, is_async: bool
+) -> None:
+    monkeypatch.setattr("pyesdb.projections.sqlite.BUSY_S", 0.01)
+    monkeypatch.setattr(projecting, "CHECK_S", 0.0)
+    monkeypatch.setattr(projecting, "STALLED_S", 0.0)
+    local.is_async = is_async
+    worker = local.worker(concurrency=1)
+    worker.projection(local.projection(), into=local.into)
+    local.db.create_store("t-1").append("s", NewEvent("E"))
+    with closing(sqlite3.connect(local.into("t-1"))) as writer:
+        writer.execute("PRAGMA journal_mode = WAL")
+        writer.execute("BEGIN IMMEDIATE")
+        with local.running(worker):
+            local.until(lambda: worker.status().failures)
+            assert worker.status().failures[0].error.startswith("ProjectionBusy")
+            local.db.create_store("t-2").append("s", NewEvent("E"))
+            local.until(lambda: local.count("t-2"))
+            writer.rollback()
+            local.until(lambda: local.count("t-1") and not worker.status().failures)
+
+
+@pytest.mark.slow
+def test_a_blocked_pool_stops_nothing_else_and_its_lock_session_is_reused(
+    local: Harness,
+    postgres: Server,  # noqa: F811
+) -> None:
+    import psycopg
+    from psycopg_pool import ConnectionPool
+
+    url, locks, holders = postgres.url(postgres.schema()), Projection("locks"), list[set[Any]]()
+    query = "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND pid <> pg_backend_pid()"
+    locks.on("E")(lambda tx, _: holders.append(set(tx.execute(query))))
+    worker, file = local.worker(concurrency=4), local.folder / "all.db"
+    stores = [local.db.create_store(f"t-{number}") for number in range(6)]
+
+    def project_one_more() -> set[Any]:
+        local.until(lambda: not worker.status().busy)
+        holders.clear()
+        stores[0].append("s", NewEvent("E"))
+        local.until(lambda: holders and not worker.status().busy)
+        return holders[0]
+
+    pool = ConnectionPool(url, min_size=1, timeout=3600, open=True)
+    with pool, psycopg.connect(url, autocommit=True) as admin:
+        worker.projection(locks, into=pool)
+        worker.projection(local.projection(), into=file)
+        worker.consumer("notes", select.everything)(local.note)
+        with local.running(worker):
+            with pool.connection():
+                for count, store in enumerate(stores, 1):
+                    store.append("s", NewEvent("E"))
+                    local.until(lambda: len(local.handled) == count and counted(file, store.id)[0])  # noqa: B023
+            local.until(lambda: len(holders) == 6)
+            [session] = project_one_more()
+            assert project_one_more() == {session}
+            admin.execute("SELECT pg_terminate_backend(%s)", session)
+            sessions = "SELECT 1 FROM pg_stat_activity WHERE pid = %s"
+            until(lambda: not admin.execute(sessions, session).fetchall())
+            [session] = project_one_more()
+            assert 'failures_total{name="locks"} 0' in worker.metrics()
+        until(lambda: not admin.execute(sessions, session).fetchall())

@@ -6,6 +6,7 @@ from math import inf
 from types import SimpleNamespace
 from typing import Any
 
+from pyesdb.model.queries import Reached
 from pyesdb.model.results import StoreReport, WatchedStore
 from pyesdb.worker.schedule import BACKLOG_EVERY, OPEN_MAX, OPEN_S, Job, Schedule, Tenant
 
@@ -72,6 +73,16 @@ def test_a_complete_report_drops_the_stores_that_it_lacks() -> None:
     schedule = started("a", "b")
     report(schedule, "b", complete=True)
     assert (schedule.status(0).stores, take(schedule).tenant.is_removed) == (1, True)
+
+
+def test_a_progress_covers_only_earlier_reports() -> None:
+    schedule = started("a")
+    tenant = take(schedule).tenant
+    tenant.progress = tenant.reports, Reached(7, 3)
+    report(schedule, "a")
+    assert (tenant.progress_after(1), tenant.progress_after(tenant.reports)) == ((7, 3), None)
+    tenant.entry = 8  # the replica lags
+    assert tenant.progress_after(1) is None
 
 
 def test_few_stores_stay_open_and_none_for_long() -> None:
