@@ -1,1 +1,1 @@
-"""A cluster: nodes that keep replicas of the stores, and a replicated log for every store."""
+"""A cluster: nodes that host replicas of the stores, and a replicated log for every store."""

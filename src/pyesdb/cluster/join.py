@@ -87,7 +87,7 @@ class JoinedNode(NamedTuple):
     placement: Placement
 
     def is_first_host(self, incarnation: int) -> bool:
-        """Whether this node is the first reachable one of a store's nodes.
+        """Whether this node comes first among the reachable nodes that host a store.
 
         Nodes that reach each other agree on that node, so it can do work that is needed only once.
         """

@@ -78,7 +78,7 @@ class Peers:
             raise
 
     def stop_skipping(self) -> None:
-        """Send the next requests also to nodes that were down a moment ago."""
+        """Resume sending requests to nodes that were recently unreachable."""
         self._skip_until.clear()
 
     def _is_connected(self, member: Member) -> bool:
@@ -132,9 +132,9 @@ class Peers:
         )
 
     def are_caught_up(self, copy: CopyState, hosts: Collection[str]) -> bool:
-        """True if every other node in `hosts` keeps a replica with all entries of `copy`.
+        """True if every other node in `hosts` has a replica with all entries of `copy`.
 
-        Each node must confirm that, by its own placement, it should keep the store. Otherwise the
+        Each node must confirm that, by its own placement, it should host the store. Otherwise the
         replica does not count: a node that was started with a different node list may be about to
         delete its replica.
         """
@@ -223,7 +223,7 @@ class Peers:
         """Return the addresses of the other nodes, in the order in which to try them for a store.
 
         All nodes use the same order, so that clients of different nodes reach the same replica.
-        Nodes that should not keep the store are listed last; they are included because they may
+        Nodes that should not host the store are listed last; they are included because they may
         still have a replica.
         """
         hosts = () if incarnation is None else self._placement.hosts(incarnation)

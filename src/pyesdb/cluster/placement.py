@@ -1,8 +1,8 @@
-"""Decides which nodes keep a replica of each store.
+"""Decides which nodes host a replica of each store.
 
 Every node computes the same placement from the node names (rendezvous hashing) and the rules in the
 catalog. Adding or removing a node moves only the replicas that this node gains or loses. Every node
-keeps a replica of the catalog.
+hosts a replica of the catalog.
 
 Invariant: each further replica of a store goes to the zone with the fewest replicas of that store.
 Only zones with a free node are considered. A node without a zone counts as its own zone, so in a
@@ -37,7 +37,7 @@ class Placement:
             self._rankings = {}  # must be assigned last: see `_ranking`
 
     def hosts(self, incarnation: int) -> tuple[str, ...]:
-        """Return the nodes that keep a store, in the order in which calls are routed to them.
+        """Return the nodes that host a store, in the order in which calls are routed to them.
 
         Placement depends on the incarnation, so recovering a store under another id does not move
         it.
@@ -70,7 +70,7 @@ class Placement:
         return [node for node in self.nodes if node not in drained] or self.nodes
 
     def keeps(self, incarnation: int) -> bool:
-        """Whether this node keeps a store."""
+        """Whether this node hosts a store."""
         return self.own in self.hosts(incarnation)
 
     def _ranking(self, incarnation: int) -> tuple[str, ...]:

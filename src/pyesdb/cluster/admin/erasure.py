@@ -54,7 +54,7 @@ EVERY_S = 5.0
 WAIT_S = 15.0
 """How long an erasure waits for each step, such as the deletion of a stream."""
 _ANSWER_S = 2.0
-"""A node that does not answer within this time is away, so the erasure does not wait for it."""
+"""A node that does not answer within this time counts as down, and is not waited for."""
 _POLL_S = 0.05
 _NAMED_MAX = 3
 _COUNTED_PER_S = 2_000
@@ -196,14 +196,14 @@ class Erasure:
         return ""
 
     def _delete_purged(self, store_id: str) -> dict[int, bool]:
-        """Delete the files of the purged stores of an id; returns `Catalog.erased_under`."""
+        """Delete the files of the purged stores with this id; see `Catalog.erased_under`."""
         node = self._node
         reconcile.reconcile(node, store_id, time.monotonic() + WAIT_S)
         reconcile.sweep(node)
         return node.catalog.erased_under(store_id)
 
     def _wait_for_logs(self, last: dict[int, int]) -> None:
-        """Wait until the log server has no entry up to `last`, which is given by incarnation."""
+        """Wait until the log server has deleted each store's entries up to `last[incarnation]`."""
         replication, server = self._replication, self._server
         old_streams = {
             period.stream or str(incarnation)

@@ -76,7 +76,7 @@ _COPIES_S = 60.0
 """Timeout for a node to list its replicas. The node must open and sync each file."""
 _RETRY_S = 0.5
 _RECORDED_MAX = 200
-"""How many records are sent to the catalog together."""
+"""At most this many records are sent to the catalog together."""
 _LEAVING_S = 60.0
 """How long to wait for the former shared streams while no store leaves them."""
 REPORT_EVERY_S = 60.0
@@ -122,7 +122,7 @@ class Recovery:
         self._was_lost = lost
 
     def handlers(self) -> tuple[Handler[Any], ...]:
-        """The requests of an operator or of another node."""
+        """Return the handlers for recovery requests from operators and other nodes."""
         return (
             Handler(DescribeLogs, lambda _, request: self.generation_for(request.database)),
             Handler(ListLogServers, lambda _, __: self._server.group.remote_servers()),
@@ -132,7 +132,7 @@ class Recovery:
         )
 
     def generation_for(self, database: str) -> int:
-        """The answer to `DescribeLogs`."""
+        """Return this node's log generation, or 0 if `database` names another database."""
         own = node_of(self._database).database
         return self._server.data.generation if database in ("", own) else 0
 
@@ -393,7 +393,7 @@ def _record_asleep(records: LogRecords, logs: list[NewLog], lost: Mapping[int, _
     failed: list[str] = []
     for log in logs:
         before, current = lost[log.incarnation][0], records.of(log.incarnation)
-        # `vanished_streams` may have been first
+        # `vanished_streams` may have replaced the record already
         if log.incarnation in recorded or is_replaced(before, current, log.entry):
             logger.warning("Store %s has a new log, after entry %d.", log.store_id, log.entry)
             if log.lost:
@@ -420,7 +420,7 @@ def is_replaced(lost: LogRecord, now: LogRecord, entry: int) -> bool:
     """Whether the record of a lost log has been replaced by one that resumes after `entry`.
 
     A newer version alone proves nothing, because dropping an older period or correcting a chain
-    also makes one.
+    also raises the version.
     """
     streams = {period.stream for period in now.periods}
     has_lost_period = any(period.stream in streams for period in lost.periods[-1:])

@@ -1,4 +1,4 @@
-"""Takes all periods out of a shared stream that has vanished, or has lost a message.
+"""Ends all periods in a shared stream that has vanished, or has lost a message.
 
 A stream that has lost a message is deleted first, and then counts as vanished. Otherwise a node
 that restarts could apply its parts after their periods have ended.
@@ -39,11 +39,11 @@ from pyesdb.runtime.telemetry.log import logger
 
 T = TypeVar("T")
 STORES_MAX = 200
-"""How many stores one request covers."""
+"""One request covers at most this many stores."""
 TURN_ROUNDS = 3
 """How many rounds without progress each node waits for the preceding node."""
 LEADERLESS_ROUNDS = 20
-"""After this many rounds without a leader, a stream takes no further stores."""
+"""After this many rounds without a leader, a stream is retired."""
 _ASK_S = 5.0
 
 
@@ -196,7 +196,7 @@ class LostSharedStreams:
         return max(entries, default=0)
 
     def _end_periods(self, key: str) -> None:
-        """Take a vanished stream out of its stores' records. Raises Unavailable if none left it."""
+        """Drop a vanished stream from its stores' records. Raises Unavailable if none changed."""
         groups = self._groups(key)
         if count := sum(self._end_group(key, stores) for stores in groups):
             logger.warning("The shared stream %s is lost, so %d of its stores left it.", key, count)
@@ -226,12 +226,12 @@ class LostSharedStreams:
 
 
 class _Loss:
-    """What a node remembers of a lost stream between two rounds."""
+    """The recovery state of a lost stream, kept between rounds."""
 
     def __init__(self) -> None:
         self.stores = 0
         self.idle_rounds = 0
-        """For how many rounds the number of its stores has not changed."""
+        """For how many rounds the stream's store count has not changed."""
         self.parts: PartIndex | None = None
         """The messages that could still be read."""
         self.obstacle = ""

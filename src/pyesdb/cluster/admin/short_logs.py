@@ -42,7 +42,7 @@ def newest_node(nodes: Collection[str], replicas: Mapping[str, Progress]) -> str
 
 
 class ShortLogs:
-    """Replaces the short streams of which this node has the newest replica."""
+    """Replaces the short streams for which this node has the newest replica."""
 
     def __init__(self, node: Context, replication: Replication) -> None:
         self._node = node

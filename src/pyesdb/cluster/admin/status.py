@@ -105,7 +105,7 @@ class Overview:
             yield
 
     def handlers(self) -> tuple[Handler[Any], ...]:
-        """The requests about the cluster."""
+        """Return the handlers for cluster administration requests."""
         return (
             Handler(DescribeCluster, lambda _, request: self.describe(request.stores)),
             Handler(DrainNode, lambda _, request: self.drain(request)),
@@ -120,7 +120,7 @@ class Overview:
         drain(node, self._cluster, placement, request.node, drained=request.drained)
 
     def upgrade(self) -> ClusterUpgrade:
-        """Move the cluster to the newest machine version that all nodes know."""
+        """Move the cluster to the newest machine version that all nodes support."""
         return upgrade(self._cluster, self._peers, self._database)
 
     def _verify_copy(self, context: RequestContext, request: VerifyCopy) -> VerifyResult:
@@ -273,7 +273,7 @@ class Overview:
     def _certificates(
         self, reports: Mapping[str, _NodeReport | PyesdbError]
     ) -> dict[str, CertificateState]:
-        """Return the certificate of each node that has reported a certificate, by node name."""
+        """Return the certificate of each node that has reported one, by node name."""
         states = {
             name: report.certificate
             for name, report in reports.items()

@@ -64,7 +64,7 @@ _ANSWER_S = 60.0
 """How long the other nodes may take to answer once their log servers are connected."""
 _NAMED_MAX = 5
 STREAMS_MAX: int = SETTINGS["max_awake_stores"].default
-"""The stores of a larger directory begin asleep."""
+"""If a directory has more stores than this, they all start asleep, without streams."""
 
 
 class PlannedLog(msgspec.Struct):
@@ -230,7 +230,7 @@ def make_logs(base: Path, replication: Replication) -> None:
 
 
 def _record_as_asleep(base: Path, stores: list[PlannedLog]) -> bool:
-    """Record in the catalog that all stores sleep, if they are many; returns whether it did.
+    """If there are many stores, record them as asleep in the catalog and return True.
 
     The records of a take-over that was undone are outdated, so they are always replaced.
     """
@@ -274,7 +274,6 @@ def _undo_take_over(base: Path, database: str) -> None:
 
 
 def _read_plan(base: Path) -> list[PlannedLog]:
-    """Read the list of stores whose logs must be created."""
     with typed_errors(base / PLAN):
         return msgspec.json.decode((base / PLAN).read_bytes(), type=list[PlannedLog])
 
@@ -294,7 +293,6 @@ def check_new(
 
 
 def _has_stores_error(base: Path) -> InvalidConfig:
-    """Return the error for a cluster that already has stores."""
     return InvalidConfig(
         f"The cluster has stores already, so it cannot take over the stores of {base}. Start all "
         "other nodes with empty directories. Alternatively, import the stores with `pyesdb store "

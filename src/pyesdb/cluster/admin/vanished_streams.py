@@ -6,7 +6,7 @@ a disk is full. It may do so up to 5 s after the creation, when the stream is al
 
 Invariants:
 - The end is recorded only after every node has abandoned the stream.
-- It is the last entry that any node has applied, and that node has synced it.
+- The end is the last entry that any node has applied, and that node has synced it.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class VanishedStreams:
         self._reported: set[Period] = set()
 
     def running(self) -> AbstractContextManager[None]:
-        """Do the work periodically, for the duration of a block."""
+        """Call `run` periodically, for the duration of a block."""
         return self._node.periodic_tasks.running("vanished", self.run, EVERY_S)
 
     def run(self) -> None:

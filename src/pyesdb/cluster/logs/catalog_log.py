@@ -34,13 +34,13 @@ _PATIENCE_S = 10.0
 
 
 def catalog_streams(replication: Replication) -> list[str]:
-    """Return the `Period.stream` of each stream of the catalog. Raises Unavailable."""
+    """Return the `Period.stream` of each catalog stream. Raises Unavailable."""
     keys = replication.streams.stream_names()
     return [*(FIRST.stream for key in keys if key == "0"), *filter(SUCCESSOR.fullmatch, keys)]
 
 
 def find_catalog(replication: Replication) -> dict[str, str] | None:
-    """Return the metadata of a stream of the catalog, or None if there is none.
+    """Return the metadata of any catalog stream, or None if there is none.
 
     Raises Unavailable.
     """

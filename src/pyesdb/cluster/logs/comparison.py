@@ -146,7 +146,7 @@ def _remedy_for_history(node: str, copies: Mapping[str, CopyState], silent: int)
     """Choose the remedy for a replica that differs from its log or from other replicas.
 
     The remedy keeps the history that a recovery would choose. `silent` is the number of the store's
-    nodes that do not answer. Their replicas may have the history of this one.
+    nodes that do not answer. Their replicas may share this replica's history.
     """
     own = copies[node]
     choice = choose_history(own.store_id, own.incarnation, copies)
@@ -190,7 +190,7 @@ def choose_history(store_id: str, incarnation: int, copies: Mapping[str, CopySta
 
 
 def ended_record(record: LogRecord, copies: Mapping[str, CopyState]) -> LogRecord | None:
-    """Return the record of a store that sleeps at the last entry of its replicas, by node.
+    """Return a record that puts a store to sleep at the last entry of its newest replica.
 
     Returns None if a replica may have an entry that the chosen one lacks.
     """
@@ -214,7 +214,7 @@ def _votes(candidate: CopyState, copies: Mapping[str, CopyState]) -> int:
 def _leads_to(replica: CopyState, other: CopyState) -> bool:
     """True if the history of `replica` may be a prefix of the history of `other`, or equal to it.
 
-    If only one of the two fits the log, their histories count as different without a proof.
+    If only one of the two fits the log, their histories count as different unless proven equal.
     """
     needs_proof = (replica.cause == CopyState.MISFIT) != (other.cause == CopyState.MISFIT)
     if needs_proof and replica.entry and replica.entry not in other.marks:

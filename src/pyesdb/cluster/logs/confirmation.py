@@ -15,7 +15,7 @@ from typing import NamedTuple
 from pyesdb.engine.log.periods import Progress
 
 _SEARCH_MAX = 256
-"""How many entries are searched for a replica's time. It covers what a late server has kept."""
+"""The most entries searched for a replica's timestamp. This covers what a lagging server kept."""
 
 
 class Extent(NamedTuple):
@@ -31,13 +31,13 @@ class Verdict(Enum):
     """What a node may do with a stream."""
 
     CONFIRMED = auto()
-    """It may send batches and apply entries."""
+    """The node may send batches and apply entries."""
     TOO_FEW = auto()
-    """It waits, because no majority of the replicas has confirmed the stream."""
+    """The node waits, because no majority of the replicas has confirmed the stream."""
     SHORT = auto()
-    """It waits, because the stream lacks entries of a replica whose history must be kept."""
+    """The node waits, because the stream lacks entries of a replica whose history must be kept."""
     DIVERGED = auto()
-    """It stops, because its replica and another replica have applied different entries."""
+    """The node stops, because its replica and another replica have applied different entries."""
 
 
 def within(progress: Progress, after: int, end: int | None) -> Progress:

@@ -38,7 +38,7 @@ from pyesdb.runtime.telemetry.log import logger
 LIFE_US = 120_000_000
 """How long the catalog may take to record a new stream."""
 CREATING_MAX = 8
-"""How many requests a node has in flight. More would only time out on busy servers."""
+"""A node has at most this many requests in flight. More would only time out on busy servers."""
 STUCK_S = 1.0
 """A request that takes longer no longer counts as in flight. For some time after a crash,
 JetStream still chooses the dead server to lead new streams, and these wait for an election."""
@@ -69,7 +69,7 @@ def name_stream(now: int, replicas: int, *, is_shared: bool) -> NewStream:
 
 
 class NewStreams:
-    """Runs on the connection's thread, except for `config`."""
+    """Creates NATS streams. All methods except `config` run on the connection's thread."""
 
     def __init__(self, connection: NatsConnection, placement: Placement, streams: Streams) -> None:
         self._connection = connection
@@ -115,7 +115,7 @@ class NewStreams:
         return has_majority(info) and not info["state"]["last_seq"]
 
     def config(self, key: str, replicas: int, placed_as: int) -> dict[str, Any]:
-        """The settings of a new stream. With zones, it gets the nodes of the store `placed_as`."""
+        """Return a new stream's settings. With zones, it is placed like the store `placed_as`."""
         prefix = self._streams.prefix
         config: dict[str, Any] = {
             "name": f"{prefix}-{key}",

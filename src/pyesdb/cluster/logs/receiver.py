@@ -54,7 +54,7 @@ class _Outage(NamedTuple):
 
 
 class Receiver:
-    """Runs on the connection's thread. Other threads may read its public attributes."""
+    """Routes entries on the connection's thread. Other threads may read its public attributes."""
 
     def __init__(
         self, connection: NatsConnection, streams: Streams, last_entry: Callable[[int], int]
@@ -65,7 +65,7 @@ class Receiver:
         self.logs: dict[str, StreamLink[Any]] = {}
         """The streams that this node follows, by name."""
         self.last_entries: dict[int, int] = {}
-        """By incarnation, also for the stores that have no replica on this node."""
+        """Each log's last entry by incarnation, including stores that this node does not host."""
         self._unrecorded: dict[str, int] = {}
         """The last message of each stream whose record has not reached this node yet, by key."""
         self.entry_listeners: list[Callable[[int], None]] = []

@@ -13,11 +13,11 @@ from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 
 _ANSWER_S = 30.0
-"""Longer than an election of the catalog's log."""
+"""Timeout for the catalog's reply. It is longer than a leader election."""
 
 
 def retire_streams(records: LogRecords, keys: Collection[str]) -> None:
-    """Take shared streams off the list. Raises PyesdbError if one may still be listed."""
+    """Remove shared streams from the catalog's list. Raises PyesdbError if one may remain."""
     answers: SimpleQueue[bool | PyesdbError] = SimpleQueue()
     while any(key in keys for key in records.listed.streams):
         records.retire(keys, answers.put)
@@ -34,7 +34,7 @@ def write_records(
 ) -> list[int]:
     """Send records together, by incarnation; returns the incarnations that are confirmed.
 
-    See `LogRecords.write`. One entry of the catalog takes many of them.
+    See `LogRecords.write`. One catalog entry can hold many records.
     """
     answers: SimpleQueue[tuple[int, bool | PyesdbError]] = SimpleQueue()
 

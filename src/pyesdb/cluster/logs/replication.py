@@ -58,7 +58,7 @@ class CopySource(Protocol):
         ...
 
     def are_caught_up(self, copy: CopyState, hosts: Collection[str]) -> bool:
-        """True if every other node in `hosts` keeps a replica with all entries of `copy`."""
+        """True if every other node in `hosts` has a replica with all entries of `copy`."""
         ...
 
 

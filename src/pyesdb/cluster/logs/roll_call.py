@@ -41,11 +41,11 @@ class Question(msgspec.Struct, frozen=True):
     store_id: str
     incarnation: int
     missing: dict[str, Progress] = {}
-    """The sender's replica, by its node, if the stream lacks its last entry."""
+    """The sender's progress, keyed by its node name, if the stream lacks its last entry."""
 
 
 class RollCall:
-    """Runs on the connection's thread. `describe` answers a question, or raises PyesdbError."""
+    """Asks and answers roll calls on the connection's thread. `describe` may raise PyesdbError."""
 
     def __init__(
         self,
@@ -66,11 +66,11 @@ class RollCall:
         return self._placement.own
 
     def voters(self, incarnation: int) -> Sequence[str]:
-        """The nodes of which a majority must confirm a log. Drained nodes may be switched off."""
+        """Return a log's voters; a majority must confirm it. Drained nodes may be switched off."""
         return self._placement.hosts(incarnation) if incarnation else self._placement.active_nodes
 
     async def listen(self) -> None:
-        """Start answering."""
+        """Start answering roll calls from other nodes."""
         await self.serve(_TOPIC, Question, self._describe)
 
     async def ask(self, question: Question) -> dict[str, Progress]:

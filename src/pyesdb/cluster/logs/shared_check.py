@@ -27,7 +27,7 @@ from pyesdb.runtime.telemetry.clock import now_us
 TOPIC = "periods"
 Info = Mapping[str, Any]
 Answer = list[tuple[PeriodKey, Progress]]
-"""It omits the replicas whose progress is not known yet."""
+"""A node's progress in each period. Replicas whose progress is not known yet are omitted."""
 
 
 class SharedQuestion(msgspec.Struct, frozen=True):
@@ -39,8 +39,6 @@ class SharedQuestion(msgspec.Struct, frozen=True):
 
 
 class _UnconfirmedPeriod:
-    """What is known about a period that is not confirmed."""
-
     def __init__(self, check: PeriodCheck) -> None:
         self.check = check
         self.since = now_us()
@@ -49,7 +47,7 @@ class _UnconfirmedPeriod:
         self.short_since: float | None = None
         """Since when every check has found the period short (monotonic seconds)."""
         self.is_lost = False
-        """Whether that has lasted so long that the period must be ended."""
+        """Whether the period has been short for so long that it must be ended."""
 
 
 class SharedCheck:
@@ -72,11 +70,11 @@ class SharedCheck:
         self._doubts: dict[PeriodKey, _UnconfirmedPeriod] = {}
 
     def has_lost_entries(self) -> bool:
-        """Whether the stream lacks entries of a replica that must be kept. Any thread may ask."""
+        """Whether the stream lacks entries of a replica that must be kept. Thread-safe."""
         return any(doubt.is_lost for doubt in list(self._doubts.values()))
 
     def unconfirmed_since(self, period: PeriodKey) -> int | None:
-        """Since when a period has been waiting for its confirmation (us). Any thread may ask."""
+        """Return when a period began to wait for confirmation (us), or None. Thread-safe."""
         doubt = self._doubts.get(period)
         return doubt.since if doubt else None
 
@@ -86,7 +84,7 @@ class SharedCheck:
             doubt.has_verdict, doubt.short_since, doubt.is_lost = False, None, False
 
     def take_warnings(self, question: SharedQuestion) -> bool:
-        """Return whether another node misses entries of a period that is confirmed here."""
+        """Return whether another node reports lost entries in a period that is confirmed here."""
         is_warned = False
         for period, _, missing in question.periods:
             if missing and (log := self._logs.started.get(period)) and not log.is_held:

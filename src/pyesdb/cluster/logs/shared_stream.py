@@ -34,7 +34,7 @@ from pyesdb.runtime.telemetry.log import logger
 _RETRY_S, _RETRY_MAX_S = 0.05, 0.5
 _READ_S = 1.0
 _FETCHES_MAX = 8
-"""How many late stores read from the stream at once."""
+"""At most this many lagging stores read from the stream at once."""
 _FETCHED_BYTES = 64 << 10
 """A lagging store stops fetching and applies its batches after this many bytes."""
 _SPAN_MAX = 32
@@ -54,7 +54,7 @@ class StreamContext(NamedTuple):
 
 
 class SharedStream(StreamLink[Flight]):
-    """A `log.part_log.Carrier`. See `SharedCheck` for `recorded_end`."""
+    """Implements `log.part_log.Carrier` on a NATS stream. See `SharedCheck` for `recorded_end`."""
 
     def __init__(
         self, node: StreamContext, key: str, recorded_end: Callable[[PeriodKey], int | None]
@@ -274,7 +274,7 @@ class SharedStream(StreamLink[Flight]):
             self._has_grown.clear()
             await self._has_grown.wait()
 
-    # -- late stores
+    # -- lagging stores
 
     def _start_fetch(self, log: PartLog, index: PartIndex, locations: Sequence[Location]) -> None:
         if not self._closed:

@@ -26,9 +26,9 @@ _FILES_S = 0.15
 
 
 class SharedStreams:
-    """Any thread may call the public methods, and none of them waits for a server.
+    """A node's shared streams. The public methods are thread-safe, and never wait for a server.
 
-    The streams are entered in `links`, by name, on the connection's thread.
+    The streams are registered in `links`, by name, on the connection's thread.
     """
 
     def __init__(self, node: StreamContext, links: dict[str, StreamLink[Any]]) -> None:
@@ -64,7 +64,7 @@ class SharedStreams:
         return PartLog(stream.logs, store_id, (incarnation, period.after))
 
     def size(self, key: str) -> tuple[int, int]:
-        """The messages and the bytes of a stream that this node has read."""
+        """Return how many messages and bytes this node has read from a stream."""
         stream = self._streams.get(key)
         return (stream.logs.index.messages, stream.logs.index.bytes) if stream else (0, 0)
 
@@ -76,7 +76,7 @@ class SharedStreams:
     def is_unusable(self, key: str) -> bool:
         """Whether a stream has lost or cannot supply a message, so that its periods must end.
 
-        Perhaps only one node knows that, and only until the affected periods have ended.
+        This may be true on only one node, and only until the affected periods have ended.
         """
         stream = self._streams.get(key)
         return stream is not None and stream.is_unusable()
@@ -92,7 +92,7 @@ class SharedStreams:
         return stream.indexed_since if stream else None
 
     def unconfirmed_since(self, incarnation: int, period: Period) -> int | None:
-        """Since when a period has been waiting for the other replicas of its store (us)."""
+        """Return when a period began to wait for the other replicas of its store (us)."""
         stream = self._streams.get(period.stream)
         return stream.check.unconfirmed_since((incarnation, period.after)) if stream else None
 

@@ -40,7 +40,7 @@ class PeriodCheck:
         self.missing: Mapping[str, Progress] = {}
         """The replicas whose last entry the stream lacked, if the last verdict was SHORT."""
         self.is_suspect = False
-        """Whether a leader with a majority was short, so that the other nodes are warned."""
+        """Whether a leader with a majority lacked entries. If so, the other nodes are warned."""
         self._times: dict[int, int | None] = {}
         """The times of the entries that the last verdict depended on."""
 
@@ -75,7 +75,7 @@ class PeriodCheck:
         return {**self.missing, **self.replicas}  # a node that stops still has its entries
 
     async def judge(self, extent: Extent, info: Mapping[str, Any]) -> Verdict:
-        """Compare the noted answers with the leader's entries. Raises Unavailable."""
+        """Compare the recorded answers with the leader's entries. Raises Unavailable."""
         name, end, self._times = self._roll_call.own_name, self._end, {}
 
         async def time_of(entry: int) -> int | None:

@@ -55,7 +55,7 @@ _FULL_REFUSALS = 3
 """After this many consecutive refusals, the log counts as full. One refusal is not enough: a full
 leader steps down, and the next leader may have space."""
 _REREAD_MAX = 16
-"""How many requests for entries one log sends to its leader at once."""
+"""One log sends at most this many read requests to its leader at once."""
 _PAIR = 2
 _SKEW_US = 5_000_000
 _OLD_ANSWERS_S = 4.0
@@ -139,7 +139,7 @@ class StreamLink(ABC, Generic[_Sent]):
 
     @abstractmethod
     def _notify(self) -> None:
-        """Report that the standing has changed, or that a batch has expired."""
+        """Report that the status has changed, or that a batch has expired."""
 
     @abstractmethod
     def _on_gap(self) -> None:
@@ -278,7 +278,7 @@ class StreamLink(ABC, Generic[_Sent]):
                 pause = min(_RETRY_MAX_S, 2 * pause)
 
     async def _reread_from_leader(self, messages: list[c.StreamMessage]) -> list[c.StreamMessage]:
-        """Return the leader's version of these messages, as far as it answers.
+        """Return the leader's version of these messages, up to the first failed request.
 
         A log replica keeps the entries that a later leader had lost, although their numbers were
         used again. Its version is used only where the leader has a gap.

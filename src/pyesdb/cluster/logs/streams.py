@@ -75,7 +75,7 @@ class LogSize(NamedTuple):
 
 
 class Streams:
-    """The existing streams. Only the coroutines may ask JetStream on the connection's thread.
+    """Manages existing NATS streams. On the connection's thread, only coroutines may do I/O.
 
     A stream's name consists of `prefix` and a key. The key is `Period.stream`, or the store's
     incarnation if that is empty. The incarnation does not change when a store is recovered under
@@ -139,7 +139,7 @@ class Streams:
         return period.after + max(1, first) - 1
 
     def has_vanished(self, key: str) -> bool:
-        """Whether JetStream denies that a stream exists. A busy server may deny a new stream."""
+        """Whether JetStream reports a stream as missing. A busy server may not know a new one."""
         try:
             self._ask("INFO", f"{self.prefix}-{key}")
         except Unavailable as error:
@@ -147,7 +147,7 @@ class Streams:
         return False
 
     def stream_names(self) -> list[str]:
-        """Return the keys of all streams, also of those that are not recorded."""
+        """Return the keys of all streams, including those that the catalog has not recorded."""
         names: list[str] = []
         while True:
             body = {"offset": len(names), "subject": f"{self.prefix}.log.*"}

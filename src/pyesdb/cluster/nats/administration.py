@@ -68,7 +68,7 @@ async def _clocks(settings: NatsSettings, count: int) -> dict[str, float]:
 
 async def _connect(settings: NatsSettings) -> Any:
     async def on_error(error: Exception) -> None:
-        """Replace the library's default, which logs a traceback for each attempt."""
+        """Replace the NATS client's default, which logs a traceback for each attempt."""
         logger.debug("The system user's connection to the log server failed: %r", error)
 
     return await nats.connect(  # pyright: ignore[reportUnknownMemberType]

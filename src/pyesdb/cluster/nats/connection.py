@@ -69,7 +69,7 @@ class NatsConnection:
         self._queued: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
         self._is_woken = False
         self._loop = asyncio.new_event_loop()
-        self._client: Any = Client()  # the library's types are incomplete
+        self._client: Any = Client()  # the NATS client's types are incomplete
         self._thread = threading.Thread(target=self._run, name="pyesdb-log", daemon=True)
         self._closing = False
         self.on_connected: Callable[[], None] = lambda: None
@@ -135,7 +135,7 @@ class NatsConnection:
     def call_soon(self, function: Callable[..., None], *args: Any) -> None:
         """Call a function on the connection's thread. Does nothing after `close`.
 
-        Calls in a row wake the thread once, because each wake-up makes the caller yield the GIL.
+        Consecutive calls wake the thread once, because each wake-up makes the caller yield the GIL.
         """
         if self._loop.is_closed():
             return
@@ -269,7 +269,7 @@ class NatsConnection:
     async def read_one(self, stream: str, number: int) -> StreamMessage:
         """Read one message from the stream's leader; raises StreamError.
 
-        A server whose replica has failed refuses the request, and may always be first.
+        A server whose replica has failed refuses the request, and may always answer first.
         """
         endpoint, body = f"STREAM.MSG.GET.{stream}", {"seq": number}
         try:

@@ -24,12 +24,12 @@ from pyesdb.model.administration import ListCopies
 from pyesdb.model.names import SYSTEM
 
 _ERASURE = "after erasure"
-"""A key in the metadata of a successor: the last erasure that the catalog had when it was made."""
+"""The stream metadata key for the catalog's last erasure at the time of the stream's creation."""
 _ASK_S = 3.0
 
 
 class CatalogPeriods:
-    """Removes erased texts from the catalog's log. It is a `log.catalog_periods.CatalogStreams`."""
+    """Drops erased texts from the catalog log. Implements `log.catalog_periods.CatalogStreams`."""
 
     def __init__(
         self, node: Node, replication: Replication, peers: Peers, others: Sequence[Member]

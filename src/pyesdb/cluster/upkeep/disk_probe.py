@@ -30,7 +30,7 @@ class DiskProbe:
         """The longest sync since the last round in which all syncs were quick."""
 
     def probe(self) -> None:
-        """Sync once in each folder. This blocks for as long as a disk does."""
+        """Sync once in each folder. This blocks while a disk hangs."""
         if max(map(self._sync, self._folders)) < SLOW_BEATS:
             self._longest = 0
 

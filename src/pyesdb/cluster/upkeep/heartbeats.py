@@ -31,7 +31,7 @@ _SLOW_DISK = "pyesdb.heartbeat.slow-disk"
 Nodes of older releases ignore it, and their disks count as fast.
 """
 _JITTER = 2
-"""A node that runs may have missed this many heartbeats, because the nodes' timers differ."""
+"""A running node may have missed this many heartbeats, because the nodes' timers differ."""
 BEAT_S = 1.0
 MISSED_MAX = 3
 """A node counts as unreachable once it has missed more heartbeats than this.

@@ -44,7 +44,7 @@ A read counts as PAUSE_S at most, so one that times out causes no long pause."""
 
 
 class LogScrubber:
-    """A task that checks the logs one at a time."""
+    """A task that checks the logs for gaps, one at a time."""
 
     def __init__(self, node: Context, replication: Replication, truncation: Truncation) -> None:
         self._node = node

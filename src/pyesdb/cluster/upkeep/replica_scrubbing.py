@@ -63,7 +63,7 @@ class ReplicaScrubber:
             self._sleeping_due = now + EVERY_S
 
     def _scrub_sleeping(self, record: Record) -> None:
-        """Check a replica without a runtime. It gets one only if a page looks damaged."""
+        """Check a replica that has no runtime. Start a runtime only if a page looks damaged."""
         node, path = self._node, self._node.layout.file(record.store_id)
         if self._stopped.wait(PAUSE_S):
             raise DatabaseClosed

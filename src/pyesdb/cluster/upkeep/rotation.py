@@ -19,13 +19,13 @@ BYTES_MAX = 64 << 20
 MESSAGES_MAX = 50_000
 """These limit what a starting node must read, and the size of its index."""
 AGE_S = 600.0
-"""The maximum time for which a stream is listed. Deleted data then goes without an erasure."""
+"""A stream is retired at this age, so deleted data disappears even without an erasure."""
 STALLED_S = 30.0
 """Old streams retire one at a time, unless no store has left the previous one for this long."""
 
 
 class Rotation:
-    """The upkeep of the list of shared streams. It visits streams, and none of their stores."""
+    """Maintains the list of shared streams, without visiting their stores."""
 
     def __init__(self, node: Context, replication: Replication) -> None:
         assert node.periods is not None
@@ -39,7 +39,7 @@ class Rotation:
         self._is_retiring = False
 
     def run(self) -> None:
-        """Take the next step. Raises Unavailable."""
+        """Retire the streams that are due, and delete the unused ones. Raises Unavailable."""
         listed, named = self._records.listed.streams, self._records.shared_streams()
         due = [key for key in listed if self._is_large(key)]
         if not self._is_emptying(named.difference(listed)) and not due:

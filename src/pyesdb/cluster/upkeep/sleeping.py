@@ -55,11 +55,11 @@ election, and would otherwise land after the `Close` and have to wake the store 
 AWAY_S = 3600.0
 """How long a stream waits for all nodes of its store. Then a majority is enough."""
 WAITING_MAX = 200
-"""How many streams wait for all nodes. For the older ones, a majority is enough."""
+"""At most this many streams wait for all nodes. For older streams, a majority is enough."""
 SHARED_WAITING_MAX = 16
-"""How many waiting streams may be shared. Each has a cache on every node, and slows a round."""
+"""At most this many waiting streams are shared. Each has a cache on every node and slows rounds."""
 CLOSED_MAX = 24
-"""How many unfit periods all nodes together close in a round, so that few stores wait to wake."""
+"""The cluster closes at most this many unfit periods per round, so few stores wait to wake."""
 CLOSE_RETRY_S = 5.0
 """The pause before another attempt to close the same period, because its store may be stuck."""
 WAKING_S = 5.0
@@ -77,9 +77,9 @@ SWEEP_S = 30.0
 _DELETE_TURNS = 15
 """A deletion makes all nodes sync a file, so a busy node gets more time before others repeat it."""
 _SYNCED_MAX = 64
-"""How many stores one round examines for deletion. The nodes must sync them within `_ASK_S`."""
+"""A round examines at most this many stores for deletion. Nodes must sync them within `_ASK_S`."""
 _DELETED_MAX = 16
-"""How many of those stores may have their own streams, whose deletion takes far longer."""
+"""At most this many of those stores may have their own streams, whose deletion takes far longer."""
 _ASK_S = 5.0
 _RETRY_MAX_S = 10.0
 _ERASED = LogRecord(last=-1)
@@ -175,7 +175,7 @@ class PeriodCloser:
         self._records.listeners.append(lambda _: self._changed.set())
 
     def running(self) -> AbstractContextManager[None]:
-        """Do the work periodically, for the duration of a block."""
+        """Run upkeep rounds periodically, for the duration of a block."""
         return self._node.periodic_tasks.running("sleeping", self._run_if_due, EVERY_S)
 
     def _run_if_due(self) -> None:
@@ -433,7 +433,7 @@ class PeriodCloser:
         return by_store
 
     def _erase(self, incarnation: int, log: LogRecord) -> None:
-        """Delete the streams of an erased store. A late node may have begun another period."""
+        """Delete the streams of an erased store. A lagging node may have begun another period."""
         is_mine = incarnation not in self._writing and self._is_my_turn(("erase", incarnation, 0))
         if is_mine and self._delete_own({incarnation: log.periods}):
             self._write(incarnation, replace(_ERASED, version=log.version))

@@ -1,6 +1,6 @@
 """Keeps this node's replicas of the stores in the trash complete.
 
-A removed store follows no log, so its files are all that it has. A replica that is missing,
+A removed store follows no log, so its data exists only in its files. A replica that is missing,
 outdated or damaged is replaced with the replica of another node.
 
 Invariants:
@@ -74,7 +74,7 @@ class Trash:
         self._stopped = threading.Event()
         self._position = 0
         self._removed: list[Record] = []
-        """The stores that were in the trash at that position of the catalog."""
+        """The stores that were in the trash at catalog position `_position`."""
         self._due: dict[tuple[int, int], tuple[float, float]] = {}
         """When each replica is due again, and the pause after its next failure.
 

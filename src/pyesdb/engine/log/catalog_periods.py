@@ -81,7 +81,7 @@ class CatalogLog(PeriodLog):
         super().__init__(_OwnSource(self, end, follow, later))
 
     def begin_next_period(self, streams: CatalogStreams) -> None:
-        """Make a successor, and send the `Close` that names it. Another node may be faster."""
+        """Create a successor, and send the `Close` that names it. Another node may be faster."""
         closed = self.end.entry
         successor = f"c{closed}x{secrets.token_hex(8)}"
         streams.make(successor)

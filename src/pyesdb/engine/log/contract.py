@@ -47,15 +47,15 @@ class State(StrEnum):
     OPEN = "open"
     NO_LEADER = "no leader"
     UNCONFIRMED = "unconfirmed"
-    """It has a leader, but may lack entries that another node has applied."""
+    """The log has a leader, but may lack entries that another node has applied."""
     FULL = "full"
     GONE = "gone"
     BEHIND = "behind"
-    """It no longer has the entry that this node needs next."""
+    """The log no longer has the entry that this node needs next."""
     SHORT = "short"
-    """It lacks entries that this node has applied, and no node has applied others instead."""
+    """The log lacks entries that this node has applied, and no node has applied others instead."""
     DIVERGED = "diverged"
-    """Its entries differ from those that this node has applied under the same numbers."""
+    """The log's entries differ from those that this node has applied under the same numbers."""
 
 
 class LogStatus(NamedTuple):
@@ -77,7 +77,7 @@ class Log(Protocol):
         `clock`: the machine's time (us) after entry `applied`, which no earlier entry exceeds.
 
         Entries are never delivered by two threads at once. `deliver` may take long, or raise
-        `NotYetError`. It gets an empty sequence, on any thread, when the standing has changed, or a
+        `NotYetError`. It gets an empty sequence, on any thread, when the status has changed, or a
         batch has expired before it was settled.
         `start` may be called again, even from within `deliver`, to resume after another entry.
         """

@@ -30,7 +30,7 @@ from pyesdb.runtime.concurrency.weak import live_values
 from pyesdb.runtime.telemetry.log import logger
 
 _DELIVERED_MAX = 64
-"""How many entries a store applies before the other stores get their turn."""
+"""A store applies at most this many entries before the other stores get their turn."""
 _RETRY_S = 0.05
 _OPEN = LogStatus(State.OPEN)
 
@@ -43,7 +43,7 @@ class Carrier(Transport, Protocol):
         ...
 
     def fetch(self, log: PartLog, index: PartIndex, locations: Sequence[Location]) -> None:
-        """Read some of these batches again, and call `log.on_fetched`, also after a failure."""
+        """Read some of these batches again, and call `log.on_fetched`, even after a failure."""
         ...
 
 
@@ -210,7 +210,7 @@ class PartLog:
     # -- deliveries
 
     def notify(self) -> None:
-        """Call the store, although there is no new entry."""
+        """Call the store's `deliver` callback, even if there is no new entry."""
         self._logs.schedule([self], notify=True)
 
     def _on_reminder(self, reminder: object) -> None:

@@ -19,10 +19,10 @@ from pyesdb.engine.log.parts import PeriodKey, Prefix, encode_message
 from pyesdb.model.commands import Entry, encode_entry
 
 MESSAGE_BYTES = 64 << 10
-"""The limit for the batches of one message. A larger batch travels alone."""
+"""The maximum total size of the batches in one message. A larger batch is sent alone."""
 PARTS_MAX = 1000
 FLIGHTS_MAX = 1
-"""How many messages a node has in flight to one stream."""
+"""A node has at most this many messages in flight to one stream."""
 GATHER_FROM = 4
 GATHER_S = 0.02
 """With at least GATHER_FROM batches, a message waits this long for the callers just answered."""
@@ -39,7 +39,7 @@ class Origin(Protocol):
     is_held: bool
 
     def notify(self) -> None:
-        """Call the store, although there is no new entry."""
+        """Call the store's `deliver` callback, even if there is no new entry."""
         ...
 
 
@@ -52,7 +52,7 @@ class Flight(msgspec.Struct, eq=False):
 
 
 class Transport(Protocol):
-    """What a sender needs from its stream and its node. No method blocks or calls back at once."""
+    """What a sender needs from its stream and its node. No method blocks or calls back inline."""
 
     def send(self, flight: Flight) -> None:
         """Send the encoded flight until it is stored. Called on the stream's thread."""
@@ -71,7 +71,7 @@ class Transport(Protocol):
         ...
 
     def now(self) -> int:
-        """The time by which batches expire (us)."""
+        """Return the current time (us), which decides whether a batch has expired."""
         ...
 
 
@@ -112,13 +112,13 @@ class PartSender:
             self._transport.call_later(_EXPIRY_S, self._expire)
 
     def settle(self, origin: Origin, batch: Batch) -> None:
-        """Do not send a batch again."""
+        """Stop resending a batch."""
         with self._mutex:
             if self._origins.get(batch) is origin:
                 self._forget(batch)
 
     def settle_all(self, origin: Origin) -> None:
-        """Do not send any batch of a log again."""
+        """Stop resending all batches of a log."""
         with self._mutex:
             for batch in list(self._unsettled.get(origin, ())):
                 self._forget(batch)

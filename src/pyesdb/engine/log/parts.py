@@ -19,9 +19,9 @@ from zlib import crc32
 import msgspec
 
 CACHED_BYTES = 4 << 20
-"""The memory for the newest messages of a stream. Messages that are read again get as much."""
+"""The size of each of a stream's two caches: for the newest messages, and for reread messages."""
 _OBJECT_BYTES = 100
-"""About what Python needs for a cached message or part, besides its content."""
+"""Python's approximate memory overhead for each cached message or part."""
 _PLACE_BITS = 24
 _PLACE_MASK = (1 << _PLACE_BITS) - 1
 
@@ -91,7 +91,7 @@ def _size(batches: list[bytes]) -> int:
 
 
 class PartIndex:
-    """Locates the entries of all periods in a stream, with 8 bytes a part and 12 a message.
+    """Locates the entries of all periods in a stream, using 8 bytes per part and 12 per message.
 
     One thread adds messages, and any thread may read.
     """
@@ -153,12 +153,12 @@ class PartIndex:
         return period[1] + len(self._locations.get(period, ()))
 
     def locate(self, period: PeriodKey, entry: int) -> Location:
-        """Find an entry that the index has."""
+        """Return the location of an indexed entry."""
         location = self._locations[period][entry - period[1] - 1]
         return Location(location >> _PLACE_BITS, location & _PLACE_MASK)
 
     def time_of(self, message: int) -> int:
-        """The time of a message that the index has (us)."""
+        """Return the timestamp of an indexed message (us)."""
         return self._times[message - 1]
 
     def batch_at(self, location: Location) -> bytes | None:

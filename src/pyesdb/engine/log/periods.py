@@ -46,7 +46,7 @@ class Progress(NamedTuple):
     """How much of its log a replica has applied."""
 
     entry: int = 0
-    """Its last entry."""
+    """The number of the last applied entry."""
     clock: int = 0
     """The latest time among its entries (us); 0 if it is not known."""
     closed: int = 0
@@ -71,7 +71,7 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
     """What the catalog records of a store's log."""
 
     version: int = 0
-    """It increases with each change; 0 if there was none."""
+    """Increases with each change; 0 if the record has never changed."""
     periods: tuple[Period, ...] = ()
     """The periods whose streams may still exist, the oldest first."""
     last: int | None = 0
@@ -195,7 +195,7 @@ class PeriodLog:
         self._offered = 0
         """The highest value of `_applied`, which goes back when a delivery fails."""
         self._starts = 0
-        """How often `start` was called."""
+        """How many times `start` was called."""
         self._following: tuple[Period | None, int] = None, 0
         """The period of `_stream`, and the value of `_starts` when it was chosen."""
         self._stream: Log | None = None
@@ -295,7 +295,7 @@ class PeriodLog:
             return self._mutex.wait_for(lambda: not self._deliverer, timeout_s)
 
     def last_offered(self) -> int | None:
-        """Return the last entry that the file may have, or is getting; None before `start`."""
+        """Return the last entry offered to the store, applied or not; None before `start`."""
         with self._mutex:
             return self._offered if self._starts else None
 
@@ -438,7 +438,7 @@ class PeriodLog:
         self._on_answer(error)
 
     def _on_answer(self, error: PyesdbError | None) -> None:
-        """End a request to the catalog."""
+        """Handle the catalog's reply: resume now, or retry later after an error."""
         if error is not None:
             logger.debug("A sleeping store cannot be woken yet: %s", error)
             self._source.call_later(_RETRY_S, partial(self._resume, State.NO_LEADER))

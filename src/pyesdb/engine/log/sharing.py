@@ -10,7 +10,7 @@ import msgspec
 SHARED_SINCE = 4
 """The first machine version of a catalog whose nodes can all read shared streams."""
 PERIODS_MAX = 1_000
-"""How many stores a shared stream takes. Retiring it closes the periods of all of them."""
+"""A shared stream accepts at most this many stores, because retiring it closes their periods."""
 OWN_STORES_MAX = 200
 """With `raft_group = "auto"`, a cluster shares streams only above this number of stores."""
 

@@ -66,14 +66,14 @@ class Manifest(msgspec.Struct, frozen=True):
     template: str | None = None
     template_settings: dict[str, Any] = {}
     key: KeyCheck | None = None
-    """Key check of an encrypted store's file, which recognizes its key."""
+    """For an encrypted store, the check value that identifies the correct key."""
     lives: tuple[int, ...] = ()
     """Earlier incarnations of this history, if the store was restored before."""
     replicas: dict[str, int] = {}
     """The values of the setting `replicas`, keyed by the name of the field above that each belongs
     to. They are kept apart, because older releases refuse to restore an unknown setting."""
     raft_group: dict[str, str] = {}
-    """Like `replicas`. Each setting of clusters has such a field."""
+    """Like `replicas`. Each cluster-only setting has such a field."""
 
 
 class Digest:
@@ -207,7 +207,7 @@ def _check_hash(path: Path, manifest: Manifest, actual_hash: str) -> None:
 
 
 def extract(path: Path, manifest: Manifest, target: Path) -> Steps:
-    """Write the store's file of a backup into a new file, step by step; raises Corrupt, DiskFull.
+    """Extract the store file from a backup into `target`, step by step; raises Corrupt, DiskFull.
 
     The last step verifies its hash.
     """

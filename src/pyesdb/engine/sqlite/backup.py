@@ -100,7 +100,7 @@ class FileSnapshot:
 
 
 def run_steps(steps: Steps, on_progress: Progress | None) -> None:
-    """Run all steps of some work. An exception of `on_progress` ends it and is raised unchanged."""
+    """Run all steps. An exception from `on_progress` stops the work and propagates unchanged."""
     with closing(steps):
         for done, total in steps:
             if on_progress is not None:

@@ -185,7 +185,7 @@ def connect(
 
 
 def open_new(path: Path, key: Key) -> Connection:
-    """A connection to an empty file that will be encrypted."""
+    """Open an empty file that will be encrypted."""
     flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_NOMUTEX
     connection = connect(path, key, flags=flags)
     for pragma in ("page_size=4096", "temp_store=MEMORY"):

@@ -9,7 +9,7 @@ version. Writers wait.
 Free pages can also be released in small steps (`PRAGMA incremental_vacuum`). New files support
 that, at a small cost for each append. Files of older versions support it after their first rewrite.
 
-Invariants: every change to the file goes through its log; no content of an encrypted store is
+Invariants: every change to the file goes through its WAL; no content of an encrypted store is
 written to any file in plain text.
 """
 
@@ -107,7 +107,7 @@ class Compactor:
         return cipher.connect(copy_path, self._key, flags=apsw.SQLITE_OPEN_READONLY)
 
     def release_free_pages(self) -> bool:
-        """Cut free pages off the file in one short transaction; returns whether more are left."""
+        """Truncate some free pages in one short transaction; returns whether more are left."""
         before = self.free_pages
         if not before or not self.can_release_pages:
             return False
@@ -116,7 +116,7 @@ class Compactor:
         return 0 < self.free_pages < before
 
     def empty_log(self) -> bool:
-        """Move the log into the file and truncate it; returns False if a reader still needs it."""
+        """Checkpoint and truncate the WAL; returns False if a reader still needs it."""
         with typed_errors(self.path):
             self.connection.set_busy_timeout(_BUSY_MS)
             try:
@@ -126,7 +126,7 @@ class Compactor:
             return not busy
 
     def cut_log(self) -> bool:
-        """Truncate the log after its last commit, where writes that ran out of space leave frames.
+        """Truncate the WAL after its last commit, where writes that ran out of space leave frames.
 
         The caller must exclude all writers. This needs no disk space.
         """

@@ -1,4 +1,4 @@
-"""Connections to SQLite files that survive a fork. The library opens no others.
+"""Connections to SQLite files that survive a fork. PyESDB opens no others.
 
 They call SQLite under the lock of their thread (`forking.in_sqlite`), and a child can abandon them.
 Invariant: a child never ends a transaction of its parent.
@@ -19,10 +19,10 @@ from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.model.errors import Forked
 
 BUSY_MS = 5000
-"""How long a statement waits for a lock of SQLite."""
+"""How long a statement waits for a SQLite lock."""
 _FORK_CHECK_STEPS, _RARE_FORK_CHECK_STEPS = 20_000, 1_000_000
 """Number of SQLite's steps after which a statement checks whether a fork waits. The second value is
-for connections with short statements, because each check needs the interpreter's lock."""
+for connections with short statements, because each check needs the GIL."""
 _VACUUM_RESTARTS = 3
 _BACKUP_STEP_PAGES = 1000
 
@@ -118,7 +118,7 @@ class OnlineBackup:
 
 
 class Connection(apsw.Connection):
-    """A connection to one of the library's files."""
+    """A connection to one of PyESDB's SQLite files."""
 
     def __init__(self, *args: Any, **named: Any) -> None:
         self._is_abandoned = False
@@ -150,7 +150,7 @@ class Connection(apsw.Connection):
         )
 
     def use_caller_lock(self, *, adapting: bool = False) -> None:
-        """Leave it to the caller to be `in_sqlite`, so that cursors need not take the lock.
+        """Require the caller to hold `in_sqlite`, so that cursors need not take the lock.
 
         Without `adapting`, the caller also calls `formats.adapt` when the format may have changed.
         """
@@ -170,7 +170,7 @@ class Connection(apsw.Connection):
     def hold(self) -> bool:
         """Mark the file as in use by a store, with locks that other closes cannot drop.
 
-        Returns False if the system has no such locks, or the file has no log.
+        Returns False if the system has no such locks, or the file has no WAL.
         """
         return descriptor_locks.hold(self.file, self.filename)
 
@@ -206,7 +206,7 @@ class Connection(apsw.Connection):
             return OnlineBackup(super().backup(databasename, sourceconnection, sourcedatabasename))
 
     shut: Callable[[], None]
-    """`close` in a single C call, so that no exception can precede it. Callers are `in_sqlite`."""
+    """`close` in a single C call, so that no exception can precede it. Requires `in_sqlite`."""
 
     def close(self, force: bool = False) -> None:  # noqa: FBT001, FBT002  (as in apsw)
         """See apsw."""
@@ -219,14 +219,14 @@ class Connection(apsw.Connection):
             forking.open_connections.discard(self)
 
     def keep_log(self) -> None:
-        """Do not move the log into the file when this connection closes."""
+        """Do not checkpoint the WAL when this connection closes."""
         self.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
 
     def empty_log(self) -> None:
-        """Move the log into the file and truncate it, as the last connection does when it closes.
+        """Checkpoint and truncate the WAL, as the last connection does when it closes.
 
         apsw closes with the interpreter lock held, so all threads would wait for the two syncs.
-        This does not wait for readers, which may therefore keep the log from being truncated.
+        This does not wait for readers, which may therefore keep the WAL from being truncated.
         """
         with in_sqlite():
             if not self.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, -1):
@@ -237,7 +237,7 @@ class Connection(apsw.Connection):
                     self.set_busy_timeout(BUSY_MS)
 
     def measure_statements(self, *, always: bool) -> None:
-        """Update `statement_bytes` if statements were compiled. The caller is `in_sqlite`.
+        """Update `statement_bytes` if statements were compiled. The caller holds `in_sqlite`.
 
         `always` is for statements that may keep large parameters.
         """

@@ -2,10 +2,10 @@
 
 SQLite's locks belong to the process. If other code of the process opens and closes a store's file
 (the `sqlite3` module, a plain `open()`), all of them are dropped. Another program's connection then
-assumes that it is the last one, checkpoints the log and deletes it, so later commits go to a
+assumes that it is the last one, checkpoints the WAL and deletes it, so later commits go to a
 deleted file. Therefore an open store holds two more locks, which belong to a descriptor
 (F_OFD_SETLK): one on the bytes that every reader of the file locks, and one on the byte that every
-user of the log's index locks (sqlite.org/src/file/src/os_unix.c).
+user of the WAL index locks (sqlite.org/src/file/src/os_unix.c).
 
 Their descriptors are closed only when the process has no other connection to the file, because
 closing them drops SQLite's own locks. Invariant: no lock outlives the connections.
@@ -71,7 +71,7 @@ def hold(key: Key, path: str) -> bool:
             return False
         if file.held:
             return file.locked
-        # without a log, or without free descriptors, SQLite's own locks have to suffice
+        # without a WAL, or without free descriptors, SQLite's own locks have to suffice
         with suppress(OSError):
             index = _get_descriptor(file, f"{path}-shm")
             file.held = True

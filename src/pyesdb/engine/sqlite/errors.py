@@ -1,4 +1,4 @@
-"""Translates errors of SQLite and the system into errors of the library."""
+"""Translates SQLite and OS errors into PyESDB errors."""
 
 import os
 from collections.abc import Generator
@@ -22,7 +22,7 @@ from pyesdb.model.errors import (
 )
 
 FAILURES = (apsw.Error, OSError, MemoryError)
-"""Errors that SQLite and the system raise; `translate` turns them into the library's errors."""
+"""Errors that SQLite and the OS raise; `translate` turns them into PyESDB errors."""
 
 ClosedError = apsw.ConnectionClosedError
 """Raised when a closed connection is used."""
@@ -34,10 +34,10 @@ class MovedError(Exception):
 
 @contextmanager
 def typed_errors(path: Path | str) -> Generator[None]:
-    """Raise errors of SQLite and the system as errors of the library."""
+    """Re-raise SQLite and OS errors as PyESDB errors."""
     try:
         yield
-    except PyesdbError:  # some of the library's errors are subclasses of OSError
+    except PyesdbError:  # some PyESDB errors are subclasses of OSError
         raise
     except FAILURES as error:
         # After Ctrl-C, shutil.rmtree of Python 3.11 can close a descriptor twice.
@@ -56,7 +56,7 @@ def system_errno(connection: apsw.Connection) -> int:
 
 
 def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> PyesdbError:  # noqa: PLR0911 (one closed match)
-    """Convert an error of SQLite or the system to a library error that names the file.
+    """Convert a SQLite or OS error to a PyESDB error that names the file.
 
     `system_errno` comes from the connection that failed. SQLite's own code reports only a full
     disk, not a quota or a size limit.
@@ -97,7 +97,7 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
 
 
 def index_is_not_ready(error: BaseException | None) -> bool:
-    """Whether a read-only connection failed because no writer has built the log's index yet."""
+    """Whether a read-only connection failed because no writer has built the WAL index yet."""
     codes = apsw.SQLITE_READONLY_RECOVERY, apsw.SQLITE_READONLY_CANTINIT
     return getattr(error, "extendedresult", 0) in codes
 
@@ -118,7 +118,7 @@ _DISK_FULL = {
 """The problem and its remedy, by errno."""
 
 _SYNC_ERRORS = (apsw.SQLITE_IOERR_FSYNC, apsw.SQLITE_IOERR_DIR_FSYNC)
-"""Errors of a sync. What was written before it may be stored, so they never mean a full disk."""
+"""Fsync errors. The preceding writes may be stored, so these are never reported as a full disk."""
 
 
 def _disk_full_errno(error: BaseException, system_errno: int) -> int:
@@ -130,7 +130,7 @@ def _disk_full_errno(error: BaseException, system_errno: int) -> int:
             errno = error.errno or 0
         case apsw.IOError() | apsw.CantOpenError():
             code = getattr(error, "extendedresult", 0)
-            if code == apsw.SQLITE_IOERR_SHMSIZE:  # for the index of the log
+            if code == apsw.SQLITE_IOERR_SHMSIZE:  # for the WAL index
                 return system_errno if system_errno in _DISK_FULL else ENOSPC
             errno = 0 if code in _SYNC_ERRORS else system_errno
         case _:

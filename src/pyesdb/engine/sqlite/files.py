@@ -53,12 +53,12 @@ STATEMENTS = 400
 WRITER_KIB, READER_KIB = 2000, 1000
 """The initial size of a connection's page cache."""
 LOG_PAGES = 4000
-"""Length of a log at which a checkpoint runs."""
+"""A checkpoint runs when the WAL reaches this many pages."""
 LOG_KEPT = 64 << 20
-"""Size of a log that is reused; a longer one is truncated when it restarts."""
+"""A WAL up to this size is reused; a longer one is truncated when it restarts."""
 _LOG_HEADER = 32
 _INDEX_S, _INDEX_POLL_S = 2.0, 0.005
-"""How long a read-only connection waits while a writer fills the index of the log."""
+"""How long a read-only connection waits while a writer builds the WAL index."""
 _WRITE, _IMMUTABLE = "mode=rw", "immutable=1"
 
 _vfs_lock = new_lock()
@@ -78,7 +78,7 @@ def load_vfs() -> None:
 
 
 def _persist_wal(connection: Connection) -> None:
-    """Keep the log at a close. SQLite deletes it by path, which may now be another file's."""
+    """Keep the WAL on close. SQLite deletes it by path, which may now be another file's."""
     keep = ctypes.c_int(1)
     connection.file_control("main", apsw.SQLITE_FCNTL_PERSIST_WAL, ctypes.addressof(keep))
 
@@ -99,7 +99,7 @@ def closed_on_error(connection: Connection) -> Generator[None]:
 
 
 def open_writer(path: Path, *, durability: str, keys: cipher.Keys | None = None) -> Connection:
-    """The write connection of a store; the file must exist. With "fsync", a COMMIT is durable.
+    """Open a store's write connection; the file must exist. With "fsync", a COMMIT is durable.
 
     `keys` open an encrypted file; raises AccessDenied if none of them fits.
     """
@@ -164,7 +164,7 @@ def set_pragmas(connection: Connection, *pragmas: str) -> None:
 def open_reader(
     path: Path, *, read_only: bool = False, keys: cipher.Keys | None = None
 ) -> Connection:
-    """A connection for reading; with `read_only` no file is created or changed, not even -shm.
+    """Open a read connection; with `read_only` no file is created or changed, not even -shm.
 
     `keys` open an encrypted file; raises AccessDenied if none of them fits.
     """
@@ -172,7 +172,7 @@ def open_reader(
 
 
 def never_written(path: Path) -> bool:
-    """Whether a file was never opened for writing since its creation: its log has no index.
+    """Whether a file was never opened for writing since its creation: its WAL has no index.
 
     If SQLite may not create the index, it reads such a file as one that never changes. It takes no
     lock, does not see later writes, and may read inconsistent pages when a checkpoint
@@ -198,7 +198,7 @@ def reader_with(path: Path, key: Key | None, *, read_only: bool) -> Connection:
 def open_without_checkpoint(
     path: Path, keys: cipher.Keys | None = None, *, checked: bool = True
 ) -> Connection:
-    """A connection for reading that does not move the log into the file when it closes.
+    """Open a read connection that does not checkpoint the WAL when it closes.
 
     With `checked=False`, it also reads pages that do not match their checksums.
     """
@@ -212,7 +212,7 @@ def open_without_checkpoint(
 def open_without_log(
     path: Path, keys: cipher.Keys | None = None, *, checked: bool = True
 ) -> Connection:
-    """A connection that reads a file as if it had no log."""
+    """Open a connection that reads a file as if it had no WAL."""
     return cipher.open_with_key(
         path, keys, lambda key: _connect_reader(path, key, _IMMUTABLE, checked=checked)
     )
@@ -223,7 +223,7 @@ def _read_only_mode(path: Path) -> str:
     has_index = not never_written(path)
     wal = Path(f"{path}-wal")
     wal_bytes = wal.stat().st_size if wal.exists() else 0
-    # a log with only a header, beside an index left by a crash, blocks SQLite for ten seconds
+    # a WAL with only a header, beside an index left by a crash, blocks SQLite for ten seconds
     if wal_bytes and (not has_index or wal_bytes == _LOG_HEADER):
         raise Unavailable(
             f"{path} has a write-ahead log without its index: open the database once without "
@@ -267,10 +267,10 @@ def _connect_reader(path: Path, key: Key | None, mode: str, *, checked: bool = T
 
 
 def truncate_log_on_close(connection: Connection) -> None:
-    """Let a reader that closes last truncate the log, after SQLite has moved it into the file.
+    """Let a reader that closes last truncate the WAL, after SQLite has checkpointed it.
 
-    Otherwise each read of an idle store would move the same pages again. Only for a log that was
-    checked (`tail.check`): commits after a damaged frame are not moved, and truncation would lose
+    Otherwise each read of an idle store would repeat that checkpoint. Use only for a WAL that was
+    checked (`tail.check`): commits after a damaged frame are skipped, and truncation would lose
     them.
     """
     connection.execute(f"PRAGMA journal_size_limit={LOG_KEPT}").fetchall()
@@ -300,7 +300,7 @@ def _require_checksums(connection: Connection, path: Path) -> None:
 
 
 def open_new(path: Path) -> Connection:
-    """A connection to an empty file, whose pages have room for checksums."""
+    """Open an empty file, and reserve space for a checksum in each page."""
     load_vfs()
     connection = Connection(str(path), vfs=VFS)
     connection.execute("PRAGMA page_size=4096").fetchall()
@@ -346,7 +346,7 @@ def _migrate_empty(connection: Connection, format_: int) -> None:
 
 
 def open_raw(path: Path) -> Connection:
-    """A connection that reads a file without verifying checksums."""
+    """Open a connection that reads a file without verifying checksums."""
     return Connection(str(path), flags=apsw.SQLITE_OPEN_READONLY)
 
 
@@ -395,10 +395,10 @@ def create_staging(
         else:
             _make_encrypted(path, key)
             connection = cipher.connect(path, key, flags=flags)
-        # a single connection needs no index of the log, and no sync before the file is complete
+        # a single connection needs no WAL index, and no sync before the file is complete
         for pragma in ("locking_mode=EXCLUSIVE", "synchronous=OFF", "temp_store=MEMORY"):
             connection.execute(f"PRAGMA {pragma}").fetchall()
-        if key is None:  # small content is written in place; `finish_staging` adds the log
+        if key is None:  # small content is written in place; `finish_staging` adds the WAL
             connection.execute("PRAGMA journal_mode=MEMORY").fetchall()
         elif format_ != FIRST_FORMAT:
             _migrate_empty(connection, format_)
@@ -409,7 +409,7 @@ def create_staging(
 
 
 def finish_staging(connection: Connection) -> None:
-    """Move everything into the staging file, so that no log is left when it is closed."""
+    """Move everything into the staging file, so that no WAL is left when it is closed."""
     if connection.execute("PRAGMA journal_mode").get == "wal":
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
     else:

@@ -31,7 +31,7 @@ _POLL_S = 0.05
 class LockFile:
     """One lock file: opened at first use, closed when its store is idle.
 
-    Calls raise the library's errors if it cannot be opened.
+    Calls raise PyesdbError if the file cannot be opened.
     """
 
     def __init__(self, path: Path, *, writable: bool = True) -> None:
@@ -227,7 +227,7 @@ class LockFile:
         return [first, *sorted(pids - {first, os.getpid()})]
 
     def read(self) -> bytes:
-        """The content of the file, which describes the holder to people."""
+        """Return the file's content, a human-readable description of the lock holder."""
         with self._mutex:  # if it were closed meanwhile, its number might be another file's
             return os.pread(self._open(), 4096, 0).rstrip(b" ")
 
@@ -288,7 +288,7 @@ def command_of(pid: int) -> str:
     """The command line of a process as one line; "unknown" if it cannot be read.
 
     If it has more than 80 characters, paths lose their folders, so that the program can be
-    recognized however deep it is installed, and then the end is cut.
+    recognized however deep it is installed, and then the line is truncated.
     """
     try:
         words = Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode().split()

@@ -1,4 +1,4 @@
-"""A new file at a path that a user gave: it appears complete and durable, or not at all.
+"""Creates a file at a user-supplied path. It appears complete and durable, or not at all.
 
 Invariant: no file is overwritten.
 """

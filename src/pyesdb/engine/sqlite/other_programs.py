@@ -187,7 +187,7 @@ def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bo
 
 
 def has_header_of_other_sqlite(path: Path) -> bool:
-    """Whether the header validly names another release of SQLite as its last writer."""
+    """Whether the header is valid and shows that another SQLite release wrote the file last."""
     with typed_errors(path), _open_raw_file(path, "", _READ) as file:
         changes, valid_for, release = _LAST_WRITER_FIELDS.unpack_from(
             _read_page(file, _SMALLEST_PAGE, 1)

@@ -33,7 +33,7 @@ def find_damaged(
     """Damaged pages (numbered from 1), each with what is wrong; at most `most`.
 
     `on_pages` is called with (done, total) pages. A page that a checkpoint is writing may look
-    damaged, and a page that a power cut tore during a checkpoint is intact in the log. So suspect
+    damaged, and a page that a power cut tore during a checkpoint is intact in the WAL. So suspect
     pages are read again after `settle` has run a checkpoint. Raises Unavailable, Corrupt. An
     encrypted file has no checksums: the cipher authenticates each page that a query reads.
     """

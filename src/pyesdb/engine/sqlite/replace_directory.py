@@ -4,7 +4,7 @@
     swap/<id>.old   the replaced directory; deleted in the end
 
 The write-ahead log and its index move with the directory, so a connection to the old file never
-sees the log of the new one. The process that replaces a directory holds the store's lock file.
+sees the WAL of the new one. The process that replaces a directory holds the store's lock file.
 A reader that arrives between the two renames waits.
 
 Invariant: except after a crash, one of the two directories is always back in place within a moment.

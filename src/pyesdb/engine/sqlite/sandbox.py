@@ -1,4 +1,4 @@
-"""The program that runs one SQL statement of a user, in a process of its own.
+"""The program that runs one user-supplied SQL statement, in a process of its own.
 
 `store.reading.sql` starts it, sends a `Request` to its stdin, and reads a `Reply` from its stdout.
 
@@ -88,7 +88,7 @@ def _limit_process(cpu_s: float) -> None:
 
 
 def run(request: Request) -> SqlResult:
-    """Run the statement. Raises InvalidSql, or an error of the file."""
+    """Run the statement. Raises InvalidSql, or another PyesdbError if the file is unreadable."""
     path = Path(request.path.decode(sys.getfilesystemencoding(), "surrogateescape"))
     with typed_errors(path):
         try:

@@ -1,16 +1,16 @@
 """Checks a write-ahead log for lost commits, and syncs its frames before new ones are appended.
 
-After a crash SQLite reads a log up to the first frame with a wrong checksum, and treats the rest as
-a write that the crash interrupted. In a log that is synced at every COMMIT, only the last write can
+After a crash SQLite reads a WAL up to the first frame with a wrong checksum, and treats the rest as
+a write that the crash interrupted. In a WAL that is synced at every COMMIT, only the last write can
 be interrupted. So if a complete COMMIT follows a bad frame, and another frame follows that, the bad
 frame was valid once and was damaged later. SQLite would silently drop the acknowledged commits
-after it. (Format of the log: sqlite.org/fileformat2.html#walformat.)
+after it. (Format of the WAL: sqlite.org/fileformat2.html#walformat.)
 
 Limits: damage in the last COMMIT, or in the 24 bytes before the last page of the previous COMMIT,
-looks like an interrupted write. So does a log that was not synced before a power cut (durability
+looks like an interrupted write. So does a WAL that was not synced before a power cut (durability
 "os"), if the store's durability is set to "fsync" before the next write.
 
-Invariant: a log is never reported as damaged because another process writes to it.
+Invariant: a WAL is never reported as damaged because another process writes to it.
 """
 
 import os
@@ -30,7 +30,7 @@ from pyesdb.model.errors import Corrupt
 _HEADER, _FRAME = 32, 24
 _LITTLE, _BIG = 0x377F0682, 0x377F0683
 _MAX_GAP_FRAMES = 8
-"""How many successive frames may be damaged beyond recognition."""
+"""At most this many consecutive frames may be damaged beyond recognition."""
 _CHUNK = 1 << 20
 _ZERO_BYTES = 256 << 10
 _ZEROS = bytes(4096)
@@ -41,7 +41,7 @@ PAGES_WRITTEN = apsw.SQLITE_DBSTATUS_CACHE_WRITE
 
 
 class _Log(NamedTuple):
-    """An open log: its byte order, the size of a frame, and values of its header."""
+    """An open WAL: its byte order, the size of a frame, and values of its header."""
 
     descriptor: int
     order: str
@@ -54,7 +54,7 @@ class _Log(NamedTuple):
         return os.pread(self.descriptor, self.size, _HEADER + number * self.size)
 
     def is_current(self, frame: bytes) -> bool:
-        """Whether a frame was written since the log last restarted."""
+        """Whether a frame was written since the WAL last restarted."""
         return len(frame) == self.size and frame[8:16] == self.salts
 
     def follows(self, frame: bytes, before: bytes) -> bool:
@@ -64,7 +64,7 @@ class _Log(NamedTuple):
 
 
 def check(connection: apsw.Connection, path: Path) -> None:
-    """Raise Corrupt if acknowledged commits follow a damaged frame of the log.
+    """Raise Corrupt if acknowledged commits follow a damaged frame of the WAL.
 
     The store's COMMITs must be synced, and `connection` must be outside a transaction. After any
     error, the connection closes without a checkpoint, which would move the readable frames into the
@@ -78,9 +78,9 @@ def check(connection: apsw.Connection, path: Path) -> None:
 
 
 def check_unused(path: Path) -> None:
-    """Like `check`, for a log that no process uses. It reads the whole log.
+    """Like `check`, for a WAL that no process uses. It reads the whole WAL.
 
-    SQLite does not tell a read-only connection where the log ends.
+    SQLite does not tell a read-only connection where the WAL ends.
     """
     log = Path(f"{path}-wal")
     with typed_errors(path):
@@ -90,12 +90,12 @@ def check_unused(path: Path) -> None:
 def _check(path: Path, log: Path, end_of_log: Callable[[], int]) -> None:
     while True:
         before = _header(log), end_of_log()
-        if not before[0]:  # without a header, a log that was written and emptied seems unchanged
+        if not before[0]:  # without a header, a WAL that was written and emptied seems unchanged
             return
         if before[1] < 0 or not _is_damaged(log, before[1]):
             return
         end = end_of_log()
-        if before == (_header(log), end):  # the log was not written or restarted meanwhile
+        if before == (_header(log), end):  # the WAL was not written or restarted meanwhile
             raise Corrupt(
                 f"{path}-wal is damaged in frame {end + 1}, and commits follow it"
                 + advice_for(path, "restore a backup of this store")
@@ -103,7 +103,7 @@ def _check(path: Path, log: Path, end_of_log: Callable[[], int]) -> None:
 
 
 def _header(log: Path) -> bytes:
-    """The log's header, which differs each time the log restarts."""
+    """The WAL's header, which differs each time the WAL restarts."""
     try:
         with log.open("rb") as file:
             return file.read(_HEADER)
@@ -117,16 +117,16 @@ def rewrite_frames(connection: apsw.Connection, path: Path) -> None:
     After a failed fsync, Linux marks the pages as clean: they are readable but never written, and
     the next fsync succeeds. So the next process finds a COMMIT that failed, and appends to it;
     after a power cut the new commits follow a hole. Writing the same bytes again marks the pages as
-    dirty. A checkpoint would not help: over a log with such a hole it leaves new pages in the file,
-    which older frames of the log hide. One case remains: a process that only reads the store and
+    dirty. A checkpoint would not help: over a WAL with such a hole it leaves new pages in the file,
+    which older frames of the WAL hide. One case remains: a process that only reads the store and
     closes it last makes such a checkpoint. (Rebello et al., "Can Applications Recover from fsync
-    Failures?", 2020.) For a store whose COMMITs are synced; raises the library's errors.
+    Failures?", 2020.) For a store whose COMMITs are synced; raises PyesdbError.
     """
     with typed_errors(path):
         end = _frame_count(connection)
         if end <= 0:
             return
-        connection.execute("BEGIN IMMEDIATE")  # no process can write to the log or restart it
+        connection.execute("BEGIN IMMEDIATE")  # no process can write to the WAL or restart it
         try:
             _copy_in_place(Path(f"{path}-wal"), end)
         finally:
@@ -146,10 +146,10 @@ def _copy_in_place(path: Path, frames: int) -> None:
 
 
 def write_zeros(log: str, size: int) -> int:
-    """Write zeros past the end of a log of `size` bytes; returns its new size.
+    """Write zeros past the end of a WAL of `size` bytes; returns its new size.
 
     A file that grows is synced twice: its content, then its size. After this, COMMITs overwrite
-    zeros until they are used up. SQLite treats the zeros as the end of the log. Call this only
+    zeros until they are used up. SQLite treats the zeros as the end of the WAL. Call this only
     within a write transaction, because otherwise another program may write at the same offset.
     """
     descriptor = os.open(log, os.O_RDWR | os.O_CLOEXEC)
@@ -164,7 +164,7 @@ def write_zeros(log: str, size: int) -> int:
 
 
 def _frame_count(connection: apsw.Connection) -> int:
-    """Number of frames that SQLite accepts; -1 without a log, or without write access to it."""
+    """Number of frames that SQLite accepts; -1 without a WAL, or without write access to it."""
     try:
         _, frames, _ = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
     except apsw.ReadOnlyError:
@@ -173,7 +173,7 @@ def _frame_count(connection: apsw.Connection) -> int:
 
 
 def _recovered_end(path: Path) -> int:
-    """Number of frames that SQLite will accept when it recovers a log; -1 without a log."""
+    """Number of frames that SQLite will accept when it recovers a WAL; -1 without a WAL."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -195,7 +195,7 @@ def _recovered_end(path: Path) -> int:
 
 
 def pages_in_log(connection: apsw.Connection, path: Path) -> set[int]:
-    """Pages that SQLite reads from the log, so that their content in the file does not matter."""
+    """Pages that SQLite reads from the WAL, so that their content in the file does not matter."""
     with typed_errors(path):
         _, frames, checkpointed = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
         if (
@@ -216,7 +216,7 @@ def pages_in_log(connection: apsw.Connection, path: Path) -> set[int]:
 
 
 def _is_damaged(path: Path, end: int) -> bool:
-    try:  # closing it drops no lock: SQLite has none on a log
+    try:  # closing it drops no lock: SQLite has none on a WAL
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
         return False
@@ -234,7 +234,7 @@ def _commit_follows(log: _Log, end: int) -> bool:
     last, bad = log.frame(end - 1)[16:24] if end else log.checksum, end
     while log.follows(frame := log.frame(bad), last):
         if any(frame[4:8]):
-            return False  # SQLite could accept this COMMIT and does not: the log is restarting
+            return False  # SQLite could accept this COMMIT and does not: the WAL is restarting
         last, bad = frame[16:24], bad + 1
     nearby = ((n, log.frame(n)) for n in range(bad, bad + _MAX_GAP_FRAMES))
     number, frame = next(((n, data) for n, data in nearby if log.is_current(data)), (bad, b""))
@@ -280,7 +280,7 @@ def _is_valid(header: bytes) -> bool:
 
 
 def _checksum(content: bytes, order: str, before: bytes) -> bytes:
-    """Continue SQLite's checksum of a log from the value `before`; it is stored big-endian."""
+    """Continue SQLite's checksum of a WAL from the value `before`; it is stored big-endian."""
     first, second = struct.unpack(">II", before)
     words = struct.unpack(f"{order}{len(content) // 4}I", content)
     for even_word, odd_word in zip(words[::2], words[1::2], strict=True):

@@ -1,4 +1,4 @@
-"""A thread for the duration of a block."""
+"""Runs work on a background thread for the duration of a `with` block."""
 
 from __future__ import annotations
 

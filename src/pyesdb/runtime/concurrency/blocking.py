@@ -2,7 +2,7 @@
 
 Projections, workers and `handle` are written once, as coroutines. In the sync API, and for SQLite,
 these coroutines block instead of waiting, so `finish` can run them without an event loop.
-Invariant: `finish` gets no other coroutines.
+Invariant: `finish` is never given a coroutine that suspends.
 """
 
 import inspect
@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 def finish(step: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that never waits, on this thread."""
+    """Run a coroutine that never suspends, on this thread."""
     try:
         step.send(None)
     except StopIteration as done:

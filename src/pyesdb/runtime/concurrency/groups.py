@@ -105,7 +105,7 @@ class Group:
             waiting[0].wake()
 
     def notify_all(self) -> None:
-        """Let all waiters poll again, also those that wait for the turn."""
+        """Wake all waiters to poll again, including those that wait for the turn."""
         self.changed.notify()
         for turn in list(self._turns.values()):
             for waiter in list(turn.queue):

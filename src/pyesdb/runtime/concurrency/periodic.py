@@ -52,7 +52,7 @@ class _Task:
 
 
 class PeriodicTasks:
-    """Tasks by name. Unless they `may_overlap`, one thread runs them all."""
+    """Runs named tasks periodically. Unless `may_overlap` is set, one thread runs them all."""
 
     def __init__(self, thread_name: str = "pyesdb-duties", *, may_overlap: bool = False) -> None:
         self._thread_name = thread_name
@@ -109,7 +109,7 @@ class PeriodicTasks:
                 self._wait_for(self._tasks.pop(name))
 
     def run_soon(self, name: str) -> None:
-        """End the current pause of a task."""
+        """Make a task due now."""
         with self._mutex:
             self._tasks[name].due = time.monotonic()
             self._changed.notify_all()

@@ -32,7 +32,7 @@ Job = Callable[[], object]
 PATIENCE_S = 0.02
 """If no job ends for this long, another thread takes over."""
 SLOW_PER_S, SLOW_CPU = 200, 0.2
-"""Jobs are slow if fewer end in a second, or if the process uses less than this part of a core.
+"""Jobs count as slow below this many jobs per second, or below this fraction of a CPU core.
 
 The duration of a job does not show that, because each further thread makes all jobs take longer.
 """
@@ -66,7 +66,7 @@ def gather(function: Callable[[list[T]], None], items: list[T]) -> None:
 
 
 class Relay:
-    """A queue of jobs with its threads, which get the name `name`."""
+    """A job queue and its worker threads. `name` is the thread name."""
 
     def __init__(self, name: str) -> None:
         self._name = name

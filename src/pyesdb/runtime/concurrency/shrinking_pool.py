@@ -1,4 +1,4 @@
-"""A thread pool whose idle threads end. `ThreadPoolExecutor` keeps all threads of its last peak."""
+"""A thread pool whose idle threads exit, unlike `ThreadPoolExecutor`, which never shrinks."""
 
 import threading
 from collections import deque

@@ -151,7 +151,7 @@ class Head(Signal):
     def __init__(self, on_wait: Callable[[], None] = lambda: None) -> None:
         super().__init__(on_wait)
         self.own = 0
-        """The last position that this process committed. Only the leader raises it."""
+        """The last position that this process committed. Only the leader advances it."""
         self._seen = 0
         self.notified = 0
         """All waiters were notified of a head at least as high as this."""

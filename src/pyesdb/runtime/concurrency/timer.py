@@ -6,7 +6,7 @@ It sends acknowledgements while a handler runs, and times a node's retries. Peri
 Invariants:
 - The thread does not wait for a store.
 - It ends when no function is left.
-- If no thread can be started, the caller learns that.
+- If no thread can be started, `Timer.at` returns False.
 """
 
 import heapq

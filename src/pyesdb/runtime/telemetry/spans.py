@@ -49,7 +49,7 @@ def _tracer_of(provider: TracerProvider) -> Tracer | None:
 
 @contextmanager
 def _entered(span: Span, *, is_current: bool = True) -> Generator[None]:
-    """End a span after the block, with the type of the block's error."""
+    """End a span after the block. If the block raises, record the error's type."""
     from opentelemetry import context, trace
 
     token = context.attach(trace.set_span_in_context(span)) if is_current else None
