@@ -101,7 +101,7 @@ def test_a_node_ends_if_the_cause_does_not_pass(
         watched.watch.check()
     assert watched.signals == [signal.SIGTERM]
     with pytest.raises(type(error), match=said):
-        watched.watch.raise_reason()
+        watched.watch.raise_fatal_error()
     with pytest.raises(type(error), match=said), watched.watch.running(has_log=True):
         pytest.fail("the node has started")
 
@@ -188,7 +188,7 @@ def test_a_node_ends_if_the_others_have_deleted_its_stream(
     until(periods.drop_erased_texts)
     until(lambda: watched.watch.check() or watched.signals)
     with pytest.raises(Unavailable, match="too old: restart the node"):
-        watched.watch.raise_reason()
+        watched.watch.raise_fatal_error()
 
     monkeypatch.setattr(catalog_watch, "START_S", 0.0)
     starting = CatalogWatch(watched.node, (), cast("Any", nodes))

@@ -16,7 +16,7 @@ from pyesdb.cluster.members import Member, cluster_of, parse_members
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep.checks import Checks
-from pyesdb.cluster.upkeep.duplicates import check_only_one
+from pyesdb.cluster.upkeep.duplicates import check_no_duplicate
 from pyesdb.model.errors import InvalidConfig, PyesdbError, RequestError, Unavailable
 from pyesdb.model.results import RemoteLogServer
 from tests.support.cli.fixtures import run_here
@@ -47,16 +47,16 @@ def test_one_witness_keeps_a_second_node_from_starting(monkeypatch: pytest.Monke
     monkeypatch.setattr("pyesdb.cluster.upkeep.duplicates.GONE_S", 0)
     monkeypatch.setattr("pyesdb.cluster.upkeep.duplicates._ASK_S", 60)
     with pytest.raises(InvalidConfig, match=r"name c runs \(connected from 192.0.2.9\).*Stop"):
-        check_only_one(C, peers(a=[[OF_B, OF_C]], b=[Unavailable("down")]))
+        check_no_duplicate(C, peers(a=[[OF_B, OF_C]], b=[Unavailable("down")]))
 
 
 def test_a_node_starts_when_the_others_have_dropped_its_former_server() -> None:
-    check_only_one(C, peers(a=[[OF_B, OF_C], [OF_B]], b=[[]]))
+    check_no_duplicate(C, peers(a=[[OF_B, OF_C], [OF_B]], b=[[]]))
 
 
 def test_a_node_starts_beside_similar_names_and_former_releases() -> None:
     similar = RemoteLogServer("c-2-01", "192.0.2.4")
-    check_only_one(C, peers(a=[[similar]], b=[RequestError("this is no request")]))
+    check_no_duplicate(C, peers(a=[[similar]], b=[RequestError("this is no request")]))
 
 
 def clone_c(cluster: Cluster) -> Settings:

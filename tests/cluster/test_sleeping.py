@@ -157,8 +157,8 @@ def test_an_idle_replica_empties_its_log_before_it_closes_unless_its_file_was_re
     fill(upgraded, 2)
     node = node_of(upgraded.databases[0])
     runtime, prepared = node.runtime("shop"), list[Any]()
-    real = Connection.empty_log
-    monkeypatch.setattr(Connection, "empty_log", lambda one: (prepared.append(one), real(one)))
+    real = Connection.empty_wal
+    monkeypatch.setattr(Connection, "empty_wal", lambda one: (prepared.append(one), real(one)))
     writer = runtime.applier._connection
     if is_replaced:
         shutil.copy(runtime.path, runtime.path.with_name("copy")).replace(runtime.path)

@@ -28,7 +28,7 @@ from pyesdb.cluster.logs.catalog_log import (
     find_catalog,
     find_or_make_catalog,
 )
-from pyesdb.cluster.logs.presence import answer_others, others_with_stores
+from pyesdb.cluster.logs.presence import others_with_stores, serve_presence
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import cluster_of
 from pyesdb.cluster.nats.connection import NatsConnection
@@ -215,7 +215,7 @@ def test_logs_of_a_take_over_that_was_given_up_are_not_used(
     fill(tmp_path / "copy")
     clusters = [cluster_of("shop", name, three(), SECRET) for name in "abc"]
     for cluster in clusters:
-        answer_others(replication._connection, cluster, tmp_path / cluster.node)
+        serve_presence(replication._connection, cluster, tmp_path / cluster.node)
     for name in "ab":
         shutil.copytree(tmp_path / "copy", tmp_path / name)
         with pyesdb.open(tmp_path / name) as db:
@@ -240,7 +240,7 @@ def test_a_new_cluster_without_stores_does_not_use_them_either(
     clusters = [cluster_of("shop", name, three(), SECRET) for name in "abc"]
     connection = replication._connection
     for cluster in clusters:
-        answer_others(connection, cluster, tmp_path / cluster.node)
+        serve_presence(connection, cluster, tmp_path / cluster.node)
     replication.create("default", 1, 40)
     with pytest.raises(Unavailable, match="Node a has to delete the logs of an earlier cluster"):
         find_or_make_catalog(replication, connection, clusters[1], 0.1)
@@ -312,10 +312,10 @@ def test_no_new_catalog_is_made_while_a_node_has_stores(
     with pyesdb.open(tmp_path / "b"):
         pass
     for cluster in clusters[:2]:
-        answer_others(connection, cluster, tmp_path / cluster.node)
+        serve_presence(connection, cluster, tmp_path / cluster.node)
     with pytest.raises(Unavailable, match="No answer from c: see"):
         find_or_make_catalog(replication, connection, clusters[0], 0.1)
-    answer_others(connection, clusters[2], tmp_path / "c")
+    serve_presence(connection, clusters[2], tmp_path / "c")
     with pytest.raises(Unavailable, match=r"stores on b, but their logs are missing: .* recover"):
         find_or_make_catalog(replication, connection, clusters[0], 0.1)
     assert find_catalog(replication) is None
@@ -333,7 +333,7 @@ def test_the_option_can_stay_when_the_node_has_lost_its_stores_and_all_logs_are_
     a = a._replace(take_over=True)
     connection = replication._connection
     for cluster in (a, b, c):
-        answer_others(connection, cluster, tmp_path / cluster.node)
+        serve_presence(connection, cluster, tmp_path / cluster.node)
     assert others_with_stores(connection, b, 10) == []
     with pytest.raises(Unavailable, match="There are stores on a"):  # which may have a wrong path
         find_or_make_catalog(replication, connection, b, 0.1)

@@ -22,7 +22,7 @@ from pyesdb.cluster.logs.stream_info import incarnation_of, is_moving, key_of, n
 from pyesdb.cluster.nats.connection import NO_SERVERS, NO_STREAM, StreamError
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.upkeep.moving_logs import MovingLogs, next_change
+from pyesdb.cluster.upkeep.moving_logs import LogMover, next_change
 from pyesdb.cluster.upkeep.zones import Zones
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.sharing import is_shared, replicas_of, shared_key
@@ -196,7 +196,7 @@ class Five:
         self.all = [node_of(database) for database in nodes.databases]
         self.placement: Placement = nodes.replications[0].placement
         self._moving = [
-            MovingLogs(server, replication._connection, replication, node)
+            LogMover(server, replication._connection, replication, node)
             for server, replication, node in zip(servers, nodes.replications, self.all, strict=True)
         ]
 

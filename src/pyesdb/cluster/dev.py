@@ -103,7 +103,7 @@ class LocalCluster:
 
     def __init__(self, folder: Path, count: int | None = None) -> None:
         self.folder = folder = folder.absolute()
-        self.members = _members(folder, count)
+        self.members = _prepare_members(folder, count)
         secret = folder / "secret"
         if not secret.exists():
             write_private(secret, secrets.token_urlsafe(32))
@@ -205,7 +205,7 @@ class LocalCluster:
                 yield node
 
 
-def _members(folder: Path, count: int | None) -> tuple[Member, ...]:
+def _prepare_members(folder: Path, count: int | None) -> tuple[Member, ...]:
     """Load or create the node list in `folder`, assign free ports, and return the members."""
     file = folder / "cluster.json"
     try:

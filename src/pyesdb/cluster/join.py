@@ -38,7 +38,7 @@ from pyesdb.cluster.logs.catalog_log import (
     find_catalog,
     find_or_make_catalog,
 )
-from pyesdb.cluster.logs.presence import answer_others, others_with_stores
+from pyesdb.cluster.logs.presence import others_with_stores, serve_presence
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.connection import NatsConnection
@@ -49,14 +49,14 @@ from pyesdb.cluster.private_files import write_private
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.cluster.upkeep.checks import CLOCK_EVERY_S, EVERY_S, Checks
 from pyesdb.cluster.upkeep.damaged_server import check_others_have_logs
-from pyesdb.cluster.upkeep.duplicates import check_only_one
+from pyesdb.cluster.upkeep.duplicates import check_no_duplicate
 from pyesdb.cluster.upkeep.health_watch import HealthWatch
 from pyesdb.cluster.upkeep.leadership import Leadership
 from pyesdb.cluster.upkeep.log_generation import LogGeneration
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber
 from pyesdb.cluster.upkeep.missing_replicas import MissingReplicas
 from pyesdb.cluster.upkeep.moving_logs import EVERY_S as MOVE_EVERY_S
-from pyesdb.cluster.upkeep.moving_logs import MovingLogs
+from pyesdb.cluster.upkeep.moving_logs import LogMover
 from pyesdb.cluster.upkeep.replica_scrubbing import ReplicaScrubber
 from pyesdb.cluster.upkeep.sleeping import PeriodCloser
 from pyesdb.cluster.upkeep.trash import Trash
@@ -128,19 +128,19 @@ def join(
         server = LogServer(cluster, base / "log")
         generation = LogGeneration(base, server, peers)
         generation.follow()
-        _start(server, peers, base, stack)
+        _start_log_server(server, peers, base, stack)
         stack.enter_context(generation.running())
         checks = Checks(server, generation.follow)
         checks.wait()
         connection = _connect(server, stack)
-        answer_others(connection, cluster, base)
+        serve_presence(connection, cluster, base)
         health = HealthWatch(connection, cluster, [base, server.folder], server.is_disabled)
         health.heartbeats.start()
         if marker is None or takeover is not None or is_unfinished(base):
             logger.info("Waiting for the other nodes of cluster %s.", cluster.name)
             server.wait_until_formed(FORMING_S, checks.check)
             checks.check_clock()
-        replication = _replicate(server, connection, placement, peers, stack)
+        replication = _start_replication(server, connection, placement, peers, stack)
         if takeover is not None:
             check_new(replication, connection, cluster, base)
             takeover.finish()
@@ -163,7 +163,7 @@ def join(
         overview, truncation = Overview(*parts), Truncation(*parts)
         recovery = Recovery(cluster, server, connection, replication, peers, database)
         catalog, zones = CatalogWatch(node, cluster.others, peers), Zones(cluster, placement, node)
-        moving = MovingLogs(server, connection, replication, node)
+        moving = LogMover(server, connection, replication, node)
         node.confirm_elsewhere = peers.confirm
         leadership = Leadership(server, connection, health.heartbeats)
         node.erasure = erasure = Erasure(node, server, replication, peers)
@@ -195,7 +195,7 @@ def join(
         ):
             _register_node(node, replication, zones, is_new=marker is None)
             yield JoinedNode(database, overview, peers, recovery, health, placement)
-        catalog.raise_reason()
+        catalog.raise_fatal_error()
 
 
 def _register_node(node: Node, replication: Replication, zones: Zones, *, is_new: bool) -> None:
@@ -254,11 +254,11 @@ def _take_over(
     return TakeOver(base, config)
 
 
-def _start(server: LogServer, peers: Peers, base: Path, stack: ExitStack) -> None:
+def _start_log_server(server: LogServer, peers: Peers, base: Path, stack: ExitStack) -> None:
     """Start the log server. Without --take-over, undo an unfinished take-over."""
     server.check_replaceable = partial(check_others_have_logs, server.cluster, peers)
     # start the server first: its lock prevents another process from creating the logs
-    server.start(partial(check_only_one, server.cluster, peers))
+    server.start(partial(check_no_duplicate, server.cluster, peers))
     stack.callback(server.stop)
     if not server.cluster.take_over:
         undo_take_over(base)
@@ -274,7 +274,7 @@ def _connect(server: LogServer, stack: ExitStack) -> NatsConnection:
     return connection
 
 
-def _replicate(
+def _start_replication(
     server: LogServer,
     connection: NatsConnection,
     placement: Placement,

@@ -104,10 +104,10 @@ def cluster_of(
             "send it as an access token. `openssl rand -hex 32` generates a suitable secret."
         )
     cluster = Cluster(name, node, checked, Secret(secret))
-    return cluster._replace(replicas=_replicas(replicas, len(checked)))
+    return cluster._replace(replicas=_check_replica_count(replicas, len(checked)))
 
 
-def _replicas(count: int | None, nodes: int) -> int:
+def _check_replica_count(count: int | None, nodes: int) -> int:
     if count is None:
         return min(REPLICAS, nodes)
     if count % 2 == 0 or not 0 < count <= REPLICAS_MAX:
@@ -138,7 +138,7 @@ def parse_members(text: str) -> tuple[Member, ...]:
 
     Raises RequestError.
     """
-    return check_members([_member(part.strip()) for part in text.split(",")])
+    return check_members([_parse_member(part.strip()) for part in text.split(",")])
 
 
 def check_members(members: Iterable[Member]) -> tuple[Member, ...]:
@@ -192,13 +192,13 @@ def listen_host(host: str) -> str:
 def _needs_ipv6(name: str) -> bool:
     """True if other machines can reach this host name only over IPv6."""
     # the name of a new container may not be published yet
-    addresses = _addresses(name) or _addresses(socket.gethostname())
+    addresses = _resolve_host(name) or _resolve_host(socket.gethostname())
     # /etc/hosts often adds a loopback address, which other machines do not see
     external = [ip for ip in addresses if not (ip.is_loopback or ip.is_link_local)]
     return {ip.version for ip in external or addresses} == {6}
 
 
-def _addresses(name: str) -> list[IPv4Address | IPv6Address]:
+def _resolve_host(name: str) -> list[IPv4Address | IPv6Address]:
     try:
         results = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):
@@ -215,7 +215,7 @@ def _can_bind(address: str) -> bool:
     return True
 
 
-def _member(text: str) -> Member:
+def _parse_member(text: str) -> Member:
     match = _MEMBER.match(text)
     if not match:
         raise RequestError(f"{text!r:.80} is not a valid node: {_FORM}")
@@ -227,12 +227,12 @@ def _member(text: str) -> Member:
     else:
         host = match["host"]
     return Member(
-        match["name"], host, _port(text, match["port"], PORT),
-        _port(text, match["log_port"], LOG_PORT),
+        match["name"], host, _parse_port(text, match["port"], PORT),
+        _parse_port(text, match["log_port"], LOG_PORT),
     )  # fmt: skip
 
 
-def _port(text: str, digits: str | None, default: int) -> int:
+def _parse_port(text: str, digits: str | None, default: int) -> int:
     if digits is None:
         return default
     if digits.isascii() and digits.isdigit() and 0 < int(digits[:6]) < 1 << 16:

@@ -140,9 +140,9 @@ class Placement:
 
     def is_crowded(self, nodes: Collection[str], count: int) -> bool:
         """True if a zone contains more of `nodes` than a log with `count` replicas needs there."""
-        return self._fullest(nodes)[1] > self._fullest(self.log_hosts(0, count))[1]
+        return self._fullest_zone(nodes)[1] > self._fullest_zone(self.log_hosts(0, count))[1]
 
-    def _fullest(self, nodes: Iterable[str]) -> tuple[str, int]:
+    def _fullest_zone(self, nodes: Iterable[str]) -> tuple[str, int]:
         """Return the zone that contains the most of these nodes, and their number in that zone."""
         counts = Counter(sorted(map(self._zone_of, nodes)))
         return counts.most_common(1)[0] if counts else ("", 0)
@@ -159,22 +159,22 @@ class Placement:
                 f"no zone is known for {', '.join(without)}, so each counts as a zone of its own: "
                 f"{Remedy.GIVE_ZONES}"
             )
-        zone, most = self._fullest(self.nodes)
+        zone, most = self._fullest_zone(self.nodes)
         if 2 * most > len(self.nodes):
             messages.append(
                 f"the cluster does not survive the loss of {zone}, which has {most} of its "
                 f"{len(self.nodes)} nodes: {Remedy.USE_THREE_ZONES}"
             )
         else:
-            messages += filter(None, map(self._weakness, sorted(self.counts())))
+            messages += filter(None, map(self._zone_outage_warning, sorted(self.counts())))
         return tuple(messages)
 
-    def _weakness(self, count: int) -> str:
+    def _zone_outage_warning(self, count: int) -> str:
         """Explain why stores with `count` replicas cannot survive a zone outage; "" if they can."""
         if count == 1:
             return "stores with one copy do not survive the loss of its zone"
         hosts = self.log_hosts(0, count)
-        most = self._fullest(hosts)[1]
+        most = self._fullest_zone(hosts)[1]
         if 2 * most < len(hosts):
             return ""
         return (

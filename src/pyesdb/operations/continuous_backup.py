@@ -240,7 +240,7 @@ def _verify(rebuilt: replay.Rebuilt) -> None:
     path, manifest = rebuilt.path, archive.read_manifest(rebuilt.path)
     keys = [rebuilt.key] if rebuilt.key else []
     os.truncate(path, manifest.bytes)
-    backup.back_to_wal(path, lambda: keys)
+    backup.enable_wal(path, lambda: keys)
     unpacking.verify_backup(Path(path.name), manifest, path, lambda: keys, None)
 
 

@@ -6,10 +6,10 @@ from typing import Any
 from unittest.mock import Mock
 
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.upkeep.moving_logs import MovingLogs
+from pyesdb.cluster.upkeep.moving_logs import LogMover
 
 
-def moving(placement: Placement, streams: Any) -> tuple[MovingLogs, Mock, Mock]:
+def moving(placement: Placement, streams: Any) -> tuple[LogMover, Mock, Mock]:
     """The duty of node a, its node, and what it asks JetStream."""
     others = {f"{name}-1" for name in placement.nodes[1:]}
     server = Mock(
@@ -18,7 +18,7 @@ def moving(placement: Placement, streams: Any) -> tuple[MovingLogs, Mock, Mock]:
     server.cluster.node = "a"
     node, connection = Mock(), Mock()
     node.catalog.placement = lambda: placement.rules
-    found = MovingLogs(
+    found = LogMover(
         server, connection, Mock(placement=placement, streams=Mock(infos=streams)), node
     )
     return found, node, connection.ask

@@ -90,7 +90,7 @@ def test_a_store_whose_commits_are_not_synced_is_sealed_whatever_its_log_lost(
         assert db.store("x").append("s", NewEvent("E")).version == len(left)
 
 
-@pytest.mark.parametrize("step", ["_header", "_is_damaged"])
+@pytest.mark.parametrize("step", ["_read_header", "_is_damaged"])
 def test_a_log_that_could_not_be_checked_keeps_commits_behind_a_damaged_page(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
@@ -146,7 +146,7 @@ def test_a_read_only_handle_finds_the_log_of_a_killed_process_whole(
         assert tail._recovered_end(Path(f"{path}-wal")) == tail._frame_count(connection) > 40
 
 
-@pytest.mark.parametrize("how", [Compactor.cut_log, Compactor.empty_log])
+@pytest.mark.parametrize("how", [Compactor.truncate_wal_tail, Compactor.empty_wal])
 def test_no_room_is_made_by_cutting_off_commits_behind_a_damaged_page(
     data_dir: Path, how: Callable[[Compactor], bool]
 ) -> None:
@@ -224,8 +224,8 @@ def test_preparing_a_close_empties_the_log_unless_it_must_be_kept(
     with closing(files.open_writer(path, durability="os")) as connection:
         connection.execute("CREATE TABLE written (value)")
         if is_kept:
-            connection.keep_log()
+            connection.keep_wal()
         before = path.read_bytes()
-        connection.empty_log()
+        connection.empty_wal()
         assert (path.read_bytes() == before) == is_kept
         assert (Path(f"{path}-wal").stat().st_size > 0) == is_kept

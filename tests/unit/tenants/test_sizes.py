@@ -70,7 +70,7 @@ def test_a_small_store_empties_its_log_before_it_closes_unless_the_log_was_repla
 ) -> None:
     intact, replaced = written_stores(database, 4)[2:]
     emptied: list[str] = []
-    monkeypatch.setattr(Connection, "empty_log", lambda file: emptied.append(file.filename))
+    monkeypatch.setattr(Connection, "empty_wal", lambda file: emptied.append(file.filename))
     log_of(replaced).unlink()
     log_of(replaced).touch()
     let_rest(intact)
@@ -124,7 +124,7 @@ def test_a_log_that_is_written_and_emptied_during_its_check_is_not_damaged(
     database: Any, monkeypatch: Any
 ) -> None:
     """A reader opens while another process commits twice, and then evicts the store."""
-    store, is_damaged, frame = written_stores(database, 3)[-1], tail._is_damaged, tail._Log.frame
+    store, is_damaged, frame = written_stores(database, 3)[-1], tail._is_damaged, tail._Wal.frame
     let_rest(store)
     unfinished = [b"the first frame is being written"]
 
@@ -136,7 +136,7 @@ def test_a_log_that_is_written_and_emptied_during_its_check_is_not_damaged(
 
     monkeypatch.setattr(tail, "_is_damaged", check_beside_writer)
     monkeypatch.setattr(
-        tail._Log, "frame", lambda *args: unfinished.pop() if unfinished else frame(*args)
+        tail._Wal, "frame", lambda *args: unfinished.pop() if unfinished else frame(*args)
     )
     path = runtime_of(store).path
     with closing(files.open_reader(path, read_only=False)) as connection:

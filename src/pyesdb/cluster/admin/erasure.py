@@ -77,9 +77,9 @@ class Erasure:
 
     def running(self) -> AbstractContextManager[None]:
         """Finish erasures that no caller waits for, for the duration of a block."""
-        return self._node.periodic_tasks.running("erasure", self._continue, EVERY_S)
+        return self._node.periodic_tasks.running("erasure", self._resume_erasures, EVERY_S)
 
-    def _continue(self) -> None:
+    def _resume_erasures(self) -> None:
         clean_replicas(self._node)
         self._catalog.drop_erased_texts()
 

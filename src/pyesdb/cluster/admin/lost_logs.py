@@ -152,7 +152,7 @@ class Recovery:
                 "first. If a machine is lost, start a new node with the same name and an empty "
                 "directory."
             )
-        records = self._records()
+        records = self._read_log_records()
         existing = self._existing_logs()
         return self._build_plan(records, existing or set(), all_anew=existing is None)
 
@@ -167,7 +167,7 @@ class Recovery:
             if plan.logs and plan.all_anew:
                 self._server.begin_generation(generation + 1)  # a no-op for a second operator
                 self._server.wait_until_formed(FORMING_S)
-                records, existing = self._records(), self._existing_logs()
+                records, existing = self._read_log_records(), self._existing_logs()
                 if existing is None:
                     raise Unavailable(
                         "The new log servers have no majority at the moment: try again."
@@ -261,7 +261,7 @@ class Recovery:
 
     def _set_aside(self, log: NewLog) -> None:
         for name in log.differing:
-            self._ask(name, SetCopyAside(log.store_id, log.incarnation))
+            self._request_set_aside(name, SetCopyAside(log.store_id, log.incarnation))
             logger.warning(
                 "Node %s has another history of store %s, and moves it to its trash.",
                 name,
@@ -275,7 +275,7 @@ class Recovery:
         self._replication.create(log.store_id, log.incarnation, log.entry, facts, period)
         logger.warning("Store %s has a new log, after entry %d.", log.store_id, log.entry)
 
-    def _ask(self, name: str, request: SetCopyAside) -> None:
+    def _request_set_aside(self, name: str, request: SetCopyAside) -> None:
         if name == self._cluster.node:
             self._set_own_aside(request)
             return
@@ -283,7 +283,7 @@ class Recovery:
             if member.name == name:
                 self._peers.ask(member, request)
 
-    def _records(self) -> dict[int, LogRecord]:
+    def _read_log_records(self) -> dict[int, LogRecord]:
         """Return the records of all logs. They must be read before the streams are listed."""
         catalog = node_of(self._database).catalog
         stores = [*catalog.records().values(), *catalog.trash()]
@@ -316,7 +316,7 @@ class Recovery:
     ) -> bool:
         """Whether a store without an open stream needs a new log.
 
-        `chain` belongs to the chosen replica, and `record` is from `_records`.
+        `chain` belongs to the chosen replica, and `record` is from `_read_log_records`.
         """
         if record is None:  # it is new, or only the catalog of another node has it
             return not self._has_periods

@@ -76,7 +76,7 @@ class LostSharedStreams:
         self._others = others
         self._leaderless: Counter[str] = Counter()
         """For how many rounds each listed stream has had no leader."""
-        self._losses: dict[str, _Loss] = {}
+        self._losses: dict[str, _LostStream] = {}
         """The streams that were lost in the previous round."""
 
     def run(self) -> None:
@@ -91,7 +91,7 @@ class LostSharedStreams:
             for key in self._records.shared_streams()
             if key in vanished or key in self._records.abandoned or is_unusable(key)
         ]
-        self._losses = {key: before.get(key) or _Loss() for key in lost}
+        self._losses = {key: before.get(key) or _LostStream() for key in lost}
         for key in filter(is_unusable, self._losses.keys() - before.keys()):
             logger.error(
                 "The shared stream %s has lost entries, which this node may have applied. Keep "
@@ -101,7 +101,7 @@ class LostSharedStreams:
         due = sorted(before.keys() & lost)
         if due:  # this node's catalog may still name a stream that was deleted as planned
             self._node.system.catch_up(_ASK_S)
-        retire_streams(self._records, [*due, *self._long_leaderless()])
+        retire_streams(self._records, [*due, *self._find_leaderless_streams()])
         for key in filter(self._is_my_turn, due):
             try:
                 if key not in vanished:
@@ -124,7 +124,7 @@ class LostSharedStreams:
         existing = logs.streams.stream_names() if suspects else []
         return set(filter(logs.streams.has_vanished, suspects.difference(existing)))
 
-    def _long_leaderless(self) -> list[str]:
+    def _find_leaderless_streams(self) -> list[str]:
         """Select the listed streams whose servers are down, although the catalog's log works."""
         listed = self._records.listed.streams if self._node.system.log_state is State.OPEN else ()
         status = self._replication.shared.status
@@ -151,7 +151,7 @@ class LostSharedStreams:
             raise Unavailable(f"They resume when {' and '.join(silent)} can report on its copies.")
         return answers
 
-    def _groups(self, key: str) -> list[list[int]]:
+    def _group_stores(self, key: str) -> list[list[int]]:
         """Split the stores of a stream into requests. `upkeep.sleeping` removes erased stores."""
         stores = set(self._records.stores_in(key))
         live = sorted(stores.difference(self._node.catalog.erased_among(stores)))
@@ -166,7 +166,7 @@ class LostSharedStreams:
         loss = self._losses[key]
         if loss.parts is None:
             loss.parts = self._replication.streams.read_parts(key)
-        for stores in self._groups(key):
+        for stores in self._group_stores(key):
             request = ListCopies(store_ids=tuple(map(self._node.catalog.id_of, stores)))
             replicas: dict[int, list[CopyState]] = {}
             for copy in chain(
@@ -197,10 +197,10 @@ class LostSharedStreams:
 
     def _end_periods(self, key: str) -> None:
         """Drop a vanished stream from its stores' records. Raises Unavailable if none changed."""
-        groups = self._groups(key)
+        groups = self._group_stores(key)
         if count := sum(self._end_group(key, stores) for stores in groups):
             logger.warning("The shared stream %s is lost, so %d of its stores left it.", key, count)
-        elif groups and groups == self._groups(key):
+        elif groups and groups == self._group_stores(key):
             raise Unavailable(
                 f"The copies of store {self._node.catalog.id_of(groups[0][0])} differ, or cannot "
                 "be read. If that lasts, run `pyesdb cluster status`."
@@ -225,7 +225,7 @@ class LostSharedStreams:
         return len(write_records(self._records, changes, until))
 
 
-class _Loss:
+class _LostStream:
     """The recovery state of a lost stream, kept between rounds."""
 
     def __init__(self) -> None:

@@ -189,13 +189,13 @@ class Overview:
             )
         copies = self._list_replicas(running)
         logs |= self._sleeping_logs(periods, logs)
-        stores = self._stores(pattern, copies, logs, missing)
+        stores = self._describe_stores(pattern, copies, logs, missing)
         trash = self._missing_in_trash(running)
         if any(trash.values()) or any(copy.problem for store in stores for copy in store.copies):
             time.sleep(RETRY_S)  # give lagging replicas time to catch up
             copies = self._list_replicas(running)
             logs |= self._sleeping_logs(periods, logs)
-            stores = self._stores(pattern, copies, logs, missing)
+            stores = self._describe_stores(pattern, copies, logs, missing)
             trash = self._missing_in_trash(running)
         if not problem:  # the list of logs may lack stores that were created or removed meanwhile
             changed = (before ^ self._ready_stores()) - logs.keys()
@@ -229,7 +229,7 @@ class Overview:
             *stream_problems(stores),
             *self._sharing_warnings(reports, copies),
             *placement.warnings(),
-            *self._short_of_nodes(),
+            *self._replica_count_warnings(),
             *certificate_warnings(certificates),
         )
         own = node_of(self._database)
@@ -287,7 +287,7 @@ class Overview:
         records = node_of(self._database).catalog.records().values()
         return {record.incarnation for record in records if record.ready}
 
-    def _short_of_nodes(self) -> list[str]:
+    def _replica_count_warnings(self) -> list[str]:
         """Return a warning for each store that has fewer replicas than its setting requests."""
         placement = self._replication.placement
         return [
@@ -324,7 +324,7 @@ class Overview:
             self._cluster.node: self._backend(self._cluster.node).administer(request),
         }
 
-    def _stores(
+    def _describe_stores(
         self,
         pattern: str,
         answers: Mapping[str, list[CopyState] | PyesdbError],

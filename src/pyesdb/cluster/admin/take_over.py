@@ -106,8 +106,8 @@ class TakeOver:
                 command=error.command,
             ) from None
         try:
-            self._stores = self._find()
-            _forget_server(base / directory.CLUSTER_FILES[1])
+            self._stores = self._list_stores()
+            _delete_old_server(base / directory.CLUSTER_FILES[1])
         except BaseException:
             self.close()
             raise
@@ -124,7 +124,7 @@ class TakeOver:
         directory.set_format(self._base, self._database.identity, directory.CLUSTERED)
         self.close()
 
-    def _find(self) -> list[PlannedLog]:
+    def _list_stores(self) -> list[PlannedLog]:
         """List all stores, including removed stores in the trash. Raises InvalidTarget."""
         node = self._database.node
         stores: list[PlannedLog] = []
@@ -182,7 +182,7 @@ class TakeOver:
             )
 
 
-def _forget_server(folder: Path) -> None:
+def _delete_old_server(folder: Path) -> None:
     """Delete the log server of an earlier attempt, because its peers may never return."""
     if folder.exists():
         stop_orphaned_server(folder)

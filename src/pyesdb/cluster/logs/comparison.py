@@ -151,7 +151,7 @@ def _remedy_for_history(node: str, copies: Mapping[str, CopyState], silent: int)
     own = copies[node]
     choice = choose_history(own.store_id, own.incarnation, copies)
     best = copies.get(choice.node, own)
-    if silent and _votes(own, copies) + silent > _votes(best, copies):
+    if silent and _count_votes(own, copies) + silent > _count_votes(best, copies):
         return Remedy.KEEP_COPY.value
     if best.cause != CopyState.MISFIT:
         is_kept = own.cause != CopyState.MISFIT and node not in choice.differing
@@ -176,16 +176,16 @@ def choose_history(store_id: str, incarnation: int, copies: Mapping[str, CopySta
 
     def rank(node: str) -> tuple[int, bool, int]:
         replica = intact[node]
-        return _votes(replica, readable), not replica.problem, replica.entry
+        return _count_votes(replica, readable), not replica.problem, replica.entry
 
     best = max(sorted(intact), key=rank)
     newest = intact[best]
     late = {
         node: newest.entry - replica.entry
         for node, replica in readable.items()
-        if _leads_to(replica, newest) and replica.entry < newest.entry
+        if _may_be_prefix(replica, newest) and replica.entry < newest.entry
     }
-    differing = [node for node, replica in readable.items() if not _leads_to(replica, newest)]
+    differing = [node for node, replica in readable.items() if not _may_be_prefix(replica, newest)]
     return NewLog(store_id, incarnation, best, newest.entry, late, tuple(differing))
 
 
@@ -206,12 +206,12 @@ def _is_damaged(replica: CopyState) -> bool:
     return bool(replica.problem) and replica.cause in ("", Corrupt.code)
 
 
-def _votes(candidate: CopyState, copies: Mapping[str, CopyState]) -> int:
+def _count_votes(candidate: CopyState, copies: Mapping[str, CopyState]) -> int:
     """Count the replicas that have a prefix of the candidate's history, or all of it."""
-    return sum(_leads_to(replica, candidate) for replica in copies.values() if replica.chain)
+    return sum(_may_be_prefix(replica, candidate) for replica in copies.values() if replica.chain)
 
 
-def _leads_to(replica: CopyState, other: CopyState) -> bool:
+def _may_be_prefix(replica: CopyState, other: CopyState) -> bool:
     """True if the history of `replica` may be a prefix of the history of `other`, or equal to it.
 
     If only one of the two fits the log, their histories count as different unless proven equal.

@@ -32,7 +32,7 @@ class Presence(msgspec.Struct):
     """Whether the node answers a `roll_call`. Older releases omit it."""
 
 
-def answer_others(connection: NatsConnection, cluster: Cluster, base: Path) -> None:
+def serve_presence(connection: NatsConnection, cluster: Cluster, base: Path) -> None:
     """Start answering other nodes that ask whether this node has, or should have, stores."""
 
     async def answer(message: Msg) -> None:

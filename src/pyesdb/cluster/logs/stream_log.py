@@ -610,11 +610,11 @@ class StreamLog(StreamLink[Batch]):
         delay_s = None
         try:
             if self._deliver is deliver:
-                entries = [_entry(message) for message in messages]
+                entries = [_to_entry(message) for message in messages]
                 deliver(entries)
         except NotYetError as pause:
             delay_s = pause.delay_s
-        except PyesdbError as error:  # from `_entry`; later entries cannot be applied either
+        except PyesdbError as error:  # from `_to_entry`; later entries cannot be applied either
             self._connection.call_soon(self._fail, error)
         except Exception:  # noqa: BLE001  (no entry may be left out)
             logger.exception("Applying entries of %s failed.", self.stream)
@@ -652,16 +652,16 @@ def is_lasting(since: float) -> bool:
 def start_task(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
     """Start a task, and log any unexpected error in it."""
     task = asyncio.create_task(work)
-    task.add_done_callback(_report)
+    task.add_done_callback(_log_task_error)
     return task
 
 
-def _report(task: asyncio.Task[None]) -> None:
+def _log_task_error(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and (error := task.exception()) is not None:
         logger.error("Following a log: %r", error, exc_info=error)
 
 
-def _entry(message: c.StreamMessage) -> Entry:
+def _to_entry(message: c.StreamMessage) -> Entry:
     return msgspec.structs.replace(
         decode_entry(message.body), seq=message.number, time=message.time
     )

@@ -20,15 +20,15 @@ def remove_server(kept: NatsSettings, peer: str) -> str:
 
     Returns "" on success, or else the reason for the failure.
     """
-    return _change(kept, "SERVER.REMOVE", {"peer_id": peer})
+    return _request_change(kept, "SERVER.REMOVE", {"peer_id": peer})
 
 
 def step_down(kept: NatsSettings, successor: str) -> str:
     """Make a server the leader of the group of all servers. Returns as `remove_server` does."""
-    return _change(kept, "META.LEADER.STEPDOWN", {"placement": {"preferred": successor}})
+    return _request_change(kept, "META.LEADER.STEPDOWN", {"placement": {"preferred": successor}})
 
 
-def _change(settings: NatsSettings, endpoint: str, body: dict[str, Any]) -> str:
+def _request_change(settings: NatsSettings, endpoint: str, body: dict[str, Any]) -> str:
     try:
         answer = asyncio.run(_ask(settings, endpoint, body))
     except (OSError, Error, ValueError) as error:
@@ -42,12 +42,12 @@ def clocks(kept: NatsSettings, count: int) -> dict[str, float]:
     A difference that the round-trip time could explain counts as 0.
     """
     try:
-        return asyncio.run(_clocks(kept, count))
+        return asyncio.run(_read_clock_offsets(kept, count))
     except (OSError, Error, ValueError, KeyError):
         return {}
 
 
-async def _clocks(settings: NatsSettings, count: int) -> dict[str, float]:
+async def _read_clock_offsets(settings: NatsSettings, count: int) -> dict[str, float]:
     client = await _connect(settings)
     offsets: dict[str, float] = {}
     try:

@@ -131,10 +131,10 @@ jetstream {{
 """
     tags = [_tag_of(cluster.node), *([NO_STREAMS] if settings.takes_no_logs else [])]
     text += f"\nserver_tags: {json.dumps(tags)}\n"
-    return text if len(cluster.members) == 1 else text + _routes(cluster, settings.generation)
+    return text if len(cluster.members) == 1 else text + _routes_block(cluster, settings.generation)
 
 
-def _routes(cluster: Cluster, generation: int) -> str:
+def _routes_block(cluster: Cluster, generation: int) -> str:
     # servers of different generations must never connect, or abandoned logs would come back
     name = cluster.name if generation == 1 else f"{cluster.name}.{generation}"
     own, password = cluster.own, route_password(name, cluster.secret)
@@ -151,7 +151,7 @@ cluster {{
   no_advertise: true
   ping_interval: "2s"
   ping_max: 2
-{_tls(cluster.tls)}  authorization {{ user: "{USER}", password: "{password}", timeout: 5 }}
+{_tls_block(cluster.tls)}  authorization {{ user: "{USER}", password: "{password}", timeout: 5 }}
   routes: [
 {routes}
   ]
@@ -159,7 +159,7 @@ cluster {{
 """
 
 
-def _tls(tls: Tls | None) -> str:
+def _tls_block(tls: Tls | None) -> str:
     """Return the TLS block for the routes. nats-server requires a certificate from both sides."""
     if tls is None:
         return ""

@@ -143,7 +143,7 @@ class ServerGroup:
         if state.get("disabled"):
             return f"{prefix}this node's log server cannot use its disk: {self._data.reason()}"
         if missing := self.missing_members():
-            return prefix + no_connection(missing)
+            return prefix + describe_missing(missing)
         group: dict[str, Any] = state.get("meta_cluster") or {}
         size, leader = group.get("cluster_size"), group.get("leader")
         return (
@@ -154,7 +154,7 @@ class ServerGroup:
         )
 
 
-def no_connection(missing: tuple[Member, ...]) -> str:
+def describe_missing(missing: tuple[Member, ...]) -> str:
     """Return the error message for members whose servers are not connected."""
     hosts = ", ".join([f"{peer.name} ({in_url(peer.host)}:{peer.log_port})" for peer in missing])
     return (

@@ -29,29 +29,29 @@ def find(server: LogServer, existing: Collection[str]) -> dict[int, Path] | None
     folder, in_use = server.data.streams / "jetstream", _names_in_use(server, existing)
     with typed_errors(folder):
         try:
-            return {file.inode(): Path(file) for file in _files(folder, in_use)}
+            return {file.inode(): Path(file) for file in _walk_files(folder, in_use)}
         except FileNotFoundError:
             return None
 
 
 def written_streams(server: LogServer) -> list[str]:
     """Return the names of the server's streams that have had a message."""
-    return [stream["name"] for stream in _streams(server) if stream["state"]["last_seq"]]
+    return [stream["name"] for stream in _list_streams(server) if stream["state"]["last_seq"]]
 
 
-def _files(folder: Path, skipped: Collection[str]) -> Iterator[os.DirEntry[str]]:
+def _walk_files(folder: Path, skipped: Collection[str]) -> Iterator[os.DirEntry[str]]:
     with os.scandir(folder) as entries:
         children = [entry for entry in entries if entry.name not in skipped]
     for entry in children:
         if entry.is_dir():
-            yield from _files(Path(entry), skipped)
+            yield from _walk_files(Path(entry), skipped)
         else:
             yield entry
 
 
 def _names_in_use(server: LogServer, existing: Collection[str]) -> set[str]:
     """The names of the server's streams among `existing`, and of the Raft groups that it needs."""
-    streams, groups = _streams(server), server.monitor.ask("/raftz")
+    streams, groups = _list_streams(server), server.monitor.ask("/raftz")
     if groups is None and server.cluster.others:
         raise Unavailable("The log server does not answer.")
     # By default, /raftz lists the group of all servers. Its log has no entries of streams.
@@ -62,7 +62,7 @@ def _names_in_use(server: LogServer, existing: Collection[str]) -> set[str]:
     return names
 
 
-def _streams(server: LogServer) -> list[dict[str, Any]]:
+def _list_streams(server: LogServer) -> list[dict[str, Any]]:
     state = server.monitor.ask("/jsz?streams=true&raft=true")
     if state is None:
         raise Unavailable("The log server does not answer.")

@@ -65,12 +65,12 @@ def holders_of(host: str, port: int) -> list[int]:
     """
     if not os.path.isdir("/proc/self"):
         return _from_lsof(port)
-    sockets = _sockets(host, port)
+    sockets = _conflicting_sockets(host, port)
     pids = [int(name) for name in os.listdir("/proc") if name.isdigit()]
     return sorted([pid for pid in pids if sockets & _open_files(pid)])
 
 
-def _sockets(host: str, port: int) -> set[str]:
+def _conflicting_sockets(host: str, port: int) -> set[str]:
     """Return the listening sockets that conflict with an address, named as in /proc/PID/fd."""
     sockets: set[str] = set()
     for table in ("tcp", "tcp6"):
@@ -78,12 +78,12 @@ def _sockets(host: str, port: int) -> set[str]:
             for line in Path("/proc/net", table).read_text().splitlines()[1:]:
                 fields = line.split()
                 (digits, number), state, inode = fields[1].split(":"), fields[3], fields[9]
-                if state == _LISTENING and int(number, 16) == port and _overlap(host, digits):
+                if state == _LISTENING and int(number, 16) == port and _conflicts(host, digits):
                     sockets.add(f"socket:[{inode}]")
     return sockets
 
 
-def _overlap(host: str, digits: str) -> bool:
+def _conflicts(host: str, digits: str) -> bool:
     """True if two listen addresses conflict. `digits` is hex: 32-bit words in native byte order."""
     words = [int(digits[start : start + 8], 16) for start in range(0, len(digits), 8)]
     other = ip_address(b"".join([word.to_bytes(4, sys.byteorder) for word in words]))

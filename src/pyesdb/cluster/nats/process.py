@@ -34,7 +34,7 @@ def process_of(folder: Path) -> int | None:
 
 def runs_in(folder: Path, pid: int) -> bool:
     """Whether a process is the server whose files are in a folder."""
-    return os.fsencode(folder / CONFIGURATION) in _arguments(pid)
+    return os.fsencode(folder / CONFIGURATION) in _read_command_line(pid)
 
 
 def end_process(folder: Path, pid: int) -> None:
@@ -57,7 +57,7 @@ def end_process(folder: Path, pid: int) -> None:
     )
 
 
-def _arguments(pid: int) -> list[bytes]:
+def _read_command_line(pid: int) -> list[bytes]:
     """Return the command line of a process.
 
     It is empty for a process that exited, even a zombie.

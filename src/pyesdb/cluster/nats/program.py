@@ -28,7 +28,7 @@ def find_program(given: str | os.PathLike[str] | None = None) -> tuple[Path, str
     Uses `given`, or else PYESDB_NATS_SERVER, or else an installed nats-server. Raises InvalidConfig
     if the program is missing or too old.
     """
-    path = _path(given)
+    path = _find_executable(given)
     try:
         result = subprocess.run(
             [path, "--version"], capture_output=True, text=True, timeout=30, check=False
@@ -47,7 +47,7 @@ def find_program(given: str | os.PathLike[str] | None = None) -> tuple[Path, str
     return path, match[0].removeprefix("v")
 
 
-def _path(program: str | os.PathLike[str] | None) -> Path:
+def _find_executable(program: str | os.PathLike[str] | None) -> Path:
     name = program or os.environ.get(VARIABLE)
     if name:
         path = shutil.which(name)

@@ -62,7 +62,7 @@ class StoppedReplicas:
         now = time.monotonic()
         if now < max(self._check_at, self._restart_at):
             return False
-        error = self._error(monitor, now)
+        error = self._find_stop_reason(monitor, now)
         if not error:
             self._check_at, self._has_reported = now + CHECK_S, False
             if now > self._restart_at + PAUSE_MAX_S:
@@ -80,7 +80,7 @@ class StoppedReplicas:
         self._since, self._has_reported = {}, False
         return True
 
-    def _error(self, monitor: Monitor, now: float) -> str:
+    def _find_stop_reason(self, monitor: Monitor, now: float) -> str:
         """Return why a replica has stopped, or "".
 
         A replica that is catching up has not stopped.

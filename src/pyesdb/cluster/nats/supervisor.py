@@ -21,7 +21,7 @@ from typing import Any
 from pyesdb.cluster.members import Cluster, Member
 from pyesdb.cluster.nats.configuration import USER, NatsSettings
 from pyesdb.cluster.nats.data import ServerData
-from pyesdb.cluster.nats.group import ServerGroup, no_connection
+from pyesdb.cluster.nats.group import ServerGroup, describe_missing
 from pyesdb.cluster.nats.monitoring import Monitor
 from pyesdb.cluster.nats.port_holder import in_use, wait_for_log_port
 from pyesdb.cluster.nats.ports import LOOPBACK, OF_LOG_SERVERS, free_ports
@@ -222,7 +222,7 @@ class LogServer:
                     check()
                 before, awaited = awaited, self.group.missing_members()
                 if awaited and (awaited != before or time.monotonic() > reported_at + REMIND_S):
-                    logger.info("The cluster is not complete: %s", no_connection(awaited))
+                    logger.info("The cluster is not complete: %s", describe_missing(awaited))
                     reported_at = time.monotonic()
                 checked_at = time.monotonic()
             state = self.monitor.ask("/jsz")

@@ -91,7 +91,7 @@ class CatalogWatch:
         elif self._follows and not was_following:
             logger.info("This node follows the catalog again.")
 
-    def raise_reason(self) -> None:
+    def raise_fatal_error(self) -> None:
         """If `check` terminated the process, raise the error that caused it."""
         if self._fatal_error is not None:
             raise self._fatal_error

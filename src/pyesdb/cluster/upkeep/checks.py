@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from pyesdb.cluster.members import Member, in_url
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.supervisor import LogServer
-from pyesdb.cluster.upkeep.duplicates import second_node
+from pyesdb.cluster.upkeep.duplicates import duplicate_node_error
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.runtime.telemetry.log import logger
 
@@ -66,7 +66,7 @@ class Checks:
         self.check_clock()
         # a clone gets this far if `duplicates` could not query the other nodes
         if self.server.group.has_duplicate_name():
-            raise second_node(self.server.cluster.node)
+            raise duplicate_node_error(self.server.cluster.node)
 
     def check(self) -> None:
         """Raise InvalidConfig if this node's name is in use, or most other nodes refuse its server.
@@ -78,14 +78,14 @@ class Checks:
         if refusing and not self._follow():
             self._report_mismatch(
                 refusing,
-                f"{_names(refusing)} and this node have different secrets or cluster names",
+                f"{_format_names(refusing)} and this node have different secrets or cluster names",
                 "give all nodes the same --cluster and the same content of --cluster-secret-file. "
                 "If they match, a node has an earlier cluster's directory: start that node with an "
                 "empty directory",
             )
         for name in self.server.group.connected_names():
             if node_of(name) == cluster.node and name != self.server.server_name:
-                raise second_node(cluster.node)
+                raise duplicate_node_error(cluster.node)
 
     def check_clock(self) -> None:
         """Raise InvalidConfig if the clock of this node differs from most other clocks."""
@@ -96,7 +96,7 @@ class Checks:
             self._report_mismatch(
                 differing,
                 f"the clock of this node is {abs(seconds):.0f} s "
-                f"{'behind' if seconds > 0 else 'ahead of'} that of {_names(differing)}",
+                f"{'behind' if seconds > 0 else 'ahead of'} that of {_format_names(differing)}",
                 "synchronize the clocks of all machines, for example with chrony",
             )
 
@@ -138,5 +138,5 @@ def _is_reachable(member: Member) -> bool:
     return True
 
 
-def _names(members: Iterable[Member]) -> str:
+def _format_names(members: Iterable[Member]) -> str:
     return " and ".join([f"{member.name} ({in_url(member.host)})" for member in members])

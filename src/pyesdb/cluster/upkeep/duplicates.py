@@ -25,19 +25,19 @@ _ASK_S = 3.0
 _RETRY_S = 0.25
 
 
-def check_only_one(cluster: Cluster, peers: Peers) -> None:
+def check_no_duplicate(cluster: Cluster, peers: Peers) -> None:
     """Raise InvalidConfig if another log server uses this node's name.
 
     Call this before the node starts its own log server.
     """
     deadline, is_logged = time.monotonic() + GONE_S, False
     while True:
-        lists = _ask(cluster.others, peers)
+        lists = _list_log_servers(cluster.others, peers)
         hosts = {host for servers in lists for host in _hosts(cluster.node, servers)}
         if not hosts:
             return
         if time.monotonic() >= deadline:
-            raise second_node(cluster.node, hosts)
+            raise duplicate_node_error(cluster.node, hosts)
         if not is_logged:
             logger.info(
                 "The other nodes are still connected to a node %s; waiting until it is gone.",
@@ -47,7 +47,7 @@ def check_only_one(cluster: Cluster, peers: Peers) -> None:
         time.sleep(_RETRY_S)
 
 
-def second_node(node: str, hosts: Iterable[str] = ()) -> InvalidConfig:
+def duplicate_node_error(node: str, hosts: Iterable[str] = ()) -> InvalidConfig:
     """Return the error for a node whose name is already in use."""
     return InvalidConfig(
         f"Another node with the name {node} runs{_origin(hosts)} and is connected to the "
@@ -63,13 +63,13 @@ def find_duplicates(cluster: Cluster, running: Sequence[Member], peers: Peers) -
     """
     return {
         member.name: f"it runs twice{_origin(hosts)}, which can lose events. {Remedy.STOP_CLONE}"
-        for servers in _ask(running, peers)
+        for servers in _list_log_servers(running, peers)
         for member in cluster.members
         if len(hosts := _hosts(member.name, servers)) > 1
     }
 
 
-def _ask(members: Sequence[Member], peers: Peers) -> list[list[RemoteLogServer]]:
+def _list_log_servers(members: Sequence[Member], peers: Peers) -> list[list[RemoteLogServer]]:
     """Ask each node which log servers it is connected to. Older releases do not answer."""
     return list(answers_of(peers, members, ListLogServers(), _ASK_S).values())
 

@@ -25,7 +25,7 @@ class MissingReplicas:
         self._node, self._others, self._peers = node, others, peers
         self._is_new = is_new
         self._has_caught_up = False
-        self._store_ids = self._list()
+        self._store_ids = self._list_missing()
 
     @property
     def has_any(self) -> bool:
@@ -39,7 +39,7 @@ class MissingReplicas:
         if not self._has_caught_up:
             with suppress(PyesdbError):
                 self._node.periods.catch_up_once(_ASK_S)
-                self._store_ids = self._list()
+                self._store_ids = self._list_missing()
                 self._has_caught_up = True
         while self._store_ids:
             store_id = self._store_ids[-1]
@@ -47,7 +47,7 @@ class MissingReplicas:
                 return
             self._store_ids.pop()
 
-    def _list(self) -> list[str]:
+    def _list_missing(self) -> list[str]:
         return list(filter(self._is_missing, self._node.catalog.records()))
 
     def _is_missing(self, store_id: str) -> bool:

@@ -44,7 +44,7 @@ SETTLED_S = 60.0
 _REPLICAS_TO_LEAVE = 3
 
 
-class MovingLogs:
+class LogMover:
     """Moves, grows and shrinks the logs that this node's server leads."""
 
     def __init__(

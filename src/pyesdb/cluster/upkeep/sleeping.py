@@ -193,7 +193,7 @@ class PeriodCloser:
         """Take the next step for each log that has a stream."""
         self._since, self._due = self._since | self._due, {}
         self._records.refresh()
-        logs = self._periods.due_for_upkeep() | self._survey()
+        logs = self._periods.due_for_upkeep() | self._find_unfit_logs()
         pause_s = min(len(logs) / _VISITED_PER_S, CALM_S / 2)
         if not self._closes_many:  # else a retired stream would keep growing
             pause_s = max(pause_s, sum(len(log.periods) for log in logs.values()) / _PERIODS_PER_S)
@@ -204,7 +204,7 @@ class PeriodCloser:
         self._since, self._earliest = {}, time.monotonic() + pause_s
         self.rotation.run()
 
-    def _survey(self) -> dict[int, LogRecord]:
+    def _find_unfit_logs(self) -> dict[int, LogRecord]:
         """Return the logs that need upkeep although they are in a listed stream."""
         records, catalog = self._records, self._node.catalog
         if not records.listed.streams:
@@ -371,7 +371,7 @@ class PeriodCloser:
             and (not self._closes_many or waited[store, period] >= CLOSING_S)
             and self._is_my_turn(("delete", store, period.after))
         ]
-        selected = self._choose({store: logs[store].periods[0] for store in due}, needing_all)
+        selected = self._pick_stores({store: logs[store].periods[0] for store in due}, needing_all)
         copies = self._sync_replicas(selected) if selected else {}
         unneeded: dict[int, list[Period]] = {}
         for store in selected:
@@ -395,7 +395,7 @@ class PeriodCloser:
             )
             self._write(store, replace(record, periods=remaining))
 
-    def _choose(
+    def _pick_stores(
         self, oldest: Mapping[int, Period], needing_all: Collection[tuple[int, Period]]
     ) -> list[int]:
         """Choose the stores that the nodes sync in this round, given the oldest period of each.

@@ -137,14 +137,14 @@ class Truncation:
         backend = backend_of(self._database)
         ids = [node_of(self._database).catalog.id_of(log.incarnation) or SYSTEM for log in logs]
         request = ListCopies(durable=True, store_ids=tuple(ids))
-        by_node = {self._cluster.node: _entries(backend.administer(request))}
+        by_node = {self._cluster.node: _last_entries(backend.administer(request))}
         for member in self._cluster.others:
             with suppress(PyesdbError):
-                by_node[member.name] = _entries(self._peers.copies(member, request))
+                by_node[member.name] = _last_entries(self._peers.copies(member, request))
         return by_node
 
 
-def _entries(copies: list[CopyState]) -> dict[int, int]:
+def _last_entries(copies: list[CopyState]) -> dict[int, int]:
     return {copy.incarnation: copy.entry for copy in copies if not copy.problem}
 
 

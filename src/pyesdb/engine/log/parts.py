@@ -59,7 +59,7 @@ def prefix_in(body: bytes) -> Prefix:
         return _EMPTY
 
 
-def _extend(checksum: int, time: int) -> int:
+def _extend_checksum(checksum: int, time: int) -> int:
     return crc32(time.to_bytes(8, signed=True), checksum)
 
 
@@ -112,7 +112,7 @@ class PartIndex:
     def add(self, time: int, body: bytes) -> tuple[int, list[Part]]:
         """Index the next message, and return its mark and parts. Raises msgspec.DecodeError."""
         mark, parts, _ = _decode(body)
-        self._checksums.append(_extend(self._checksums[-1], time))
+        self._checksums.append(_extend_checksum(self._checksums[-1], time))
         self._times.append(time)
         self.bytes += len(body)
         self._newest.add(self.messages, parts)
@@ -141,7 +141,7 @@ class PartIndex:
         indexed_count = prefix.messages - len(times)
         if not times or not 0 <= indexed_count <= self.messages:
             return False
-        return reduce(_extend, times, self._checksums[indexed_count]) == prefix.checksum
+        return reduce(_extend_checksum, times, self._checksums[indexed_count]) == prefix.checksum
 
     def restore(self, number: int, time: int, body: bytes) -> None:
         """Cache a message that was read again, unless another one was indexed under its number."""

@@ -128,15 +128,15 @@ def append_event(node: Context, record: Record, kind: str, data: dict[str, objec
 def _make_room(node: Context, runtime: StoreRuntime) -> Iterator[None]:
     """Make room in several steps; the caller tries its action after each."""
     (node.layout.base / RESERVE).unlink(missing_ok=True)
-    _shorten_log(node, node.system, Compactor.empty_log)
+    _shorten_log(node, node.system, Compactor.empty_wal)
     if runtime is not node.system:
-        _shorten_log(node, runtime, Compactor.empty_log)
+        _shorten_log(node, runtime, Compactor.empty_wal)
     yield
     others = _largest_logs(node)
     for store in others:
-        _shorten_log(node, store, Compactor.cut_log)
+        _shorten_log(node, store, Compactor.truncate_wal_tail)
     for store in others:
-        if _shorten_log(node, store, Compactor.empty_log):
+        if _shorten_log(node, store, Compactor.empty_wal):
             yield
 
 

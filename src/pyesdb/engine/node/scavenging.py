@@ -66,12 +66,12 @@ def scavenge(
     def submit(command: Command, limit: float) -> Outcome:
         return retry_with_room(node, runtime, lambda: runtime.submit(command, limit))
 
-    size_before = files.size_with_log(runtime.path)
+    size_before = files.size_with_wal(runtime.path)
     with using_reserve(node.layout):
         events = runtime.scavenge(timeout_s, on_progress, check_cancelled, submit)
         _erase_names(runtime, timeout_s, check_cancelled)
         erased = _FileCleaner(node, runtime, check_cancelled, rewrite=rewrite).run()
-    freed_bytes = max(0, size_before - files.size_with_log(runtime.path))
+    freed_bytes = max(0, size_before - files.size_with_wal(runtime.path))
     held_by = runtime.ask(leftovers.holders)
     is_done = erased and not held_by
     is_kept = is_done and node.replication is not None
@@ -87,7 +87,7 @@ def is_worthwhile(runtime: StoreRuntime) -> bool:
     if runtime.peek(hidden_events):
         return True
     is_clean = runtime.peek(leftovers.removal_state)[1]  # False after an interrupted scavenge
-    return not is_clean and files.size_with_log(runtime.path) <= REWRITE_BYTES
+    return not is_clean and files.size_with_wal(runtime.path) <= REWRITE_BYTES
 
 
 def _erase_names(
@@ -217,7 +217,7 @@ class _FileCleaner:
             self._removed = self._runtime.ask(leftovers.removal_state)[0]
             file.rewrite(draft.file)
             hook("written anew")
-            file.empty_log()  # before new entries are written to it
+            file.empty_wal()  # before new entries are written to it
             return True
 
         try:
@@ -232,7 +232,7 @@ class _FileCleaner:
     def _empty_log(self, file: Compactor) -> bool:
         """Empty the log as soon as no reader needs it."""
         deadline = time.monotonic() + _LOG_S
-        while not self._run_exclusively(file.empty_log):
+        while not self._run_exclusively(file.empty_wal):
             self._check_cancelled()
             if time.monotonic() >= deadline:
                 return False

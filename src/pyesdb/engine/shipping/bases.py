@@ -76,7 +76,7 @@ def _back_up(node: Node, order: BaseOrder, path: Path, check_running: Callable[[
 
     with node.open_stores.visit(store_id, keep_if_used=False):
         runtime = node.runtime(store_id)
-        needed = 2 * files.size_with_log(runtime.path)
+        needed = 2 * files.size_with_wal(runtime.path)
         if shutil.disk_usage(path.parent).free < needed:  # a full disk would fail the appends
             raise DiskFull(f"A base needs {needed:,} free bytes in the database's directory.")
         if not order.span:  # a stale replica must not begin the newest span

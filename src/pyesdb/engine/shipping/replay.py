@@ -275,9 +275,9 @@ class _Replay:
         if manifest.key is not None:
             self.key = cipher.key_for(manifest.key, keys, Path(manifest.store_id))
             cipher.write_check(path, manifest.key)
-        backup.back_to_wal(path, self._keys)
+        backup.enable_wal(path, self._keys)
         with self._snapshot() as snapshot:
-            if not other_programs.runs_nothing(snapshot.connection):
+            if not other_programs.has_no_executable_schema(snapshot.connection):
                 raise DamagedObjectError(base.name)
             self._removed = _count_removed(snapshot)
         self.reached = base.point.time

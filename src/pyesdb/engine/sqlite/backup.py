@@ -125,7 +125,7 @@ def _create_target(path: Path, key: Key | None) -> files.Connection:
     return connection
 
 
-def back_to_wal(path: Path, keys: cipher.Keys | None = None) -> None:
+def enable_wal(path: Path, keys: cipher.Keys | None = None) -> None:
     """Switch a copy to WAL mode, which stores use."""
     with (
         typed_errors(path),

@@ -115,7 +115,7 @@ class Compactor:
             self.connection.execute(f"PRAGMA incremental_vacuum({STEP_PAGES})").fetchall()
         return 0 < self.free_pages < before
 
-    def empty_log(self) -> bool:
+    def empty_wal(self) -> bool:
         """Checkpoint and truncate the WAL; returns False if a reader still needs it."""
         with typed_errors(self.path):
             self.connection.set_busy_timeout(_BUSY_MS)
@@ -125,7 +125,7 @@ class Compactor:
                 return False
             return not busy
 
-    def cut_log(self) -> bool:
+    def truncate_wal_tail(self) -> bool:
         """Truncate the WAL after its last commit, where writes that ran out of space leave frames.
 
         The caller must exclude all writers. This needs no disk space.

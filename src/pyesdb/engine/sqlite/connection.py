@@ -218,11 +218,11 @@ class Connection(apsw.Connection):
             self.after_close()
             forking.open_connections.discard(self)
 
-    def keep_log(self) -> None:
+    def keep_wal(self) -> None:
         """Do not checkpoint the WAL when this connection closes."""
         self.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
 
-    def empty_log(self) -> None:
+    def empty_wal(self) -> None:
         """Checkpoint and truncate the WAL, as the last connection does when it closes.
 
         apsw closes with the interpreter lock held, so all threads would wait for the two syncs.

@@ -139,7 +139,7 @@ def _connect_writer(path: Path, key: Key | None, durability: str) -> Connection:
         return connection
 
 
-def ensure_log(connection: Connection, path: Path) -> None:
+def ensure_wal_mode(connection: Connection, path: Path) -> None:
     """Restore the write-ahead log mode of a file, if another program has changed it.
 
     Without it, readers and the writer wait for each other. If the file is in use, this is tried
@@ -205,11 +205,11 @@ def open_without_checkpoint(
     connection = cipher.open_with_key(
         path, keys, lambda key: _connect_reader(path, key, _WRITE, checked=checked)
     )
-    connection.keep_log()
+    connection.keep_wal()
     return connection
 
 
-def open_without_log(
+def open_without_wal(
     path: Path, keys: cipher.Keys | None = None, *, checked: bool = True
 ) -> Connection:
     """Open a connection that reads a file as if it had no WAL."""
@@ -266,7 +266,7 @@ def _connect_reader(path: Path, key: Key | None, mode: str, *, checked: bool = T
         return connection
 
 
-def truncate_log_on_close(connection: Connection) -> None:
+def truncate_wal_on_close(connection: Connection) -> None:
     """Let a reader that closes last truncate the WAL, after SQLite has checkpointed it.
 
     Otherwise each read of an idle store would repeat that checkpoint. Use only for a WAL that was
@@ -448,6 +448,6 @@ def size_of(path: Path | str) -> int:
         return 0
 
 
-def size_with_log(path: Path) -> int:
+def size_with_wal(path: Path) -> int:
     """The size of a store's file and its write-ahead log."""
     return size_of(path) + size_of(f"{path}-wal")

@@ -89,7 +89,7 @@ def find_mismatches(path: Path) -> dict[int, Mismatch]:
 def has_checksums(path: Path) -> bool:
     """Whether the header reserves the end of each page for a checksum; no program changes that."""
     with typed_errors(path), _open_raw_file(path, "", _READ) as file:
-        return pages.asks_for_checksums(_read_page(file, _SMALLEST_PAGE, 1))
+        return pages.has_checksums_enabled(_read_page(file, _SMALLEST_PAGE, 1))
 
 
 def write_checksums(path: Path, found: Mapping[int, Mismatch]) -> None:
@@ -196,7 +196,7 @@ def has_header_of_other_sqlite(path: Path) -> bool:
     return is_valid and release != apsw.SQLITE_VERSION_NUMBER
 
 
-def runs_nothing(connection: Connection) -> bool:
+def has_no_executable_schema(connection: Connection) -> bool:
     """Whether a file has no triggers and no virtual tables, which no store has.
 
     They would run in the process that opens it, and the file may come from an untrusted source.

@@ -106,11 +106,11 @@ def page_problem(file: apsw.VFSFile, number: int, size: int) -> str:
         return f"{UNREADABLE} ({error})"
     if len(content) != size:
         return "it is cut off"
-    if number == 1 and not asks_for_checksums(content):
+    if number == 1 and not has_checksums_enabled(content):
         return "its header is damaged"
     return ""
 
 
-def asks_for_checksums(first_page: bytes) -> bool:
+def has_checksums_enabled(first_page: bytes) -> bool:
     """Whether the header is SQLite's, with room for checksums. Else the VFS checks no page."""
     return first_page.startswith(_MAGIC) and first_page[20] == CHECKSUM_BYTES

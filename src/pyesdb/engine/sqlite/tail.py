@@ -40,7 +40,7 @@ PAGES_WRITTEN = apsw.SQLITE_DBSTATUS_CACHE_WRITE
 """The counter of `Connection.status` for the pages that a connection has written."""
 
 
-class _Log(NamedTuple):
+class _Wal(NamedTuple):
     """An open WAL: its byte order, the size of a frame, and values of its header."""
 
     descriptor: int
@@ -89,20 +89,20 @@ def check_unused(path: Path) -> None:
 
 def _check(path: Path, log: Path, end_of_log: Callable[[], int]) -> None:
     while True:
-        before = _header(log), end_of_log()
+        before = _read_header(log), end_of_log()
         if not before[0]:  # without a header, a WAL that was written and emptied seems unchanged
             return
         if before[1] < 0 or not _is_damaged(log, before[1]):
             return
         end = end_of_log()
-        if before == (_header(log), end):  # the WAL was not written or restarted meanwhile
+        if before == (_read_header(log), end):  # the WAL was not written or restarted meanwhile
             raise Corrupt(
                 f"{path}-wal is damaged in frame {end + 1}, and commits follow it"
                 + advice_for(path, "restore a backup of this store")
             )
 
 
-def _header(log: Path) -> bytes:
+def _read_header(log: Path) -> bytes:
     """The WAL's header, which differs each time the WAL restarts."""
     try:
         with log.open("rb") as file:
@@ -183,7 +183,7 @@ def _recovered_end(path: Path) -> int:
         if log is None:
             return -1
         end = number = 0
-        last = log.checksum if _is_valid(os.pread(descriptor, _HEADER, 0)) else b""
+        last = log.checksum if _is_valid_header(os.pread(descriptor, _HEADER, 0)) else b""
         while last and log.follows(frame := log.frame(number), last):
             last, number = frame[16:24], number + 1
             if any(frame[4:8]):
@@ -194,7 +194,7 @@ def _recovered_end(path: Path) -> int:
         os.close(descriptor)
 
 
-def pages_in_log(connection: apsw.Connection, path: Path) -> set[int]:
+def pages_in_wal(connection: apsw.Connection, path: Path) -> set[int]:
     """Pages that SQLite reads from the WAL, so that their content in the file does not matter."""
     with typed_errors(path):
         _, frames, checkpointed = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
@@ -229,7 +229,7 @@ def _is_damaged(path: Path, end: int) -> bool:
         os.close(descriptor)
 
 
-def _commit_follows(log: _Log, end: int) -> bool:
+def _commit_follows(log: _Wal, end: int) -> bool:
     """Whether a bad frame is followed by a COMMIT, and that COMMIT by another write."""
     last, bad = log.frame(end - 1)[16:24] if end else log.checksum, end
     while log.follows(frame := log.frame(bad), last):
@@ -247,13 +247,13 @@ def _commit_follows(log: _Log, end: int) -> bool:
     return False
 
 
-def _open(descriptor: int) -> _Log | None:
+def _open(descriptor: int) -> _Wal | None:
     header = _correct_header(os.pread(descriptor, _HEADER, 0))
     if header is None:
         return None
     order = "<" if int.from_bytes(header[:4]) == _LITTLE else ">"
     size = _FRAME + int.from_bytes(header[8:12])
-    return _Log(descriptor, order, size, header[16:24], header[24:32])
+    return _Wal(descriptor, order, size, header[16:24], header[24:32])
 
 
 def _correct_header(header: bytes) -> bytes | None:
@@ -262,17 +262,17 @@ def _correct_header(header: bytes) -> bytes | None:
     Its sequence number (bytes 12-15) is not corrected: there a partially written header differs
     from the one before it.
     """
-    if len(header) < _HEADER or _is_valid(header):
+    if len(header) < _HEADER or _is_valid_header(header):
         return header if len(header) == _HEADER else None
     for bit in (*range(96), *range(128, 256)):
         candidate = bytearray(header)
         candidate[bit // 8] ^= 1 << bit % 8
-        if _is_valid(bytes(candidate)):
+        if _is_valid_header(bytes(candidate)):
             return bytes(candidate)
     return None
 
 
-def _is_valid(header: bytes) -> bool:
+def _is_valid_header(header: bytes) -> bool:
     magic = int.from_bytes(header[:4])
     if magic not in (_LITTLE, _BIG):
         return False

@@ -113,7 +113,7 @@ class CopyCheck:
         0 if that cannot be read: a power cut may have torn a page that the log still has.
         """
         try:
-            return self._last_entry(files.open_without_log)
+            return self._last_entry(files.open_without_wal)
         except Corrupt:
             return 0
 

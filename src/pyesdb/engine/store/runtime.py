@@ -708,7 +708,7 @@ class StoreRuntime:
         try:
             with suppress(PyesdbError):  # the store must close even without a free descriptor
                 if lock.try_acquire(self.applier):
-                    self.applier.empty_log()
+                    self.applier.empty_wal()
         finally:
             lock.release(self.applier)
 

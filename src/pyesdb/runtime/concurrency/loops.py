@@ -28,13 +28,13 @@ async def shield(future: "asyncio.Future[T]") -> T:
     Since Python 3.14, `asyncio.shield` logs the error of such a future, although it is not lost.
     """
     if not future.done():
-        future.remove_done_callback(_retrieve)
-        future.add_done_callback(_retrieve)
+        future.remove_done_callback(_retrieve_exception)
+        future.add_done_callback(_retrieve_exception)
         await asyncio.wait((future,))
     return future.result()
 
 
-def _retrieve(future: "asyncio.Future[Any]") -> None:
+def _retrieve_exception(future: "asyncio.Future[Any]") -> None:
     if not future.cancelled():
         future.exception()
 

@@ -22,7 +22,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, TypeVarTuple
 
-from pyesdb.runtime.concurrency.shrinking_pool import run_for
+from pyesdb.runtime.concurrency.shrinking_pool import run_into_future
 from pyesdb.runtime.telemetry.log import logger
 
 T = TypeVar("T")
@@ -112,7 +112,7 @@ class Relay:
     def call(self, function: Callable[[*Ts], T], *args: *Ts) -> Future[T]:
         """Like `submit`, for a job whose result or error is needed."""
         future: Future[T] = Future()
-        self.submit(run_for, future, partial(function, *args))
+        self.submit(run_into_future, future, partial(function, *args))
         return future
 
     def hold(self, function: Callable[[list[T]], None], items: list[T]) -> bool:
@@ -225,7 +225,7 @@ class Relay:
             self._changed.wait(remaining_s if remaining_s > 0 else PATIENCE_S)
             return True
 
-    def _measure(self, now: float) -> bool:
+    def _measure_slowness(self, now: float) -> bool:
         """Return whether the jobs have been slow since the last check."""
         (began, cpu_before), cpu = self._last_check, time.process_time()
         ended, self._finished_jobs, self._last_check = self._finished_jobs, 0, (now, cpu)
@@ -234,7 +234,7 @@ class Relay:
     def _check(self, step: int) -> int:
         """Add up to `step` threads if jobs are held up, and return their number."""
         now = time.monotonic()
-        is_slow = self._measure(now)
+        is_slow = self._measure_slowness(now)
         self._is_held_up = is_slow and bool(self._jobs) and now >= self._jobs[0][0] + LATE_S
         if now >= self._last_progress + PATIENCE_S:
             self._turn, self._is_watched = None, bool(self._jobs)

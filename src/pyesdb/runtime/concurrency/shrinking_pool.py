@@ -14,7 +14,7 @@ IDLE_S = 3.0
 """How long a thread waits for a job before it ends."""
 
 
-def run_for(future: Future[T], function: Callable[[], T]) -> None:
+def run_into_future(future: Future[T], function: Callable[[], T]) -> None:
     """Call a function and set the future's result, unless the future is cancelled."""
     if future.set_running_or_notify_cancel():
         try:
@@ -66,7 +66,7 @@ class ShrinkingPool(Executor):
     def _work(self) -> None:
         wakeup = threading.Condition(self._mutex)
         while job := self._take(wakeup):
-            run_for(*job)
+            run_into_future(*job)
             del job  # an idle thread must not keep a result alive
 
     def _take(self, wakeup: threading.Condition) -> tuple[Future[Any], Callable[[], Any]] | None:

@@ -48,7 +48,7 @@ def _tracer_of(provider: TracerProvider) -> Tracer | None:
 
 
 @contextmanager
-def _entered(span: Span, *, is_current: bool = True) -> Generator[None]:
+def _use_span(span: Span, *, is_current: bool = True) -> Generator[None]:
     """End a span after the block. If the block raises, record the error's type."""
     from opentelemetry import context, trace
 
@@ -56,7 +56,7 @@ def _entered(span: Span, *, is_current: bool = True) -> Generator[None]:
     try:
         yield
     except BaseException as error:
-        _fail(span, error)
+        _record_error(span, error)
         raise
     finally:
         if token is not None:
@@ -64,7 +64,7 @@ def _entered(span: Span, *, is_current: bool = True) -> Generator[None]:
         span.end()
 
 
-def _fail(span: Span, error: BaseException) -> None:
+def _record_error(span: Span, error: BaseException) -> None:
     from opentelemetry import trace
 
     kind = error.code if isinstance(error, PyesdbError) else type(error).__qualname__
@@ -77,7 +77,7 @@ def fail_current_span(error: BaseException) -> None:
     if has_provider():
         from opentelemetry import trace
 
-        _fail(trace.get_current_span(), error)
+        _record_error(trace.get_current_span(), error)
 
 
 def has_provider() -> bool:
@@ -106,7 +106,7 @@ def call_span(request: object, store_id: str = "") -> SpanBlock:
         return NO_SPAN
     from opentelemetry import trace
 
-    operation = _operation(type(request).__name__)
+    operation = _operation_name(type(request).__name__)
     store_id = store_id or getattr(request, "store_id", "")
     parts = request.appends if isinstance(request, c.AppendEvents) else ()
     target = parts[0] if len(parts) == 1 else request
@@ -118,11 +118,11 @@ def call_span(request: object, store_id: str = "") -> SpanBlock:
     }
     attributes = {key: value for key, value in values.items() if isinstance(value, str) and value}
     name = f"{operation} {attributes.get('db.namespace', '')}".rstrip()
-    return _entered(tracer.start_span(name, kind=trace.SpanKind.CLIENT, attributes=attributes))
+    return _use_span(tracer.start_span(name, kind=trace.SpanKind.CLIENT, attributes=attributes))
 
 
 @cache
-def _operation(class_name: str) -> str:
+def _operation_name(class_name: str) -> str:
     if class_name == c.AppendEvents.__name__:
         return "append"
     return re.sub("(?<=.)(?=[A-Z])", "_", class_name).lower()
@@ -135,17 +135,17 @@ def post_span(host: str, port: int) -> SpanBlock:
     from opentelemetry.trace import SpanKind
 
     attributes = {"http.request.method": "POST", "server.address": host, "server.port": port}
-    return _entered(tracer.start_span("POST", kind=SpanKind.CLIENT, attributes=attributes))
+    return _use_span(tracer.start_span("POST", kind=SpanKind.CLIENT, attributes=attributes))
 
 
 def process_span(name: str, events: Sequence[RecordedEvent]) -> SpanBlock:
     """Return the span in which a subscription or a projection handles events of one store."""
     tracer = _tracer() if OPENTELEMETRY in sys.modules and events else None
-    return NO_SPAN if tracer is None else _processing(tracer, name, events)
+    return NO_SPAN if tracer is None else _use_all_spans(tracer, name, events)
 
 
 @contextmanager
-def _processing(tracer: Tracer, name: str, events: Sequence[RecordedEvent]) -> Generator[None]:
+def _use_all_spans(tracer: Tracer, name: str, events: Sequence[RecordedEvent]) -> Generator[None]:
     """A span has only one parent, so a batch from several appends adds a span to each trace."""
     appends: dict[str, list[RecordedEvent]] = {}
     for event in events:
@@ -155,14 +155,14 @@ def _processing(tracer: Tracer, name: str, events: Sequence[RecordedEvent]) -> G
     recent = [origin for origin in origins if appends[origin][-1].created.timestamp() >= oldest_s]
     parent = recent.pop() if recent and len(appends) == 1 else ""
     with ExitStack() as stack:
-        stack.enter_context(_entered(_start_process(tracer, name, events, parent, origins)))
+        stack.enter_context(_use_span(_start_process_span(tracer, name, events, parent, origins)))
         for origin in recent:
-            span = _start_process(tracer, name, appends[origin], origin, [origin])
-            stack.enter_context(_entered(span, is_current=False))
+            span = _start_process_span(tracer, name, appends[origin], origin, [origin])
+            stack.enter_context(_use_span(span, is_current=False))
         yield
 
 
-def _start_process(
+def _start_process_span(
     tracer: Tracer, name: str, events: Sequence[RecordedEvent], parent: str, origins: list[str]
 ) -> Span:
     from opentelemetry import trace

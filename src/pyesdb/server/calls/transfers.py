@@ -25,7 +25,7 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.recovery import drafts
 from pyesdb.engine.sqlite.archive import read_manifest
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.sqlite.files import size_with_log
+from pyesdb.engine.sqlite.files import size_with_wal
 from pyesdb.model import administration as a
 from pyesdb.model.access import Need
 from pyesdb.model.error_text import message_of
@@ -224,7 +224,7 @@ class Transfers:
                 else:
                     source = node.layout.file(request.store_id)
                     write = partial(write_backup, node, request.store_id)
-                size = size_with_log(source)
+                size = size_with_wal(source)
                 self.space.claim(transfer.claim, size, COPIES * size)
                 transfer.written = replace(write(transfer.path, step), stale=is_stale)
                 size = transfer.written.bytes

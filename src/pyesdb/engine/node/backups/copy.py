@@ -79,7 +79,7 @@ def _clone(node: Node, source: str, draft: Draft, as_of: AsOf) -> Key | None:
     keys: Keys = lambda: [key] if key else []  # noqa: E731
     if as_of is not None:
         fork.cut(draft.file, _position(draft, as_of, keys), keys)
-    backup.back_to_wal(draft.file, keys)
+    backup.enable_wal(draft.file, keys)
     return key
 
 

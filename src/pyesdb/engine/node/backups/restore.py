@@ -48,7 +48,7 @@ def restore_backup(context: RequestContext, request: RestoreBackup) -> str:
         backup.run_steps(archive.extract(source, manifest, draft.file), progress)
         if key is not None:
             cipher.write_check(draft.file, cipher.new_check(key))
-        backup.back_to_wal(draft.file, keys)
+        backup.enable_wal(draft.file, keys)
         reconcile.hook("draft filled")
         cluster_version = node.machine() if node.replication else None
         unpacking.verify_backup(source, manifest, draft.file, keys, progress, cluster_version)

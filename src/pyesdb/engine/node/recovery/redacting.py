@@ -85,4 +85,4 @@ def _erase_old_bytes(node: Context, *, rewrite: bool = False) -> bool:
         if rewrite or not file.can_release_pages:
             with drafts.new_draft(node) as draft:
                 run_without_writers(node, system, deadline, lambda: file.rewrite(draft.file))
-        return run_without_writers(node, system, deadline, file.empty_log)
+        return run_without_writers(node, system, deadline, file.empty_wal)

@@ -21,7 +21,7 @@ def unpack(source: Path, target: Path) -> Manifest:
         return []
 
     backup.run_steps(archive.extract(source, manifest, target), None)
-    backup.back_to_wal(target, no_keys)
+    backup.enable_wal(target, no_keys)
     verify_backup(source, manifest, target, no_keys, None)
     return manifest
 
@@ -39,7 +39,7 @@ def verify_backup(
     `of_cluster`: the machine version of the cluster that receives the store.
     """
     with closing(FileSnapshot(path, read_only=False, keys=keys)) as snapshot:
-        if not other_programs.runs_nothing(snapshot.connection):
+        if not other_programs.has_no_executable_schema(snapshot.connection):
             raise Corrupt(
                 f"{source} has triggers or virtual tables, which a store never has. Use another "
                 "backup."

@@ -102,13 +102,13 @@ def _exclude_pages_in_log(path: Path, mismatches: dict[int, Mismatch]) -> dict[i
     if not mismatches:
         return mismatches
     with closing(files.open_without_checkpoint(path, checked=False)) as connection:
-        logged = tail.pages_in_log(connection, path)
+        logged = tail.pages_in_wal(connection, path)
     return {number: page for number, page in mismatches.items() if number not in logged}
 
 
 def _are_foreign_pages(path: Path, mismatches: dict[int, Mismatch], *, read_only: bool) -> bool:
     """Whether all of these pages belong to tables or indexes of another program."""
-    open_file = files.open_without_log if read_only else files.open_without_checkpoint
+    open_file = files.open_without_wal if read_only else files.open_without_checkpoint
     with suppress(PyesdbError), typed_errors(path), closing(open_file(path, checked=False)) as file:
         return other_programs.added_pages(file).issuperset(mismatches)
     return False
@@ -168,7 +168,7 @@ def _examine(path: Path, mismatches: dict[int, Mismatch]) -> tuple[str, int]:
             if message != "ok":
                 return str(message), 0
         reader = Reader(path, read_only=False, connection=connection)
-        proof = _PageVerifier(path, reader, mismatches, tail.pages_in_log(connection, path))
+        proof = _PageVerifier(path, reader, mismatches, tail.pages_in_wal(connection, path))
         if evidence := proof.evidence_outside_store(other_programs.added_roots(connection)):
             return "", evidence
         return proof.problem(), proof.evidence

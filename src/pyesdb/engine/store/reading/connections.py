@@ -293,7 +293,7 @@ class ReaderPool:
                     tail.check(reader.connection, self._path)
             if not self._read_only:
                 with in_sqlite():
-                    files.truncate_log_on_close(reader.connection)
+                    files.truncate_wal_on_close(reader.connection)
             reader.connection.hold()
         except MovedError:
             self._close(reader)

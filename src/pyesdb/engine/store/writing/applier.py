@@ -330,7 +330,7 @@ class Applier:
             with suppress(*FAILURES):
                 busy = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()[0][0]
         if busy:
-            connection.keep_log()
+            connection.keep_wal()
             text = f"{self._log_name} was deleted or replaced while the store was in use"
             raise CommitInDoubtError(text, Unavailable(f"{text}; nothing was stored: try again."))
         logger.warning(
@@ -355,7 +355,7 @@ class Applier:
             if self._stat_inode() != inode:
                 raise MovedError
             with typed_errors(self._path):
-                files.ensure_log(self._connection, self._path)
+                files.ensure_wal_mode(self._connection, self._path)
             if self.synced and self._durability_in_effect == "fsync":
                 tail.check(self._connection, self._path)
             if self._durability_in_effect == "fsync":
@@ -691,7 +691,7 @@ class Applier:
             return None  # a reader notices when another process migrates the file
         return Reader(self._path, read_only=False, connection=connection)
 
-    def empty_log(self) -> None:
+    def empty_wal(self) -> None:
         """Do the slow part of `close` while other threads run. No other process may write.
 
         A log that was deleted or replaced must not be moved into the file.
@@ -699,7 +699,7 @@ class Applier:
         connection = self._intact_connection()
         if connection is not None and self._stat_log_inode() == self._log_inode:
             with suppress(*FAILURES):  # `close` tries again
-                connection.empty_log()
+                connection.empty_wal()
 
     def close(self) -> None:
         """Close the file. The next transaction opens it again."""
