@@ -122,16 +122,14 @@ class _Uvicorn(uvicorn.Server):
         if self._certificate is not None or not sys.stdin.isatty():  # else SIGHUP is a hangup
             handlers[signal.SIGHUP] = lambda _number, _frame: self._main_work.put(self._reload)
         with ThreadPoolExecutor(1, thread_name_prefix="pyesdb-serve") as thread:
-            previous_handlers = {
-                number: signal.signal(number, handler) for number, handler in handlers.items()
-            }
+            previous = {sig: signal.signal(sig, handler) for sig, handler in handlers.items()}
             try:
                 server_future = thread.submit(self.run, [listener])
                 server_future.add_done_callback(lambda _: self._main_work.put(None))
                 self._work_until_stopped()
             finally:
                 self.should_exit = True
-                for number, handler in previous_handlers.items():
+                for number, handler in previous.items():
                     signal.signal(number, handler)
         server_future.result()
 

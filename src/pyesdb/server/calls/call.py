@@ -117,10 +117,8 @@ class ClientState:
         """Account for calls that arrived together, and return their states."""
         calls = [ClientCall(self, message, reply) for message in sent]
         self.count += len(calls)
-        written_stores = {
-            call.message.store if call.message.kind == "command" else None for call in calls
-        }
-        store = written_stores.pop() if len(written_stores) == 1 else None
+        stores = {call.message.store if call.message.kind == "command" else None for call in calls}
+        store = stores.pop() if len(stores) == 1 else None
         self.share.on_calls_started(*[call.size for call in calls], written=store)
         return calls
 

@@ -122,7 +122,7 @@ class Caller:
         self._begin([call])
 
     def _begin(self, calls: list[ClientCall]) -> None:
-        router, waits_for_history = self._router, self._history.holds
+        router, is_held = self._router, self._history.holds
         commands: list[ClientCall] = []
         halted_stores: set[str] = set()
         for call in calls:
@@ -138,9 +138,7 @@ class Caller:
                 if router is None and is_halted:
                     call.refuse(halted_error())
                     continue
-                if (router and router.try_forward(call, is_halted=is_halted)) or waits_for_history(
-                    call
-                ):
+                if (router and router.try_forward(call, is_halted=is_halted)) or is_held(call):
                     continue
                 if call.message.kind == "command":
                     commands.append(call)

@@ -207,22 +207,16 @@ class Router:
         forwarded, call.pending = call.pending, None
         if not isinstance(forwarded, ForwardedCall):
             return
-        remaining_s = _remaining_s(call)
-        is_retryable = isinstance(error, ERRORS_OF_ONE_NODE) and not isinstance(
-            error, OutcomeUnknown
-        )
-        if is_retryable and not tried and remaining_s > 0:
-            call.message = replace(
-                call.message, left_ms=max(1, int(remaining_s * 1000)), again=True
-            )
+        left_s = _remaining_s(call)
+        can_retry = isinstance(error, ERRORS_OF_ONE_NODE) and not isinstance(error, OutcomeUnknown)
+        if can_retry and not tried and left_s > 0:
+            call.message = replace(call.message, left_ms=max(1, int(left_s * 1000)), again=True)
             self._begin_locally(call)
         elif error is not None:
             call.refuse(error)
         elif call.message.kind == "watch" and forwarded.connection is not None:
-            known_store = forwarded.connection.history(
-                call.message.store, _found_decoder.decode(value)
-            )
-            self._watch(call, RemoteStore(forwarded.connection, known_store, None))
+            history = forwarded.connection.history(call.message.store, _found_decoder.decode(value))
+            self._watch(call, RemoteStore(forwarded.connection, history, None))
         else:
             self._client.post(call.finish, value, applied)
 
@@ -256,8 +250,7 @@ class PeerTracker:
         """Return the nodes to try, in order."""
         now = asyncio.get_running_loop().time()
         return sorted(
-            self._nodes(incarnation),
-            key=lambda address: self._unreachable_until.get(address, 0.0) > now,
+            self._nodes(incarnation), key=lambda node: self._unreachable_until.get(node, 0.0) > now
         )
 
     def elsewhere_error(self, incarnation: int | None) -> StoreElsewhere | None:

@@ -84,16 +84,14 @@ def check_mark(store: EmbeddedStore, mark: m.Mark) -> None:
         store.runtime.catch_up(CATCH_UP_S)
         head = store.ask(q.Head())
     if head < mark.head:
-        raise _history_changed_error(
-            store, f"it ends at position {head}, and this client saw {mark.head}"
-        )
+        raise _replaced_error(store, f"it ends at position {head}, and this client saw {mark.head}")
     if 0 < mark.position <= head:  # an event that a scavenge has removed cannot be compared
         events = store.ask(q.EventsAt([mark.position]))
         if events and events[0].id.bytes != mark.event_id:
-            raise _history_changed_error(store, f"position {mark.position} has another event now")
+            raise _replaced_error(store, f"position {mark.position} has another event now")
 
 
-def _history_changed_error(store: EmbeddedStore, evidence: str) -> HistoryChanged:
+def _replaced_error(store: EmbeddedStore, evidence: str) -> HistoryChanged:
     return HistoryChanged(
         f"Store {store.store_id!r} was replaced by an older copy: {evidence}. This handle cannot "
         "be used any more. Get a new handle with store(), and read the store again."

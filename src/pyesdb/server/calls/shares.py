@@ -196,8 +196,8 @@ class Share:
         """The number of the token's small calls in flight."""
         self._in_flight = self._sequential_calls = 0
         """The number of calls in flight, and of consecutive calls that overlapped no other."""
-        self._written_store: str | None = None
-        self._write_count = 0
+        self._store_id: str | None = None
+        self._writes = 0
         """The store of the last call, if it was a command, and its number of commands in a row."""
         self._cost = self._previous_cost = self._window_start = 0.0
         """The token's cost in the current and previous windows, and the current window's start."""
@@ -221,9 +221,9 @@ class Share:
         They came one at a time, or they were all commands for one store. Such commands wait
         for each other's commits anyway.
         """
-        return max(
-            self._sequential_calls, self._write_count
-        ) > LONE_CALLS and self._recent.is_alone(self)
+        return max(self._sequential_calls, self._writes) > LONE_CALLS and self._recent.is_alone(
+            self
+        )
 
     # -- yielding
 
@@ -237,11 +237,8 @@ class Share:
         self.add_cost(now, len(sizes) * CALL_S + total * BYTE_S)
         self._in_flight += len(sizes)
         self._sequential_calls = self._sequential_calls + 1 if self._in_flight == 1 else 0
-        is_same = written is not None and written == self._written_store
-        self._written_store, self._write_count = (
-            written,
-            self._write_count + len(sizes) if is_same else 0,
-        )
+        is_same = written is not None and written == self._store_id
+        self._store_id, self._writes = (written, self._writes + len(sizes) if is_same else 0)
         self.bytes_in_flight += total
         self.small += len(sizes) if total <= SMALL_BYTES else sum(n <= SMALL_BYTES for n in sizes)
 

@@ -174,7 +174,7 @@ class Transfers:
                 case files.WriteBackup() | files.WriteTrashBackup():
                     return self._write_backup(client, request, on_step, is_stale=is_stale)
                 case files.FetchPart():
-                    with self._lock_transfer(client, request) as transfer:
+                    with self._lock(client, request) as transfer:
                         return transfer.read(request.offset)
                 case files.SendPart():
                     return self._receive_part(client, request)
@@ -205,10 +205,7 @@ class Transfers:
     ) -> BackupInfo:
         self._begin(client, request)
         node = self._database.node
-        with (
-            self._lock_transfer(client, request) as transfer,
-            _with_client_file_name(transfer.path, request.name),
-        ):
+        with self._lock(client, request) as transfer, _hide_path(transfer.path, request.name):
 
             def step(done: int, total: int) -> None:
                 if transfer.over:
@@ -236,17 +233,14 @@ class Transfers:
             raise AccessDenied(f"{client.identity.name} may not restore backups.")
         if not request.part.offset:
             self._begin(client, request)
-        with self._lock_transfer(client, request) as transfer:
+        with self._lock(client, request) as transfer:
             return transfer.write(request.part, request.total, self.space)
 
     def _restore(
         self, client: TransferClient, request: files.RestoreSent, on_step: OnProgress
     ) -> str:
         node = self._database.node
-        with (
-            self._lock_transfer(client, request) as transfer,
-            _with_client_file_name(transfer.path, request.name),
-        ):
+        with self._lock(client, request) as transfer, _hide_path(transfer.path, request.name):
             transfer.restoring = True
             manifest = read_manifest(transfer.path)
             store_id = request.as_ or manifest.store_id
@@ -284,9 +278,7 @@ class Transfers:
                 self._is_timer_set = timer().at(time.monotonic() + CHECK_S, self._on_timer)
 
     @contextmanager
-    def _lock_transfer(
-        self, client: TransferClient, request: files.TransferRequest
-    ) -> Generator[Transfer]:
+    def _lock(self, client: TransferClient, request: files.TransferRequest) -> Generator[Transfer]:
         key = client.identity.name, request.transfer
         transfer = self._transfers.get(key)
         if transfer is None:
@@ -328,9 +320,7 @@ class Transfers:
 
     def _end_unused(self) -> None:
         now = time.monotonic()
-        unused = [
-            key for key, transfer in self._transfers.copy().items() if transfer.is_unused(now)
-        ]
+        unused = [key for key, t in self._transfers.copy().items() if t.is_unused(now)]
         if unused:
             with suppress(RuntimeError):  # if no thread can be started, the timer retries
                 threading.Thread(target=self._end_all, args=(unused,), daemon=True).start()
@@ -363,7 +353,7 @@ def _abandoned_error() -> Unavailable:
 
 
 @contextmanager
-def _with_client_file_name(path: Path, name: str) -> Generator[None]:
+def _hide_path(path: Path, name: str) -> Generator[None]:
     """Replace the server's path in errors with the name of the client's file."""
     try:
         yield

@@ -26,7 +26,7 @@ from pyesdb.model.queries import Page
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.templates import check_template, hidden_templates
 from pyesdb.server.calls.shared import Shared
-from pyesdb.server.monitoring.lists import Lists
+from pyesdb.server.monitoring.lists import MonitoringQueries
 
 DEFAULT = "default"
 """The default store that is reported to a client that may not see the server's default store."""
@@ -45,7 +45,7 @@ def administer(
         return shared.statistics(identity.may_see)
     if isinstance(request, (m.ListStoreRows, m.SumUpStores, m.ListSubscriptionRows)):
         hide_paths = partial(shared.paths.answer, identity=identity)
-        return Lists(shared.sampler, identity, hide_paths).answer(request)
+        return MonitoringQueries(shared.sampler, identity, hide_paths).answer(request)
     if "admin" in identity.rights and not isinstance(request, a.ChangedStores):
         return shared.administer(request, on_progress, listing.all_visible)
     node = shared.database.node

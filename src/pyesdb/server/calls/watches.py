@@ -170,10 +170,8 @@ class _RestartReply:
     def error(self, call: ClientCall, error: PyesdbError) -> None:
         sent = call.message
         if isinstance(error, Ended):
-            encoded_error = encode_error(sent.n, error)
-            self.on_change(
-                lambda: m.Changed(sent.store, sent.incarnation or 0, 0, ended=encoded_error)
-            )
+            ended = encode_error(sent.n, error)
+            self.on_change(lambda: m.Changed(sent.store, sent.incarnation or 0, 0, ended=ended))
         else:
             call.client.loop.call_later(RETRY_S, self._watches.restart_watch, sent, self.original)
 

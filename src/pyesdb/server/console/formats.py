@@ -36,9 +36,7 @@ def short_type(name: str) -> str:
     starts = [match.end() for match in re.finditer(r"[.:/](?=.)", name)]
     if len(name) <= _TYPE_CHARACTERS_MAX or not starts:
         return name
-    start = next(
-        (index for index in starts if len(name) - index < _TYPE_CHARACTERS_MAX), starts[-1]
-    )
+    start = next((i for i in starts if len(name) - i < _TYPE_CHARACTERS_MAX), starts[-1])
     return f"…{name[start:]}"
 
 
@@ -71,14 +69,12 @@ def size(count: float) -> str:
 
 def duration(length: float | timedelta, units: int = 1) -> str:
     """Format seconds or a timedelta with its largest units: "14 min", or "2 h 54 min" with two."""
-    remaining = length.total_seconds() if isinstance(length, timedelta) else length
-    if 0 < remaining < 1:
-        return (
-            f"{number(remaining * 1000)} ms" if remaining >= 0.001 else f"{remaining * 1e6:.0f} µs"
-        )
+    rest = length.total_seconds() if isinstance(length, timedelta) else length
+    if 0 < rest < 1:
+        return f"{number(rest * 1000)} ms" if rest >= 0.001 else f"{rest * 1e6:.0f} µs"
     parts: list[str] = []
-    for seconds, unit in [pair for pair in _UNITS if pair[0] <= remaining][:units]:
-        count, remaining = divmod(remaining, seconds)
+    for seconds, unit in [pair for pair in _UNITS if pair[0] <= rest][:units]:
+        count, rest = divmod(rest, seconds)
         if count:
             parts.append(f"{count:,.0f} {unit}")
     return " ".join(parts) or "0 s"

@@ -50,21 +50,18 @@ def format_data(data: bytes, content_type: str, *, raw: bool = False) -> Formatt
     text = as_text(start, is_whole=len(start) == len(data))
     if text is None:
         start = data[:_HEX_BYTES_MAX]
-        lines = [
-            f"{offset:04x}  {start[offset : offset + 12].hex(' ')}"
-            for offset in range(0, len(start), 12)
-        ]
+        lines = [f"{i:04x}  {start[i : i + 12].hex(' ')}" for i in range(0, len(start), 12)]
         return FormattedData("Binary", escape("\n".join(lines)), len(start))
     has_json = is_json(content_type)
     if has_json and not raw:
         return FormattedData(
-            "JSON", Markup("".join(_indent_and_highlight(_TOKEN.findall(text)))), len(start)
+            "JSON", Markup("".join(_format_json(_TOKEN.findall(text)))), len(start)
         )
     lines = [printable(line.expandtabs(4)) for line in text.replace("\r\n", "\n").split("\n")]
     return FormattedData("JSON" if has_json else "Text", escape("\n".join(lines)), len(start))
 
 
-def _indent_and_highlight(tokens: list[str]) -> Iterator[str]:
+def _format_json(tokens: list[str]) -> Iterator[str]:
     depth, previous = 0, ""
     for token, following in zip(tokens, [*tokens[1:], ""], strict=False):
         opens, closes = previous in ("{", "["), token in ("}", "]")
@@ -74,9 +71,7 @@ def _indent_and_highlight(tokens: list[str]) -> Iterator[str]:
         if token in "{}[],:":
             yield ": " if token == ":" else token
         elif token[0] == '"':
-            text = (
-                json.dumps(_decode_string(token), ensure_ascii=False) if "\\u" in token else token
-            )
+            text = json.dumps(_unquote(token), ensure_ascii=False) if "\\u" in token else token
             css_class = "k" if following == ":" else "s"
             yield f'<span class="{css_class}">{escape(printable(text))}</span>'
         else:
@@ -84,7 +79,7 @@ def _indent_and_highlight(tokens: list[str]) -> Iterator[str]:
         previous = token
 
 
-def _decode_string(token: str) -> str:
+def _unquote(token: str) -> str:
     """Decode a JSON string. A string that is invalid or cut off is returned as it is."""
     try:
         return json.loads(token) if "\\" in token else token[1:].removesuffix('"')
@@ -119,12 +114,9 @@ def members(text: str) -> Iterator[tuple[str, str]]:
         depth -= token in ("}", "]")
         if depth == 0 or (depth == 1 and token == ","):
             if len(member) == 3 and member[2][0] == '"':
-                yield (
-                    printable(_decode_string(member[0])),
-                    printable(_decode_string(member[2])) or '""',
-                )
+                yield (printable(_unquote(member[0])), printable(_unquote(member[2])) or '""')
             elif len(member) >= 3:
-                yield printable(_decode_string(member[0])), printable("".join(member[2:]))
+                yield printable(_unquote(member[0])), printable("".join(member[2:]))
             member = []
         else:
             member.append(token)

@@ -72,10 +72,10 @@ class _Parameter(NamedTuple):
             return msgspec.convert(values if self.is_list else values[0], self.hint)
         except msgspec.ValidationError as error:
             raise RequestError(
-                f"The {what} is invalid: {self._explain_refusal(error, texts[0])}."
+                f"The {what} is invalid: {self._explain(error, texts[0])}."
             ) from None
 
-    def _explain_refusal(self, error: Exception, text: str) -> str:
+    def _explain(self, error: Exception, text: str) -> str:
         """Explain a refusal. msgspec's "got `string`" does not help, as every value is text."""
         message = _explain_error(error)
         if inspect.BoolType in self.kinds:
@@ -101,9 +101,7 @@ def _parameter(hint: Any) -> _Parameter:
     members = list(_members(inspect.type_info(hint)))
     items = [member.item_type for member in members if isinstance(member, inspect.CollectionType)]
     members = list(_members(items[0])) if items else members
-    pattern = next(
-        (member.pattern for member in members if isinstance(member, inspect.StrType)), None
-    )
+    pattern = next((m.pattern for m in members if isinstance(m, inspect.StrType)), None)
     return _Parameter(hint, frozenset(map(type, members)), bool(items), pattern)
 
 
@@ -118,12 +116,8 @@ def _decode_struct(kind: type[T], pairs: Iterable[tuple[str, str]], noun: str) -
     texts_by_name: dict[str, list[str]] = {}
     for name, text in pairs:
         if name not in fields:
-            suggestions = get_close_matches(name[:80], fields, 1)
-            hint = (
-                f"Did you mean {suggestions[0]!r}?"
-                if suggestions
-                else f"Known are: {', '.join(fields)}."
-            )
+            close = get_close_matches(name[:80], fields, 1)
+            hint = f"Did you mean {close[0]!r}?" if close else f"Known are: {', '.join(fields)}."
             raise RequestError(f"This route has no {noun} {name[:80]!r}. {hint}")
         texts_by_name.setdefault(name, []).append(text)
     for name, (field, parameter) in fields.items():
@@ -205,9 +199,7 @@ def _shape(kind: inspect.Type) -> _Shape | None:
     for member in _members(kind):
         if isinstance(member, inspect.StructType | inspect.TypedDictType):
             fields = {field.encode_name: _shape(field.type) for field in member.fields}
-            omissible = frozenset(
-                field.encode_name for field in member.fields if _is_omissible(field)
-            )
+            omissible = frozenset(f.encode_name for f in member.fields if _is_omissible(f))
         elif isinstance(member, inspect.DictType):
             fields = dict[str, _Shape | None]()
         elif isinstance(member, inspect.CollectionType):

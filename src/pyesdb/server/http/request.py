@@ -138,16 +138,14 @@ class Request:
         """
         ranges = ",".join(self.headers.getlist("accept")).lower().split(",")
         offers = [
-            item
-            for item in ranges
-            if _without_parameters(item) in (media_type, JSON) and _quality(item)
+            item for item in ranges if _bare_type(item) in (media_type, JSON) and _quality(item)
         ]
-        return _without_parameters(max(offers, key=_quality, default=JSON)) == media_type
+        return _bare_type(max(offers, key=_quality, default=JSON)) == media_type
 
     @property
     def media_type(self) -> str:
         """The Content-Type of the body, without its parameters."""
-        return _without_parameters(self.headers.get("content-type", ""))
+        return _bare_type(self.headers.get("content-type", ""))
 
     def require(self, media_types: Iterable[str]) -> None:
         """Raise an error with status 415 unless the body has one of these media types."""
@@ -168,7 +166,7 @@ class Request:
         return await self.handle.decode(body, convert)
 
 
-def _without_parameters(media_type: str) -> str:
+def _bare_type(media_type: str) -> str:
     return media_type.partition(";")[0].strip().lower()
 
 

@@ -125,11 +125,9 @@ class Routes(list[Route]):
 
         def decorate(handler: Handler) -> Handler:
             hints = get_type_hints(handler, include_extras=True)
-            return_type = _without(hints.pop("return"), Response, NoneType)
+            returns = _without(hints.pop("return"), Response, NoneType)
             body = _without(hints.get("body", NoneType), NoneType)
-            answer_types = ({} if return_type is None else {JSON: return_type}) | dict(
-                answers or {}
-            )
+            answer_types = ({} if returns is None else {JSON: returns}) | dict(answers or {})
             route = Route(
                 section=self._section,
                 method=method,

@@ -113,10 +113,8 @@ class _Batch:
         # A copy, because a part of a message keeps the whole message in memory.
         self._head = m.BatchHead(correlation=first.correlation, target=first.target)
         self.stream = first.target.stream.name
-        remaining_s = _timeout_s(first.target)
-        self._deadline = (
-            None if remaining_s is None else asyncio.get_running_loop().time() + remaining_s
-        )
+        left_s = _timeout_s(first.target)
+        self._deadline = None if left_s is None else asyncio.get_running_loop().time() + left_s
         self._proposed = ProposedEvents(request)
         self._events: list[NewEvent] = []
         self._error: Exception | None = None

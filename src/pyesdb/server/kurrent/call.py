@@ -361,12 +361,10 @@ def _too_large(bytes_max: int) -> Failure:
 
 def _trailers_of(failure: Failure) -> Headers:
     fields = {"grpc_status": int(failure.code), "grpc_message": failure.text, **failure.trailers}
-    return [
-        (name.replace("_", "-").encode(), _escape_trailer(value)) for name, value in fields.items()
-    ]
+    return [(name.replace("_", "-").encode(), _escape(value)) for name, value in fields.items()]
 
 
-def _escape_trailer(value: str | int | bytes) -> bytes:
+def _escape(value: str | int | bytes) -> bytes:
     """Encode the value of a trailer. It must be printable ASCII without spaces at its ends."""
     if isinstance(value, bytes):
         return b64encode(value)

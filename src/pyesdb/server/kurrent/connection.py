@@ -85,15 +85,13 @@ class _FrameCounter:
         """
         data, offset = self._head + data, self._skip
         while offset + _FRAME_HEAD_BYTES <= len(data):
-            size, frame_type = int.from_bytes(data[offset : offset + 3]), data[offset + 3]
-            if frame_type in (_HEADERS, _PUSH_PROMISE, _CONTINUATION):
-                self._header_bytes = size + (
-                    self._header_bytes if frame_type == _CONTINUATION else 0
-                )
-            self.idle += counts_data or frame_type != _DATA or size < _MESSAGE_BYTES_MIN
+            size, kind = int.from_bytes(data[offset : offset + 3]), data[offset + 3]
+            if kind in (_HEADERS, _PUSH_PROMISE, _CONTINUATION):
+                self._header_bytes = size + (self._header_bytes if kind == _CONTINUATION else 0)
+            self.idle += counts_data or kind != _DATA or size < _MESSAGE_BYTES_MIN
             if size > FRAME_BYTES_MAX or self._header_bytes > HEADER_BYTES_MAX:
                 return None
-            if frame_type == _GOAWAY_TYPE:
+            if kind == _GOAWAY_TYPE:
                 self.has_goaway = True
                 data = data[: offset + 3] + _IGNORED_TYPE + data[offset + 4 :]
             offset += _FRAME_HEAD_BYTES + size
@@ -228,9 +226,7 @@ class Http2Connection(asyncio.Protocol):
             self.go_away()
 
     def _handle(self, h2_events: list[events.Event]) -> None:
-        reset_ids = {
-            event.stream_id for event in h2_events if isinstance(event, events.StreamReset)
-        }
+        reset_ids = {e.stream_id for e in h2_events if isinstance(e, events.StreamReset)}
         # A client may acknowledge events and cancel at once.
         for event in h2_events if reset_ids else ():
             if isinstance(event, events.DataReceived) and event.stream_id in reset_ids:

@@ -148,11 +148,7 @@ def _without_look_ahead(regex: str) -> list[tuple[str, bool]]:
     parts: list[tuple[str, bool]] = []
     if not any(character == "|" and depth == 0 for _, character, depth in _operators(regex)):
         while regex.startswith(("^(?!", "^(?=")) and len(parts) < LOOK_AHEADS_MAX:
-            ends = (
-                index
-                for index, character, depth in _operators(regex)
-                if (character, depth) == (")", 1)
-            )
+            ends = (index for index, char, depth in _operators(regex) if (char, depth) == (")", 1))
             end = next(ends, None)
             if end is None or regex[end + 1 : end + 2] in ("*", "+", "?", "{"):
                 break

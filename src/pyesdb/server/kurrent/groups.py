@@ -80,9 +80,7 @@ class Groups:
 
     async def stop(self, timeout_s: float) -> None:
         """Release all events, so that clients need not wait for their leases on another node."""
-        running = [
-            dispatcher for dispatchers in self._running.values() for dispatcher in dispatchers
-        ]
+        running = [d for dispatchers in self._running.values() for d in dispatchers]
         for dispatcher in running:
             dispatcher.end(Failure(Code.UNAVAILABLE, "The server is stopping. Connect again."))
         if running:

@@ -116,10 +116,8 @@ def _event_of(encoded: bytes, stream: str | None = None) -> tuple[str, NewEvent]
         metadata["$schema.name"] = schema.name
         if schema.id:
             metadata["$schema.id"] = schema.id
-        encoded_metadata = encoding.encode(metadata, "properties")
-        event = new_event(
-            id_, schema.name, record.data, encoded_metadata, is_json=schema.format == 1
-        )
+        properties = encoding.encode(metadata, "properties")
+        event = new_event(id_, schema.name, record.data, properties, is_json=schema.format == 1)
     except e.LimitExceeded as error:
         body = m.RecordTooLarge(
             stream=(stream or record.stream)[: limits.STREAM_NAME_BYTES_MAX],

@@ -59,7 +59,7 @@ class History:
     """Series that are sampled together. Times are seconds since 1970. It is not thread-safe."""
 
     def __init__(self, now: float) -> None:
-        self.began = self.now = self._previous_time = now
+        self.began = self.now = self._previous = now
         """The times of the first sample, the last one, and the one before it."""
         self._rings: OrderedDict[Hashable, _Ring] = OrderedDict()
         """Ordered by their last change."""
@@ -68,29 +68,25 @@ class History:
 
     def advance(self, now: float) -> None:
         """Begin a sample, which must be later than the last one."""
-        self._previous_time, self.now = self.now, now
+        self._previous, self.now = self.now, now
 
     def record(self, key: Hashable, old: float, new: float) -> None:
         """Record the value of a series in this sample. `old` is its value in the last sample."""
-        if old == new or self.now == self._previous_time:
+        if old == new or self.now == self._previous:
             return
         ring = self._rings.get(key)
         if ring is None:
-            since = min(self._lost_until, self._previous_time)
+            since = min(self._lost_until, self._previous)
             if not self._make_room():
                 self._lost_until = self.now
                 return
-            ring = self._rings[key] = _Ring(old, self._previous_time, since)
-        ring.change(old, new, self._previous_time, self.now)
+            ring = self._rings[key] = _Ring(old, self._previous, since)
+        ring.change(old, new, self._previous, self.now)
         self._rings.move_to_end(key)
 
     def per_minute(self, growth: float) -> float | None:
         """Convert the growth since the last sample into a rate."""
-        return (
-            growth * 60 / (self.now - self._previous_time)
-            if self.now > self._previous_time
-            else None
-        )
+        return growth * 60 / (self.now - self._previous) if self.now > self._previous else None
 
     def _make_room(self) -> bool:
         if len(self._rings) < RINGS_MAX:
@@ -113,7 +109,7 @@ class History:
         step, steps = PERIODS[period]
         last = _step_of(self.now, step)
         constants: list[float] = []
-        value_arrays: list[array[float]] = []
+        arrays: list[array[float]] = []
         since = max(since, self.began)
         for key, value in series:
             ring = self._rings.get(key)
@@ -123,14 +119,10 @@ class History:
                 constants.append(value)
             else:
                 rest = array("d", [value]) * (unchanged_steps + 1)
-                value_arrays.append(ring.values[period][unchanged_steps:] + rest)
-        if constants or not value_arrays:
-            value_arrays.append(array("d", [combine(constants or [0.0])]) * (steps + 1))
-        values = list(
-            value_arrays[0]
-            if len(value_arrays) == 1
-            else map(combine, zip(*value_arrays, strict=True))
-        )
+                arrays.append(ring.values[period][unchanged_steps:] + rest)
+        if constants or not arrays:
+            arrays.append(array("d", [combine(constants or [0.0])]) * (steps + 1))
+        values = list(arrays[0] if len(arrays) == 1 else map(combine, zip(*arrays, strict=True)))
         return Trace((last - steps + 1) * step, step, values, since, self.now)
 
 

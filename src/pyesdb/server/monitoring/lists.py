@@ -71,7 +71,7 @@ def _has_all(words: list[str], *texts: str) -> bool:
     return all(word in text for word in words)
 
 
-class Lists:
+class MonitoringQueries:
     """Answers one request of a client. `hide_paths` removes the server's paths from a message."""
 
     def __init__(
@@ -172,7 +172,7 @@ class Lists:
         with sampler.mutex:
             problems += [problem for store in stores for problem in store.attention]
             rates = [store.rate for store in stores if store.rate is not None]
-            most_lagging = max(stores, key=lambda store: store.lag_s, default=None)
+            slowest = max(stores, key=lambda store: store.lag_s, default=None)
             return m.Totals(
                 stores=len(stores),
                 statuses=dict(Counter([store.status for store in stores])),
@@ -183,17 +183,11 @@ class Lists:
                 file_bytes=sum([store.sample.figures.file_bytes for store in stores]),
                 disk_free=disk_free,
                 rate=sum(rates) if rates else None,
-                lag_s=most_lagging.lag_s if most_lagging else 0.0,
-                lag_store=most_lagging.record.store_id
-                if most_lagging and most_lagging.lag_s
-                else "",
+                lag_s=slowest.lag_s if slowest else 0.0,
+                lag_store=slowest.record.store_id if slowest and slowest.lag_s else "",
                 subscriptions=sum([store.sample.subscription_count for store in stores]),
                 subscriptions_in_trouble=len(
-                    {
-                        (problem.store_id, problem.subscription)
-                        for problem in problems
-                        if problem.subscription
-                    }
+                    {(p.store_id, p.subscription) for p in problems if p.subscription}
                 ),
                 attention=self._worst_problems(problems),
                 attention_total=len(problems),

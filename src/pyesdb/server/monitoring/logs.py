@@ -16,14 +16,10 @@ _LOGGERS = {"pyesdb": logging.INFO, "uvicorn": logging.ERROR, "websockets": logg
 
 uvicorn logs a warning for each invalid HTTP request, which would let any client flood the output.
 """
-_STANDARD_FIELDS = frozenset(logging.makeLogRecord({}).__dict__) | {
-    "message",
-    "asctime",
-    "taskName",
-}
+_STANDARD_KEYS = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}
 
 
-def _format_time(record: logging.LogRecord) -> str:
+def _timestamp(record: logging.LogRecord) -> str:
     return datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
 
 
@@ -32,9 +28,7 @@ class Text(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """See logging.Formatter."""
-        text = (
-            f"{_format_time(record)} {record.levelname.lower()}: {_one_line(record.getMessage())}"
-        )
+        text = f"{_timestamp(record)} {record.levelname.lower()}: {_one_line(record.getMessage())}"
         return f"{text}\n{self.formatException(record.exc_info)}" if record.exc_info else text
 
 
@@ -44,11 +38,11 @@ class Json(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """See logging.Formatter."""
         fields: dict[str, Any] = {
-            "time": _format_time(record),
+            "time": _timestamp(record),
             "level": record.levelname.lower(),
             "logger": record.name,
             "message": record.getMessage(),
-            **{name: value for name, value in vars(record).items() if name not in _STANDARD_FIELDS},
+            **{name: value for name, value in vars(record).items() if name not in _STANDARD_KEYS},
         }
         if record.exc_info:
             fields["error"] = self.formatException(record.exc_info)

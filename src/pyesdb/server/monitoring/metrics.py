@@ -314,9 +314,7 @@ def _subscription_metrics(stores: list[StoreFigures]) -> Iterator[Metric]:
         "deferred": "Events that are to be delivered again at a later time.",
         "consumers": "Consumers that have events.",
     }
-    pairs = [
-        (store.store_id, subscription) for store in stores for subscription in store.subscriptions
-    ]
+    pairs = [(store.store_id, sub) for store in stores for sub in store.subscriptions]
     for name, help_text in help_texts.items():
         gauge = GaugeMetricFamily(f"pyesdb_subscription_{name}", help_text, labels=labels)
         for store_id, subscription in pairs[:SUBSCRIPTIONS_MAX]:

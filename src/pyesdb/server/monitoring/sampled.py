@@ -121,9 +121,7 @@ class SampledStore:
             subscription.attention = _problems(store_id, subscription, now)
             attention += subscription.attention
         self.subscriptions, self.attention = subscriptions, attention
-        self.lag_s = max(
-            [subscription.lag_s for subscription in subscriptions.values()], default=0.0
-        )
+        self.lag_s = max([sub.lag_s for sub in subscriptions.values()], default=0.0)
 
 
 def _problems(store_id: str, sampled: SampledSubscription, now: float) -> list[Attention]:

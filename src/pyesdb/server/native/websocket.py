@@ -76,9 +76,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         for is_whole, part in self._incoming.split(data):
             if not is_whole:
                 if self._ping_timer is None and self._take and len(part) > CONTROL_BYTES_MAX:
-                    self._ping_timer = self.loop.call_later(
-                        _PROGRESS_PING_S, self._send_progress_ping
-                    )
+                    self._ping_timer = self.loop.call_later(_PROGRESS_PING_S, self._send_ping)
                 super().data_received(part)
             elif self.conn.state in (State.CLOSING, State.CLOSED):
                 return
@@ -91,7 +89,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         self.listener.admit(self.transport)
         super().start_keepalive()
 
-    def _send_progress_ping(self) -> None:
+    def _send_ping(self) -> None:
         self._ping_timer = None
         is_open = self.conn.state is State.OPEN and not self.transport.is_closing()
         if is_open and not self.transport.get_write_buffer_size():

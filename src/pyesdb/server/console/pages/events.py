@@ -115,9 +115,7 @@ async def _suggestions(visit: Visit, types: list[b.TypeCount]) -> list[lookup.Se
     if not text or visit.is_poll or text.startswith(("type:", "stream:", "tag:", "data.")):
         return []
     names = [row.type for row in types if row.events and text.casefold() in row.type.casefold()]
-    lines = [
-        filter_line.format_term("type", name) for name in sorted(names, key=len)[:OFFERS_SHOWN]
-    ]
+    lines = [filter_line.format_term("type", n) for n in sorted(names, key=len)[:OFFERS_SHOWN]]
     with suppress(PyesdbError):  # the text may be invalid as a tag
         if (await visit.ask(b.Previews(select.tags(text), limit=1))).events:
             lines.append(filter_line.format_term("tag", text))

@@ -77,13 +77,7 @@ def _example(name: str, schema: Json) -> Any:
 def _operation(base: str, method: str, path: str, spec: Json) -> Operation:
     parameters: list[Json] = spec["parameters"]
     inputs = [
-        Input(
-            parameter["name"],
-            parameter["in"],
-            parameter["required"],
-            parameter.get("description", ""),
-        )
-        for parameter in parameters
+        Input(p["name"], p["in"], p["required"], p.get("description", "")) for p in parameters
     ]
     examples = {p["name"]: _example(p["name"], p["schema"]) for p in parameters if p["required"]}
     address = base + re.sub(r"\{(\w+)\}", lambda match: str(examples.pop(match[1])), path)

@@ -24,13 +24,11 @@ async def streams(visit: Visit) -> View:
     """Show one page of streams, by name. If no name begins with the text, look inside names."""
     show = visit.choice("show", "active", "all")
     text, match = visit.trimmed("q"), visit.choice("match", "start", "anywhere")
-    rows_query = partial(
-        b.StreamRows, after=visit.text("after"), limit=PAGE_ROWS, deleted=show == "all"
-    )
+    rows = partial(b.StreamRows, after=visit.text("after"), limit=PAGE_ROWS, deleted=show == "all")
     if text and not visit.text("match"):
-        first = await attempt(visit.ask(rows_query(text, after="", limit=1)))
+        first = await attempt(visit.ask(rows(text, after="", limit=1)))
         match = "anywhere" if first == b.StreamPage([], None) else "start"
-    query = rows_query(text) if match == "start" else b.StreamSearch(rows_query(), text)
+    query = rows(text) if match == "start" else b.StreamSearch(rows(), text)
     listing = await attempt(visit.ask(query))
     return await store_view(visit, "streams.html", found=listing, show=show, match=match)
 

@@ -148,16 +148,13 @@ def _conditions(clause: Clause) -> list[list[str]]:
 
 def _setting_fields(settings: Any) -> list[Field]:
     orders = {"stream": "In order within each stream", "none": "In any order"}
-    poison_policies = {
-        "park_stream": "Park it, and hold its stream",
-        "park_event": "Park only the event",
-    }
+    policies = {"park_stream": "Park it, and hold its stream", "park_event": "Park only the event"}
     timeout = duration_text(settings["ack_timeout"])
     fields = [
         Field("max_retries", "Retries", settings["max_retries"], "After the first attempt."),
         Field("ack_timeout", "Ack timeout", timeout, "Then the event is delivered again."),
         Field("order", "Deliver", settings["order"], choices=orders),
-        Field("on_poison", "After the last retry", settings["on_poison"], choices=poison_policies),
+        Field("on_poison", "After the last retry", settings["on_poison"], choices=policies),
         Field("window", "Window", settings["window"], "The most events in flight at once."),
     ]
     return [field._replace(is_half=True) for field in fields]
