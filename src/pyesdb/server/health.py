@@ -137,10 +137,7 @@ class Health:
         return check
 
     def _check_storage(self) -> str:
-        """Check the directory and the catalog.
-
-        This runs on the query pool, so that it sees the same delays as a query.
-        """
+        """Check the directory and the catalog, on the query pool so as to see a query's delays."""
         node = self._node
         try:
             if not node.layout.file(SYSTEM).exists():

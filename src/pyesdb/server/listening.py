@@ -19,7 +19,7 @@ from pyesdb.model.limits import CONNECTIONS_MAX
 
 UNAUTHENTICATED_MAX = 1000
 AT_ONCE = 4
-"""How many connections are accepted in one turn of the event loop."""
+"""At most this many connections are accepted in one turn of the event loop."""
 UNAUTHENTICATED_S = 30.0
 """How long a connection may stay unauthenticated while new ones arrive."""
 

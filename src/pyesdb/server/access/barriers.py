@@ -1,4 +1,4 @@
-"""The barriers of the catalog that precede the refusal of an unknown token in a cluster.
+"""Runs a catalog barrier before a cluster node refuses an unknown token.
 
 Invariants:
 - A request never relies on a barrier that was sent before the request arrived.

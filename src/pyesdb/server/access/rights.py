@@ -45,10 +45,7 @@ class Identity(NamedTuple):
         return "read" in self.rights and "*" in self.stores
 
     def check(self, needs: Iterable[Need]) -> None:
-        """Raise AccessDenied unless the client has all of these rights.
-
-        The error is the same whether or not the store exists.
-        """
+        """Raise AccessDenied if a right is missing, without revealing whether its store exists."""
         for right, store_id in needs:
             if not self.may(right, store_id):
                 needs_admin = store_id == SYSTEM or right == "admin"

@@ -17,10 +17,7 @@ def hidden_templates(node: Node, identity: Identity) -> set[str | None]:
 
 
 def check_template(node: Node, identity: Identity, name: str) -> None:
-    """Raise an error if a template is missing or hidden from the client.
-
-    The error is the same in both cases, and names no other template.
-    """
+    """Raise the same error for a missing and a hidden template, without naming any other."""
     if "admin" in identity.rights:
         return
     template = node.catalog.template(name)

@@ -51,10 +51,7 @@ class Reply(Protocol):
 
     @property
     def is_slow(self) -> bool:
-        """True if the client has too many unread answers.
-
-        Call `Caller.resume` after the client has read them.
-        """
+        """True if the client has too many unread answers. Call `Caller.resume` once it reads."""
         ...
 
     @property
@@ -72,10 +69,7 @@ class Reply(Protocol):
         """Receive a progress report of a long-running call."""
 
     def on_change(self, report: Report) -> None:
-        """Record that a store has changed.
-
-        Call `report` when the notice can be sent. That call also rearms the watch.
-        """
+        """Record a store's change. Call `report` when ready to send; that rearms the watch."""
 
     def flush(self) -> None:
         """Send everything buffered since the last flush, such as all answers of one commit."""
@@ -123,10 +117,7 @@ class ClientState:
         return calls
 
     def post(self, function: Callable[..., None], *arguments: Any) -> None:
-        """From any thread: schedule a function on the event loop.
-
-        Consecutive posts wake the loop only once.
-        """
+        """From any thread: schedule a function on the loop. A burst of posts wakes it once."""
         with self._mutex:
             self._posted.append((function, arguments))
             if len(self._posted) > 1:
@@ -173,10 +164,7 @@ class ClientState:
             work()
 
     def guard(self, needs: list[Need]) -> None:
-        """From any thread: check that the client has all these rights.
-
-        Otherwise, record the refusal in the audit and raise AccessDenied.
-        """
+        """From any thread: if a right is missing, audit the refusal and raise AccessDenied."""
         try:
             self.identity.check(needs)
         except e.AccessDenied:

@@ -67,10 +67,7 @@ class Caller:
         self.client = client = ClientState(shared, identity)
         self.observer = observer
         self.ended: asyncio.Future[None] = client.loop.create_future()
-        """When the server ends the connection, this future fails with the reason.
-
-        The protocol must then call `close`.
-        """
+        """Fails with the reason when the server disconnects. The protocol then calls `close`."""
         self._address, self._connected_at = address, to_datetime(now_us())
         self._commands = ClientCommands(client)
         self._queries = ClientQueries(handlers.quick)
@@ -261,10 +258,7 @@ class Caller:
             self.ended.exception()  # or asyncio warns if the protocol never reads it
 
     def close(self) -> None:
-        """Disconnect the client.
-
-        Its queued commands are still stored, unless their deadline passes first.
-        """
+        """Disconnect the client. Its queued commands are still stored, unless they time out."""
         if self.client.closed:
             return
         self.end(Unavailable("The connection is closed. Reconnect."))

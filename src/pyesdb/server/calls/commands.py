@@ -113,10 +113,7 @@ class ClientCommands:
         return None
 
     def _make_room(self, store: EmbeddedStore) -> None:
-        """On a thread: close other stores if necessary, so that this store can open its files.
-
-        This keeps that work off the event loop.
-        """
+        """Off the event loop: close other stores if necessary, so that this store can open."""
         try:
             store.runtime.make_room()
         finally:  # after an error, the leader retries, and fails the commands with its own error

@@ -64,10 +64,7 @@ CONNECT_S = 2.0
 PAUSE_S, PAUSE_MAX_S = 0.1, 1.0
 """The initial and maximum delay before retrying when no node is reachable. The delay doubles."""
 PATIENCE_S = 120.0
-"""How long a forwarded call is retried at most; equal to the lifetime of a command.
-
-The call's deadline is not a sufficient limit, because a job's deadline may be days away.
-"""
+"""The retry limit, equal to a command's lifetime. A job's own deadline may be days away."""
 SILENT_S = 1.0
 """How long an unreachable node stays at the end of the list of nodes to try."""
 
@@ -200,10 +197,7 @@ class Router:
         *,
         tried: bool,
     ) -> None:
-        """Handle the answer to a forwarded call.
-
-        `tried` is True if this node already failed to answer the call.
-        """
+        """Handle a forwarded call's answer. `tried` means that the call already failed here."""
         forwarded, call.pending = call.pending, None
         if not isinstance(forwarded, ForwardedCall):
             return
@@ -325,11 +319,7 @@ class Forwarder:
             self._queries.popleft().ask_next()
 
     def query_ended(self) -> None:
-        """Record that a forwarded query has ended, and forward waiting queries.
-
-        They are forwarded in the loop's next turn, because only then does this query's answer count
-        as unread.
-        """
+        """Forward waiting queries in the next loop turn, once this answer counts as unread."""
         self._in_flight -= 1
         asyncio.get_running_loop().call_soon(self.resume)
 
@@ -530,10 +520,7 @@ def _is_store_elsewhere(error: PyesdbError) -> bool:
 
 
 def _no_replica_error(store_id: str) -> LeaderUnavailable:
-    """Return the error for a store with no reachable replica.
-
-    This error does not end followers; they keep waiting.
-    """
+    """Return the error for a store with no reachable replica. Followers keep waiting after it."""
     return LeaderUnavailable(
         f"No node that has a copy of store {store_id!r} can be reached. Nothing was stored. Try "
         "again later.",

@@ -28,10 +28,7 @@ _Key = tuple[str, int | None]
 
 
 class HistoryCheck:
-    """Checks the history marks that one client sends.
-
-    `begin(call)` resumes a call that waited for a check.
-    """
+    """Checks one client's history marks. `begin(call)` resumes a call that waited for a check."""
 
     def __init__(self, begin: Callable[[ClientCall], None]) -> None:
         self._begin = begin

@@ -39,10 +39,7 @@ VALUE_BYTES = 8 << 10
 SQLite fails the query at a larger value or at a lock, and a thread then repeats it.
 """
 SLOW_S, PAUSE_FACTOR = 0.001, 20
-"""If a quick query takes longer than SLOW_S, quick queries are suspended.
-
-Threads then answer all queries for PAUSE_FACTOR times the duration of the slow query.
-"""
+"""A quick query that exceeds SLOW_S suspends quick queries for PAUSE_FACTOR times its duration."""
 TURN_S = 0.002
 """The time budget for quick queries in one turn of the loop. Threads answer further queries."""
 QUICK_CALLS = 8
@@ -159,10 +156,7 @@ def find(call: ClientCall) -> None:
 
 
 def is_quick(query: q.Query[Any]) -> bool:
-    """True if a query reads few rows.
-
-    A read of an earlier state is not quick, because it may skip any number of rows.
-    """
+    """True if a query reads few rows. A read of an earlier state may skip any number of rows."""
     if isinstance(query, q.ReadStream):  # only its first page
         return query.until is None and query.until_time is None
     return isinstance(query, _SINGLE_ROW_QUERIES)

@@ -71,10 +71,7 @@ class RequestRunner:
             call.on_thread(self._run, request, running)
 
     def _run(self, call: ClientCall, request: a.Request[Any], running: RunningRequest) -> None:
-        """Run a request on a worker thread.
-
-        Continue if the client disconnects, because it may reconnect.
-        """
+        """On a thread: run a request, even if its client disconnects, since it may reconnect."""
         sent, shared, identity = call.message, call.client.shared, call.client.identity
 
         def on_step(done: int, total: int) -> None:
@@ -205,10 +202,7 @@ class RecordedRequests:
                 return _answer(self._database, request, previous_event)
 
         def check() -> None:
-            """Abort the request if another attempt has already written an event to the catalog.
-
-            `previous_event` comes from an attempt that failed.
-            """
+            """Abort if the catalog has an attempt newer than the failed `previous_event`."""
             if self._last_event(id_).position > previous_event.position:
                 raise _RecordedElsewhere
 

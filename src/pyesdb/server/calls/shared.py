@@ -65,10 +65,7 @@ class ServiceOptions(NamedTuple):
     nodes: Callable[[int | None], Sequence[Address]] | None = None
     """Returns the other nodes of the cluster, in the order to try for a store's incarnation."""
     places: Callable[[int], Sequence[tuple[str, int]]] | None = None
-    """Returns the host and port of each node with a replica of a store's incarnation.
-
-    The store's home node comes first.
-    """
+    """Returns the host and port of each replica of a store's incarnation, home node first."""
     title: str = ""
     """The name of the database in the console."""
     login_link: LoginLink | None = None
@@ -113,7 +110,7 @@ class Shared:
         return (store is not None and store.runtime.is_halted) or self.needs_halted_catalog(call)
 
     def reads_halted_replica(self, call: Call) -> bool:
-        """Whether a query would read a halted replica, although other nodes keep the store."""
+        """Whether a query would read a halted replica, although other nodes host the store."""
         replication = self.database.node.replication
         if replication is None or call.kind != "query" or not self.is_halted(call):
             return False
@@ -122,7 +119,7 @@ class Shared:
     def needs_halted_catalog(self, call: Call) -> bool:
         """Whether the catalog is halted, and a call may need it to find its store's period.
 
-        False if only this node keeps the store, because no other node could answer.
+        False if only this node hosts the store, because no other node could answer.
         """
         node = self.database.node
         if not node.system.is_halted or call.kind not in ("command", "query"):

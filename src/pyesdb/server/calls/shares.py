@@ -35,44 +35,29 @@ LONE_CALLS = 16
 """A token counts as a lone caller after this many consecutive calls that overlapped no other, or
 that were all commands for one store."""
 WAITING_OF_ONE = THREADS // 2
-"""How many threads one token may use for calls that can block.
-
-Such calls wait for a new store or for another process.
-"""
+"""The limit on a token's threads for calls that may wait for a new store or another process."""
 LONG_OF_ONE = 4
 """The limit on a token's concurrent jobs and long requests."""
 
 SMALL_BYTES = 16 << 10
 """The largest call or answer that counts as small."""
 CALL_S, BYTE_S, ANSWER_BYTE_S = 5e-4, 1.3e-7, 1e-8
-"""The estimated cost of a call in seconds.
-
-It has a fixed part, a part per byte of the call, and a part per byte of the answer.
-"""
+"""A call's estimated cost in seconds: fixed, per byte of the call, and per byte of its answer."""
 WINDOW_S = 0.5
 """The length of a time window. A token's cost is the sum over this window and the previous one."""
 MUCH_S, MUCH_MORE = 0.05, 2
 """A token's work waits for another token if cost > MUCH_S + MUCH_MORE * the other's cost."""
 STEP_EVENTS, STEP_S = 100, 0.002
-"""The number of events that one step commits, and the assumed minimum duration of a step.
-
-A step commits more events if a single call has more.
-"""
+"""The events per step (more if one call has more), and a step's assumed minimum duration."""
 PATIENCE = 8
 """A token's work waits for other tokens at most this many times as long as its last step took.
 
 The wait therefore scales with the machine's load.
 """
 RECENT_S = 0.5
-"""The longest that one token's work waits for another token's small call.
-
-The limit keeps a blocked call from delaying other tokens.
-"""
+"""The longest wait for another token's small call, which may itself be blocked."""
 PAUSE_S = 0.0003
-"""How often waiting work checks whether it may continue.
-
-It polls because a notification would slow every small call.
-"""
+"""How often waiting work polls. A notification would slow down every small call."""
 
 Work = Callable[[], None]
 
@@ -124,10 +109,7 @@ class _WorkQueue:
                 next_work = self._start_next()
 
     def _start_next(self) -> Work | None:
-        """Start the oldest queued work on a thread.
-
-        If no thread can be started, return that work so that the caller runs it.
-        """
+        """Start the oldest queued work, or return it for the caller to run if no thread starts."""
         with self._mutex:
             can_continue = self._waiting and self._running <= self._max_running()
             next_work = self._waiting.popleft() if can_continue else None
@@ -149,10 +131,7 @@ class RecentTokens:
         self._previous: Share | None = None
         self._last_at = self._previous_at = -ALONE_S
         self.leader = threading.Lock()
-        """Held by the leader of a write queue while it waits for other tokens.
-
-        Leaders share few threads, so only one leader waits at a time.
-        """
+        """Lets only one write queue leader yield at a time, because leaders share few threads."""
 
     def record_call(self, share: Share, now: float) -> None:
         """Record a call of a token."""
@@ -228,10 +207,7 @@ class Share:
     # -- yielding
 
     def on_calls_started(self, *sizes: int, written: str | None = None) -> None:
-        """Account for new calls, given their sizes in bytes.
-
-        If all of them are commands for one store, `written` is its id.
-        """
+        """Account for new calls by byte size. If all write to one store, `written` is its id."""
         now, total = time.monotonic(), sum(sizes)
         self._recent.record_call(self, now)
         self.add_cost(now, len(sizes) * CALL_S + total * BYTE_S)

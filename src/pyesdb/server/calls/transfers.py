@@ -42,20 +42,13 @@ TRANSFERS_MAX, TOKEN_TRANSFERS_MAX = 32, 8
 UNUSED_S = 600.0
 """A transfer is abandoned after this time without a call from its client."""
 AWAY_S = 60.0
-"""How long a client may take to resume after a lost connection.
-
-This is longer than most calls wait to reconnect.
-"""
+"""How long a disconnected client may take to resume. Most calls stop reconnecting sooner."""
 CHECK_S = 10.0
 """The interval between checks for abandoned transfers."""
 PARTS_AHEAD = 16
 """How many parts a client may send without waiting for an answer."""
 COPIES = 2
-"""How many files a transfer needs on disk.
-
-An upload needs the backup and the restored store; a download needs a copy of the store and its
-compacted form.
-"""
+"""Files per transfer: a backup and the restored store, or a store's copy and its compacted form."""
 
 
 class TransferClient(Protocol):
@@ -111,9 +104,7 @@ class Transfer:
     def write(self, part: files.Part, total: int, space: Space) -> int:
         """Write a part, and return the number of contiguous bytes received.
 
-        Repeated parts are ignored.
-
-        `total` is the size of the file that the client has announced.
+        Repeated parts are ignored. `total` is the file size that the client has announced.
         """
         data = files.check_part(part)
         end = part.offset + len(data)

@@ -41,10 +41,7 @@ class ClientWatches:
         self._all_stores = _AllStoresWatcher(client)
 
     def start(self, call: ClientCall, store: EmbeddedStore | RemoteStore | None = None) -> None:
-        """Begin, replace or end the watch on a store.
-
-        The watched replica may be on another node.
-        """
+        """Begin, replace or end the watch on a store, whose replica may be on another node."""
         sent = call.message
         if sent.store != m.ALL_STORES:
             self._client.guard([("read", sent.store)])
@@ -190,10 +187,7 @@ class _Waiter:
 
 
 class Watcher:
-    """Watches one store for one client.
-
-    Any thread may call `send(watcher)` to signal that `report` has a change to return.
-    """
+    """Watches a store for a client. Calls `send` from any thread when `report` has a change."""
 
     def __init__(
         self,

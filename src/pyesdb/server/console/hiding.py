@@ -14,7 +14,7 @@ Limits = Mapping[str, Any]
 
 
 def confirm(form: Form, streams: str, before: Limits, after: Limits) -> None:
-    """Raise Unconfirmed if a limit may become stricter. `streams` says where the limits apply."""
+    """Raise ConfirmationRequired if a retention limit on `streams` may become stricter."""
     sentences: list[str] = []
     for name in SETTINGS:
         old, new = before.get(name), after.get(name)

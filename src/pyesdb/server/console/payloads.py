@@ -1,6 +1,6 @@
 """Formats the data of events. JSON is split into tokens, not decoded, so numbers keep their digits.
 
-Every function accepts data that was cut off, and data that only claims to be JSON.
+Every function accepts truncated data, and data that only claims to be JSON.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ def _format_json(tokens: list[str]) -> Iterator[str]:
 
 
 def _unquote(token: str) -> str:
-    """Decode a JSON string. A string that is invalid or cut off is returned as it is."""
+    """Decode a JSON string. An invalid or truncated string is returned undecoded."""
     try:
         return json.loads(token) if "\\" in token else token[1:].removesuffix('"')
     except ValueError:

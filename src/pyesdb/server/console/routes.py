@@ -64,7 +64,7 @@ class ActionResult(NamedTuple):
     offer: tuple[str, str] | None = None
     """The label and the address of an action that the message offers, such as "Recover"."""
     audit: tuple[str, dict[str, object]] | None = None
-    """The type and the data of an entry for the store's audit; see `audited`."""
+    """The type and the data of an entry for the store's audit; see `audit_log`."""
 
 
 class Field(NamedTuple):

@@ -1,4 +1,4 @@
-"""The database handles of HTTP clients. This is the only module of `web` that uses `Service`."""
+"""The database handles of HTTP clients. No other module of `gateway` uses `Service`."""
 
 from __future__ import annotations
 
@@ -38,10 +38,7 @@ IDLE_MAX = 256
 STORES_MAX = 256
 """How many stores a handle caches."""
 OBJECTS_ON_LOOP = 100
-"""Even a small body is decoded on a thread if it has more JSON objects than this.
-
-A small body can hold 1,000 events.
-"""
+"""A body with more JSON objects is decoded on a thread. Even a small body can hold 1,000 events."""
 FINAL_ERROR_S = 5.0
 """How long a request may take to send its error after its handle has ended."""
 

@@ -169,10 +169,7 @@ ITEMS = "items in a body"
 ITEMS_MAX = limits.APPEND_EVENTS_MAX
 """The maximum number of items in one array or object."""
 _OBJECTS_MAX = 25_000
-"""The maximum number of objects in a body.
-
-The largest append has an object for each stream, event and alternative.
-"""
+"""The limit for a body. The largest append has an object per stream, event and alternative."""
 _DEPTH_MAX = 1000
 """Python 3.11 cannot decode deeper JSON, so a server on a newer Python must not store it."""
 _NOT_STRUCTURE = bytes(byte for byte in range(256) if byte not in b'[]{}"')

@@ -38,10 +38,7 @@ PATH_PARAMETERS: dict[str, Any] = {
 
 Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE"]
 Right = Literal["none", "any", "read", "write", "read and write", "manage", "admin"]
-"""The right that a route needs.
-
-"none" needs no token. "any" accepts every token, and returns only what that token may see.
-"""
+"""A route's right. "none" needs no token; "any" accepts every token, but filters the answer."""
 Failure = type[PyesdbError] | tuple[type[PyesdbError], int]
 """An error class, with its status if that is not the usual one (`problems.with_status`)."""
 Handler = TypeVar("Handler", bound=Callable[..., Awaitable[Any]])

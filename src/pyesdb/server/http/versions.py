@@ -59,7 +59,7 @@ class Conditional(Keyed, kw_only=True):
             )
         incarnation, version = map(int, etag.groups())
         if incarnation != await request.incarnation():
-            # This raises StoreRemoved if only the cached store is outdated. Any writer may ask it.
+            # Raises StoreRemoved if only the cached store is outdated. It needs no read right.
             await request.ask(q.CommandOutcome(bytes(16)))
             error = HistoryChanged(
                 f"The ETag belongs to another history of store {request.store_id!r}. Nothing was "

@@ -79,10 +79,7 @@ class _FrameCounter:
         """The start of a frame header, which the next bytes complete."""
 
     def count(self, data: bytes, *, counts_data: bool) -> bytes | None:
-        """Count the idle frames. Return the bytes for h2.
-
-        Return None if a frame or a header block is too large.
-        """
+        """Count idle frames. Return the bytes for h2; None if a frame or headers are too large."""
         data, offset = self._head + data, self._skip
         while offset + _FRAME_HEAD_BYTES <= len(data):
             size, kind = int.from_bytes(data[offset : offset + 3]), data[offset + 3]

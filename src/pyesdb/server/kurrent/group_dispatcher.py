@@ -192,8 +192,7 @@ class Dispatcher(BaseExchange):
     def _settle_late(self, event: DeliveredEvent, action: Action, reason: str) -> None:
         """Settle an event after its timeout. It may be with any member or node, or parked.
 
-        The engine ignores some acks of requeued events, so the ack is repeated if the event
-        returns.
+        The engine ignores some acks of requeued events, so a redelivered event is acked again.
         """
         if not self._is_running or event._lease != self._steps.in_flight.lease:  # after a reset
             return

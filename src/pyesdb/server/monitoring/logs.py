@@ -12,10 +12,7 @@ from typing import Any, Literal
 
 Form = Literal["text", "json"]
 _LOGGERS = {"pyesdb": logging.INFO, "uvicorn": logging.ERROR, "websockets": logging.WARNING}
-"""The level of each logger.
-
-uvicorn logs a warning for each invalid HTTP request, which would let any client flood the output.
-"""
+"""Log levels. uvicorn warns of each invalid request, which would let any client flood the log."""
 _STANDARD_KEYS = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}
 
 

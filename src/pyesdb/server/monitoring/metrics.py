@@ -32,10 +32,7 @@ if TYPE_CHECKING:
     from pyesdb.server.access.rights import Identity
 
 STORES_MAX = 1000
-"""The maximum number of stores with their own series.
-
-Stores that clients have used are chosen first, then other stores in the order of their ids.
-"""
+"""At most this many stores get their own series: used stores first, then others by id."""
 SUBSCRIPTIONS_MAX = 2000
 """The maximum number of subscriptions with their own series."""
 _BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
@@ -185,10 +182,7 @@ class Metrics:
         budget: Budget | None = None,
         backup: BackupStatus | None = None,
     ) -> None:
-        """`clients` is the number of connections, or None to omit the server's own metrics.
-
-        `census` is None outside a cluster.
-        """
+        """If `clients` is None, server metrics are omitted. `census` is None outside a cluster."""
         self._census = census
         self._budget = budget
         self._backup = backup

@@ -33,10 +33,7 @@ class Direct(Protocol):
     """A connection that receives and sends messages on the event loop, without a task."""
 
     def set_receiver(self, take: Callable[[bytes], bool]) -> None:
-        """Register `take` to receive each message first.
-
-        If `take` returns False, the message is delivered through ASGI.
-        """
+        """Offer each message to `take` first. If it returns False, ASGI delivers the message."""
 
     def send_now(self, data: bytes) -> bool:
         """Send a message, unless earlier data is still buffered. Returns True if it was sent."""

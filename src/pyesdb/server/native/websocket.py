@@ -26,10 +26,7 @@ FRAGMENTS_MAX = 4096
 _LINGER_S = 10.0
 """How long a client may take to read the last message."""
 _PROGRESS_PING_S = 1.0
-"""How often the server pings a client that is sending a long message.
-
-The client's own pings are queued after that message.
-"""
+"""The ping interval while a client sends a long message, which delays the client's own pings."""
 
 
 class ServerWebSocket(WebSocketsSansIOProtocol):

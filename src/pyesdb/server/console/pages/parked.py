@@ -1,4 +1,4 @@
-"""Replays or discards parked events: one, those with the same reason, or all."""
+"""Replays or discards parked events: one event, all with the same reason, or all."""
 
 from __future__ import annotations
 

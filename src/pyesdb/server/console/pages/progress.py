@@ -1,7 +1,4 @@
-"""The progress of a long request. A script polls it while it waits for the response.
-
-The script names its request in the header `console-job`.
-"""
+"""The progress of a long request. A script names the request in `console-job`, and polls here."""
 
 from __future__ import annotations
 

@@ -88,7 +88,7 @@ async def edit(visit: Visit) -> ActionForm:
 async def _confirm_limits(
     visit: Visit, form: Form, info: StoreInfo, change: dict[str, Any]
 ) -> None:
-    """Ask before a stricter limit applies, also if it comes from a template or the server."""
+    """Ask before a stricter limit applies, including one from a template or the server."""
     template = change.get("template", info.template)
     inherited = dict((await visit.db.templates()).get(template or "", {}))
     before = {name: getattr(info.config, name) for name in hiding.SETTINGS}

@@ -98,11 +98,7 @@ class Settlement(Strict):
         return tuple(nack.to_command_nack(characters) for nack in self.nack)
 
     def check_positions(self, lease: _Lease) -> None:
-        """Refuse the events of other claims.
-
-        The store accepts a late ack from any consumer, so a wrong position could drop a parked
-        event.
-        """
+        """Refuse other claims' events. Any consumer's late ack could drop a parked event."""
         counts = Counter([*self.ack, *(nack.position for nack in self.nack)])
         if unclaimed := counts.keys() - set(lease.positions):
             raise e.RequestError(

@@ -280,7 +280,7 @@ async def list_parked(request: Request, query: ParkedQuery) -> ParkedList:
         if remaining_bytes < 0 and events:
             break
         events.append(event)
-    # The server also cuts its answer by size, so a short answer is not always the last one.
+    # The server also truncates by size, so a short answer is not always the last one.
     last = events[-1].position if events else None
     if last is not None:
         rest = await request.ask(b.ParkedPositions(query.name, None, last, 1))
