@@ -173,7 +173,7 @@ class Share:
         """Bytes of the token's calls in flight."""
         self.small = 0
         """The number of the token's small calls in flight."""
-        self._in_flight = self._sequential_calls = 0
+        self._in_flight = self._serial_calls = 0
         """The number of calls in flight, and of consecutive calls that overlapped no other."""
         self._store_id: str | None = None
         self._writes = 0
@@ -192,7 +192,7 @@ class Share:
     @property
     def is_sequential(self) -> bool:
         """True if the token has lately made one call at a time."""
-        return self._sequential_calls > LONE_CALLS
+        return self._serial_calls > LONE_CALLS
 
     def is_lone(self) -> bool:
         """True if no other token is active, and this one's latest calls cannot run in parallel.
@@ -200,9 +200,7 @@ class Share:
         They came one at a time, or they were all commands for one store. Such commands wait
         for each other's commits anyway.
         """
-        return max(self._sequential_calls, self._writes) > LONE_CALLS and self._recent.is_alone(
-            self
-        )
+        return max(self._serial_calls, self._writes) > LONE_CALLS and self._recent.is_alone(self)
 
     # -- yielding
 
@@ -212,7 +210,7 @@ class Share:
         self._recent.record_call(self, now)
         self.add_cost(now, len(sizes) * CALL_S + total * BYTE_S)
         self._in_flight += len(sizes)
-        self._sequential_calls = self._sequential_calls + 1 if self._in_flight == 1 else 0
+        self._serial_calls = self._serial_calls + 1 if self._in_flight == 1 else 0
         is_same = written is not None and written == self._store_id
         self._store_id, self._writes = (written, self._writes + len(sizes) if is_same else 0)
         self.bytes_in_flight += total
