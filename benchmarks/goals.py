@@ -7,6 +7,7 @@ from benchmarks import (
     concurrent_writers,
     conditions,
     console,
+    continuous_backup,
     disk_usage,
     failover,
     following,
@@ -175,6 +176,21 @@ def _recovery(who: str) -> list[Goal]:
     ]
 
 
+def _backup() -> list[Goal]:
+    """Memory is flat if the small store needs at least 0.8 of the large store's."""
+    b, row = continuous_backup, "continuous_backup"
+    return [
+        Goal("backup-one", row, b.APPENDS[tenants.ONE], b.WITH, b.WITHOUT, 0.9),
+        Goal("backup-many", row, b.APPENDS[tenants.MANY], b.WITH, b.WITHOUT, 0.9),
+        Goal("backup-puts", row, b.PUTS, b.WITH, None, 1, at_most=True),
+        Goal("backup-restore", row, b.RESTORE, b.LARGE, None, 50_000),
+        *(
+            Goal(f"backup-memory-{key}", row, b.memory_of(step), b.SMALL, b.LARGE, 0.8)
+            for key, step in {"base": b.BASE, "restore": b.RESTORE, "replay": b.REPLAY}.items()
+        ),
+    ]
+
+
 def _sharing() -> list[Goal]:
     """Active stores that share streams."""
     t, row = tenants_cluster, "tenants_cluster"
@@ -292,6 +308,7 @@ GOALS = [
     Goal("bytes-file", "disk_usage", disk_usage.FILE, "pyesdb", None, 450, at_most=True),
     *_recovery("pyesdb 1M"),
     *_recovery("pyesdb 10M"),
+    *_backup(),
     Goal("busy-apsw", "busy_callers", busy_callers.ALONE, "pyesdb busy", "apsw busy", 0.8),
     Goal("node-stopped", "failover", failover.STOPPED, failover.FEW, None, 500, at_most=True),
     Goal("node-killed", "failover", failover.KILLED, failover.FEW, None, 10_000, at_most=True),

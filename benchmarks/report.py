@@ -65,6 +65,9 @@ LABELS = {
     "pyesdb 50 own": "PyESDB, 50 stores with own Raft groups",
     "pyesdb 50 shared": "PyESDB, 50 stores in a shared stream",
     "pyesdb 10k stores": "PyESDB, 10,000 stores by Zipf's law",
+    "pyesdb backup": "PyESDB, continuous backup",
+    "pyesdb small": "PyESDB, small store",
+    "pyesdb large": "PyESDB, five times larger store",
     "pyesdb 512 MB": "PyESDB, 2,000 stores, budget of 512 MB",
     "pyesdb 1024 files": "PyESDB, 2,000 stores, 1,024 descriptors",
 }

@@ -30,6 +30,7 @@ ROWS = (
     "growth",
     "disk_usage",
     "recovery",
+    "continuous_backup",
     "busy_callers",
     "start",
     "failover",

@@ -35,6 +35,7 @@ SETUPS = {
     "console": "server",
     "tenants": "embedded and server",
     "tenants_worker": "server",
+    "continuous_backup": "embedded and server",
     "cluster": "cluster",
     "failover": "cluster",
     "tenants_cluster": "cluster",

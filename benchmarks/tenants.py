@@ -76,7 +76,7 @@ def create_stores(folder: Path, stores: int, orders: int = 0) -> None:
 
 
 @contextmanager
-def _limit_of_descriptors() -> Generator[int]:
+def limit_of_descriptors() -> Generator[int]:
     """Let this process and its children open 20,000 files, if the hard limit allows it."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     limit = _DESCRIPTORS if hard == resource.RLIM_INFINITY else min(hard, _DESCRIPTORS)
@@ -237,7 +237,7 @@ def _measure_counts(plan: Plan, name: str, server: Sequence[str] | None) -> Setu
 
 def run(plan: Plan) -> list[Case]:
     """Rates, 99th percentiles and costs; then the same for a server with tight limits."""
-    with _limit_of_descriptors() as limit:
+    with limit_of_descriptors() as limit:
         for who, stores in STORES.items():
             create_stores(plan.folder / str(stores), stores_of(plan, who), int(10 * plan.effort**3))
         usual = ["prlimit", f"--nofile={limit}"]
