@@ -69,7 +69,7 @@ unexport PYTHONDONTWRITEBYTECODE
 export PATH := $(PATH):$(CURDIR)/$(BIN)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-cluster nats test nodes web postgres versions slow contract-cluster stress chaos check lint format \
+.PHONY: help demo demo-cluster nats minio test nodes web postgres versions slow contract-cluster stress chaos check lint format \
         types imports surface generated mutants docs coverage bench wheel encryption pythons lowest lock clean \
         install clients ci release-check unit contract replicated soak mutants-changed cluster-appends \
         shared-appends contract-shared
@@ -150,6 +150,10 @@ $(VENV)/.lock: $(VENV)/.made requirements/lock.txt
 nats: $(VENV)/.run ## install nats-server into .venv, unless a recent enough release is installed
 	@$(BIN)/python -c 'from pyesdb.cluster.nats.program import find_program; find_program()' 2>/dev/null \
 		|| tools/install-nats.sh $(BIN)
+
+minio: $(VENV)/.made ## install the S3 server for the backup tests into .venv, unless one is installed; needs micromamba
+	@test -x $(VENV)/minio/bin/minio || command -v minio >/dev/null \
+		|| micromamba create --quiet --yes --prefix $(abspath $(VENV))/minio --override-channels --channel conda-forge minio-server=2025.01.20.14.49.07
 
 # --- commands ---------------------------------------------------------------------------------
 
@@ -263,7 +267,7 @@ clean: ## remove environments and build output
 
 # Together with `docs`, these stages run every test file once.
 CLUSTER_STAGES = cluster-1 cluster-2 cluster-3 cluster-4
-PROCESS_FOLDERS = crash http kurrent console versions
+PROCESS_FOLDERS = crash http kurrent console s3 versions
 TEST_STAGES = unit contract $(PROCESS_FOLDERS:%=process-%) process-rest soak
 
 FILES_unit      = tests/unit tests/repo
@@ -284,7 +288,7 @@ NEWEST = $(lastword $(PYTHONS))
 RUN_STAGES = $(PYTHON) tools/stages.py $(if $(RESUME),--resume) $(STAGES:%=--only=%) build/$@ install
 
 # No test may be skipped because one of these is missing.
-ci check release-check: export REQUIRE = nats postgresql history web
+ci check release-check: export REQUIRE = nats postgresql history web s3
 check release-check: export DEMO = 1
 # Two stages run at a time. Stages whose tests often wait for other processes get a third worker.
 ci slow check release-check: export JOBS = 2
@@ -313,6 +317,10 @@ install:
 
 $(TEST_STAGES) $(CLUSTER_STAGES): $(VENV)/.check $(VENV)/.node nats
 	$(BIN)/python $(STAGE) $(FILES_$@)
+
+# Each worker would start its own server.
+process-s3: JOBS = 1
+process-s3: minio
 
 replicated: $(VENV)/.test
 	$(BIN)/python $(TESTS) -q --replicated --kind=default $(ON_REPLICATED)

@@ -24,6 +24,7 @@ RETRY_S = 5.0
 """How long a request is retried. The next round tries again."""
 _PART_BYTES = 16 << 20
 _PARTS_MAX = 9000
+_S3_KEYS = "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"
 
 
 class DamagedObjectError(Exception):
@@ -31,7 +32,7 @@ class DamagedObjectError(Exception):
 
 
 class Bucket(Protocol):
-    """The objects below a prefix. Methods raise Unavailable or AccessDenied."""
+    """The objects below a prefix. Methods raise Unavailable, AccessDenied or InvalidConfig."""
 
     def names(self, folder: str) -> list[str]:
         """The full names of all objects below a folder."""
@@ -155,6 +156,9 @@ class CloudBucket:
             raise InvalidConfig(
                 f'{address.scheme}:// needs more packages: pip install "pyesdb[backup]"'
             ) from None
+        for name in _S3_KEYS if address.scheme == "s3" else ():
+            if not os.environ.get(name, "").isprintable():
+                raise InvalidConfig(f"{name} has a line break or a control character. Remove it.")
         self._errors = exceptions
         self._label = "The bucket" + private(f" {address.scheme}://{address.bucket}")
         kinds: dict[str, Any] = {"s3": store.S3Store, "gs": store.GCSStore, "az": store.AzureStore}
@@ -174,6 +178,13 @@ class CloudBucket:
             yield
         except (self._errors.BaseError, OSError, ValueError) as error:
             raise self._translate(error) from None
+        except BaseException as error:  # a panic of the library would end the shipper's thread
+            if type(error).__name__ != "PanicException":
+                raise
+            raise InvalidConfig(
+                self._label + " has an invalid endpoint, region or credential. Check them for "
+                "spaces and line breaks."
+            ) from None
 
     def _translate(self, error: Exception) -> PyesdbError:
         """Keep only status and code: the rest of a response may quote keys and signatures."""

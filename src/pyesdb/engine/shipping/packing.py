@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from pyesdb.engine.node.lifecycle.summary import summarize
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.shipping import objects
+from pyesdb.engine.shipping.bucket import DamagedObjectError
 from pyesdb.engine.shipping.history import Change, Part, Point, Span
 from pyesdb.engine.shipping.objects import CatalogState, Pack
 from pyesdb.engine.shipping.view import View
@@ -103,12 +104,19 @@ class Packer:
         pack = Pack(objects.VERSION, *origin, self._read_catalog(), self.changes, self._parts)
         name, header = objects.pack_name(self._name, number), objects.encode(pack)
         self._save_receipt(number)
-        if not self._view.bucket.create(name, header + self._frames):
+        bucket, content = self._view.bucket, header + self._frames
+        # After a lost answer, the request is sent again, and finds its own pack.
+        if not (bucket.create(name, content) or self._is_stored(name, header)):
             self._view.refresh()
             self.check_only_shipper()
             raise Unavailable(f"An earlier attempt has stored {name}. The next round continues.")
         self._view.apply(self._name, objects.decode(name, header, Pack))
         self.discard()
+
+    def _is_stored(self, name: str, header: bytes) -> bool:
+        with suppress(DamagedObjectError):
+            return b"".join(self._view.bucket.read(name, len(header))) == header
+        return False
 
     def _save_receipt(self, number: int) -> None:
         receipts = dict(list(self._receipts.items())[-_SESSIONS_MAX:])
