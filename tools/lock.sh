@@ -21,7 +21,7 @@ lock package -c requirements/check.txt pyproject.toml
 lock bench -c requirements/check.txt pyproject.toml --extra rich --extra cluster requirements/build.in requirements/bench.in
 lock kurrent -c requirements/check.txt pyproject.toml --extra kurrent --extra kurrent-import
 lock encryption --no-deps requirements/encryption.in
-lock demo --no-deps requirements/demo.in
+lock demo -c requirements/check.txt --no-deps requirements/demo.in
 lock generator --no-deps requirements/generator.in
 lock lock requirements/lock.in
 lock lowest --resolution lowest-direct pyproject.toml --extra rich --extra eventsourcing \

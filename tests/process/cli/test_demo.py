@@ -8,6 +8,7 @@ from __future__ import annotations
 import ast
 import gzip
 import shutil
+import sys
 import tempfile
 from collections import Counter
 from dataclasses import dataclass
@@ -58,7 +59,7 @@ def ran(sample: Path, tmp_path_factory: pytest.TempPathFactory) -> Ran:
     first = steps(data, sample)
     listed = run_here("store", "list", "--json", "--data", str(data)).documents
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(story, "STEPS", story.STEPS[:-2])
+        patch.setattr(story, "STEPS", story.STEPS[:-3])
         second = steps(data, sample)
     return Ran(
         sample,
@@ -85,6 +86,20 @@ def test_every_step_agrees(ran: Ran) -> None:
     assert first[7]["winners"] == first[7]["gates"] == 20
     assert first[8]["store"] == "airline-us"
     assert first[9]["kinds"]["StoreRemoved"] == 1
+    assert first[10]["erased"] == first[10]["recovered"] > 0
+
+
+@pytest.mark.parametrize(
+    ("missing", "is_skipped"),
+    [(("obstore", "cryptography"), False), (("backports.zstd", "compression.zstd"), True)],
+)
+def test_the_backup_step_without_the_extra(
+    ran: Ran, monkeypatch: pytest.MonkeyPatch, missing: tuple[str, ...], is_skipped: bool
+) -> None:
+    for module in missing:
+        monkeypatch.setitem(sys.modules, module, None)
+    monkeypatch.setattr(story, "STEPS", (load_a_year.count_everything, story.STEPS[-1]))
+    assert steps(ran.data, ran.sample)[1]["skipped"] == is_skipped
 
 
 def test_a_second_run_loads_only_what_is_missing(ran: Ran) -> None:

@@ -14,6 +14,7 @@ from pyesdb.cli.demo import (
     look_back,
     manage_stores,
     source,
+    undo_a_mistake,
 )
 from pyesdb.cli.demo.report import Reporter, Step
 from pyesdb.cli.demo.shared import Run, Stopwatch, claim, count_source, directory
@@ -30,6 +31,7 @@ STEPS: tuple[Callable[[Run], Step], ...] = (
     manage_stores.race_for_gates,
     manage_stores.remove_an_airline,
     manage_stores.read_the_audit,
+    undo_a_mistake.undo_a_deletion,
 )
 
 
@@ -70,7 +72,7 @@ def _print_summary(
     reporter: Reporter, seconds: float, mismatches: int, kept_dir: Path | None
 ) -> None:
     where = kept_dir or "DIR"
-    figure = f"all {len(STEPS)} steps agree with the csv, in {seconds:.1f} s"
+    figure = f"all results agree with the csv, in {seconds:.1f} s"
     if mismatches:
         figure = f"{mismatches} of {len(STEPS)} steps found a MISMATCH, in {seconds:.1f} s"
     step = Step(
