@@ -12,10 +12,12 @@ from pathlib import Path
 from typing import Any
 
 import pyesdb
+from pyesdb.model.backup_text import warning_of
 from pyesdb.model.error_text import Message, message_of
 from pyesdb.model.system_entries import is_system_entry
 from pyesdb.opening import is_address
 from pyesdb.operations.catalog import verify_catalog
+from pyesdb.operations.continuous_backup import backup_status
 from pyesdb.operations.diagnosis import Diagnosis, Finding, name_list
 from pyesdb.operations.environment import disk, environment, permissions
 from pyesdb.operations.keys import check_keys
@@ -110,7 +112,7 @@ def _check_litestream(base: Path) -> Iterator[Finding]:
             "stores", "hint",
             f"Litestream replicates or has replicated {name_list(names)}: it writes pages without "
             "checksums, so calls raise Corrupt while it runs",
-            f"stop Litestream, delete its folders {folder}, and use `pyesdb store backup`",
+            f"stop Litestream, delete its folders {folder}, and use `pyesdb backup ship`",
         )  # fmt: skip
 
 
@@ -132,6 +134,7 @@ def _database(
     yield from _check_directories(db, base, stores)
     yield from _check_spellings(stores)
     yield from check_keys(db, (store_id for store_id in stores if store_id[0] != "$"))
+    yield from _check_backup(db)
     healthy_count = 0
     for done, (store_id, info) in enumerate(stores.items(), 1):
         findings = list(_store(db, info)) if store_id[0] != "$" else []
@@ -141,6 +144,18 @@ def _database(
         if on_progress is not None:
             on_progress(done, len(stores))
     yield Finding("stores", "ok", f"{healthy_count:,} of {len(stores):,} stores without a finding")
+
+
+def _check_backup(db: pyesdb.Database) -> Iterator[Finding]:
+    """Report the shipper's last round. A stopped shipper is only a hint: cron may run it."""
+    status = backup_status(db)
+    lag = f"up to {status.lag:,.0f} s behind" if status.lag else "up to date"
+    state = f"The bucket {status.url} is {lag}."
+    if warning := warning_of(status):
+        level = "problem" if status.error else "hint"
+        yield Finding("backup", level, f"{warning.what} {state}", warning.advice)
+    elif status.url:
+        yield Finding("backup", "ok", state)
 
 
 def _check_directories(

@@ -109,6 +109,11 @@ def ago(moment: datetime | None) -> str:
     return "just now" if seconds < 1 else f"{duration(seconds)} ago"
 
 
+def next_second(moment: datetime) -> datetime:
+    """Round a time up to a whole second."""
+    return moment + timedelta(microseconds=-moment.microsecond % 1_000_000)
+
+
 def in_zone(moment: datetime, zone: tzinfo) -> datetime:
     """Convert a time to a zone. A time that would leave the years 1 to 9999 stays in UTC."""
     try:

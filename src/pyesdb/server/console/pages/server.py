@@ -9,6 +9,7 @@ from pyesdb.model import administration as a
 from pyesdb.model import monitoring as m
 from pyesdb.model.errors import NotFound, PyesdbError
 from pyesdb.model.wording import plural
+from pyesdb.server.console.pages.backups import backup_status
 from pyesdb.server.console.routes import ActionForm, ActionResult, Form, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
@@ -29,6 +30,7 @@ async def server(visit: Visit) -> View:
         "server.html",
         figures=statistics,
         state=state,
+        backup=await backup_status(visit),
         cluster=cluster,
         troubled=troubled,
         hosted=Counter(host for store in stores for host in store.hosts),

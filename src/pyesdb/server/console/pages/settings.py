@@ -186,6 +186,8 @@ async def scavenge(visit: Visit) -> ActionForm:
             message += " A node may still have the removed data. Scavenge again when all nodes run."
         elif not result.erased:
             message += " The file still has traces of hidden events. Scavenge again with a rewrite."
+        if result.kept_by_backup:
+            message += " The bucket keeps the store's past; you can erase it under Backups."
         return ActionResult(
             message, _settings_url(visit), audit=("StoreScavenged", {"events": result.events})
         )

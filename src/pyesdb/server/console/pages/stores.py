@@ -9,6 +9,7 @@ from pyesdb.model import monitoring as m
 from pyesdb.model.errors import Corrupt, NewerFormat, PyesdbError, RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.server.console import charts
+from pyesdb.server.console.pages.backups import backup_status
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 from pyesdb.server.gateway import backups
@@ -46,6 +47,7 @@ async def stores(visit: Visit) -> View:
     return View(
         "stores.html",
         totals=totals,
+        backup=await backup_status(visit),
         listed=listing,
         wanted=query,
         top_rate=max(rates, default=0),

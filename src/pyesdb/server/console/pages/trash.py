@@ -6,6 +6,7 @@ from pyesdb.model import administration as a
 from pyesdb.model.errors import StoreNotFound, StoreRemoved
 from pyesdb.model.results import TrashedStore
 from pyesdb.server.console import formats
+from pyesdb.server.console.pages.backups import finish_erasure
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit
 
@@ -83,12 +84,14 @@ async def erase(visit: Visit) -> ActionForm:
     async def submit(_: Form) -> ActionResult:
         await visit.db.erase_from_trash(store.store_id, incarnation=store.incarnation)
         note = " Each node deletes its files when it is running." if visit.options.nodes else ""
+        if not await finish_erasure(visit, store.store_id):
+            note += " The bucket has not confirmed the erasure yet."
         return ActionResult(f"Erased the store {store.store_id}.{note}", back)
 
     return ActionForm(
         f"Erase {store.store_id}, which was removed {formats.ago(store.removed)}?",
-        f"This deletes {formats.size(store.bytes)} of data permanently. It cannot be recovered. "
-        "Other stores that have or had this id are not affected.",
+        f"This deletes {formats.size(store.bytes)} of data permanently, and any continuous backup "
+        "of the store. It cannot be recovered. Other stores that have or had this id are not affected.",
         "Erase",
         submit,
         back,

@@ -1,0 +1,107 @@
+"""The continuous backup of a store: its window, a restore to a time, and erasure."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from pyesdb.model import administration as a
+from pyesdb.model.continuous_backup import BackupStatus, BackupWindow
+from pyesdb.model.errors import Corrupt, InvalidConfig, NewerFormat, RequestError
+from pyesdb.model.names import check_store_id
+from pyesdb.server.console import formats
+from pyesdb.server.console.frame import store_view
+from pyesdb.server.console.pages.progress import report_progress
+from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
+from pyesdb.server.console.visit import Visit, attempt
+
+
+async def backup_status(visit: Visit) -> BackupStatus | None:
+    """Return the state of shipping, or None if the user may not see it."""
+    return await visit.handle.administer(a.DescribeBackup()) if visit.may("admin") else None
+
+
+async def finish_erasure(visit: Visit, store_id: str) -> bool:
+    """Wait briefly for the bucket. Returns True if it has no erased data, or there is no bucket."""
+    return await attempt(visit.handle.administer(a.FinishBackupErasure(store_id))) is True
+
+
+async def _windows(visit: Visit) -> list[BackupWindow] | None:
+    """Return the windows of all stores that have had this id, or None if there is no bucket."""
+    try:
+        return await visit.handle.administer(a.ListBackupWindows(visit.store_id))
+    except InvalidConfig:
+        if (status := await backup_status(visit)) and status.url:
+            raise
+        return None
+
+
+@page("/stores/{store}/backups")
+async def backups(visit: Visit) -> View:
+    """Show the times to which a store can be restored. It reads the bucket, so it is not live."""
+    visit.handle.require(visit.store_id, "manage")
+    windows, status = await attempt(_windows(visit)), await backup_status(visit)
+    return await store_view(visit, "backups.html", windows=windows, backup=status)
+
+
+@action("/stores/{store}/backups/restore", needs="manage")
+async def restore(visit: Visit) -> ActionForm:
+    """Create a store as this one was at a time."""
+
+    async def submit(form: Form) -> View:
+        target = check_store_id(form.trimmed("id"))
+        request = a.RestoreToTime(visit.store_id, _parse_time(form), target)
+        try:
+            with report_progress(visit) as report:
+                restored = await visit.handle.administer(request, report)
+        except (Corrupt, NewerFormat) as error:  # a proxy may replace a page with a status of 5xx
+            raise RequestError(str(error)) from None
+        return View("restored.html", restored=restored)
+
+    now = f"{formats.in_zone(formats.now(), visit.zone):%Y-%m-%d %H:%M:%S}"
+    fields = [
+        Field("at", "Time", hint=f"In {visit.zone}. Empty: the latest time.", placeholder=now),
+        Field("id", "Id of the new store", f"{visit.store_id}-before", required=True),
+    ]
+    about = (
+        "The new store has the events, subscriptions and settings of that time. This store stays "
+        "in use and unchanged. A large store can take minutes."
+    )
+    title, back = f"Restore {visit.store_id} to a time", visit.url("/stores/{store}/backups")
+    return ActionForm(title, about, "Restore", submit, back, fields)
+
+
+def _parse_time(form: Form) -> datetime | None:
+    try:
+        time = form.position_or_time("at")
+    except RequestError:
+        raise _invalid_time(form) from None
+    if isinstance(time, int):
+        raise _invalid_time(form)
+    return time
+
+
+def _invalid_time(form: Form) -> RequestError:
+    return RequestError(f"Invalid time {form.text('at')!r:.60}. Write it as 2013-01-31 12:00:30.")
+
+
+@action("/stores/{store}/backups/erase", needs="manage")
+async def erase(visit: Visit) -> ActionForm:
+    """Delete the past of a store from the bucket."""
+    store_id, back = visit.store_id, visit.url("/stores/{store}/backups")
+
+    async def submit(_: Form) -> ActionResult:
+        await visit.handle.administer(a.EraseBackups(store_id))
+        if await finish_erasure(visit, store_id):
+            return ActionResult(f"The bucket has no earlier data of {store_id}.", back)
+        return ActionResult("The erasure is recorded, but the bucket has not confirmed it.", back)
+
+    return ActionForm(
+        f"Erase the past of {store_id} from the bucket?",
+        "The bucket keeps only the store's current state, so scavenge first. No earlier time can "
+        "be restored afterwards. Removed stores that had this id lose all their backups.",
+        "Erase",
+        submit,
+        back,
+        is_dangerous=True,
+        name_to_type=store_id,
+    )

@@ -1,0 +1,124 @@
+"""Continuous backup in the console: its state, a store's window, restores and erasure."""
+
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+
+import pyesdb
+from pyesdb import operations
+from pyesdb.engine.store.writing import journal
+from pyesdb.server.calls.shared import ServiceOptions
+from tests.support.server.console import Browser, browser
+from tests.support.server.tools import Serving
+from tests.support.shipping import Site, bucket_content, site, texts_in
+
+__all__ = ["site"]
+TAB = "/stores/acme/backups"
+
+
+@pytest.fixture
+def port(site: Site) -> Iterator[int]:
+    site.clock.move(seconds=0.25)
+    site.write("acme", "first")
+    with closing(Serving(site.db, ServiceOptions({}))) as server:
+        yield server.port
+
+
+@pytest.fixture
+def operator(site: Site, port: int) -> Iterator[Browser]:
+    with browser(port, operations.add_token(site.db, "ops", stores=["*"], may=["admin"])) as user:
+        yield user
+
+
+def test_without_a_bucket_the_tab_names_the_setting(admin: Browser, store: pyesdb.Store) -> None:
+    page = admin.get(admin.get(f"/stores/{store.id}").link("Backups"))
+    assert "backup_to" in page.one(".empty").text
+    assert "Restore…" not in page.text
+
+
+def test_the_first_time_shown_restores_a_deleted_stream(site: Site, operator: Browser) -> None:
+    site.write("acme", "second")
+    site.db.store("acme").delete_stream("first")
+    page = operator.get(TAB)
+    shown = page.one("#window").one("td").text
+    page = operator.act(page.link("Restore…"), at=shown)
+    assert page.link("Open the store") == "/stores/acme-before"
+    assert texts_in(site.db.store("acme-before")) == ["first"]
+    assert texts_in(site.db.store("acme")) == ["second"]
+
+
+def test_wrong_values_restore_nothing(site: Site, operator: Browser) -> None:
+    for values, cause in (
+        ({"at": "yesterday"}, "Invalid time"),
+        ({"at": "1402"}, "Invalid time"),
+        ({"at": "1999-01-01 12:00"}, "nearest time"),
+        ({"at": "2999-01-01 12:00"}, "future"),
+        ({"id": "acme"}, "exists"),
+    ):
+        assert cause in operator.act(f"{TAB}/restore", **values).errors[0]
+    for base in site.objects("*.base.*", "acme"):
+        base.unlink()
+    page = operator.act(f"{TAB}/restore")
+    assert (page.status, "damaged" in page.errors[0]) == (400, True)
+    assert "acme-before" not in site.db.list_stores()
+
+
+def test_a_restore_warns_of_a_later_redaction(site: Site, operator: Browser) -> None:
+    site.db.update_store("acme", allow_redaction=True)
+    before = site.write("acme", "second")
+    site.clock.move(seconds=10)
+    site.db.store("acme").redact(1, whole_data=b"***", reason="ticket 7")
+    page = operator.act(f"{TAB}/restore", at=before.isoformat())
+    assert "Redact them again" in page.one(".sheet").one(".banner").text
+
+
+def test_a_gap_splits_the_window(site: Site, operator: Browser) -> None:
+    site.write("acme", "second", ship=False)
+    journal.clear(site.data / "stores" / "acme")
+    site.write("acme", "third")
+    rows = operator.get(TAB).one("#window").one("tbody").all("tr")
+    assert ["gap" in row.text for row in rows] == [True, False]
+
+
+def test_erasure_needs_the_typed_id(site: Site, operator: Browser) -> None:
+    site.write("acme", "lovelace")
+    site.db.store("acme").delete_stream("lovelace")
+    assert "bucket" in operator.act("/stores/acme/scavenge").one("#message").text
+    assert operator.act(f"{TAB}/erase", typed_name="other").errors
+    assert b"lovelace" in bucket_content(site.bucket)
+    page = operator.act(f"{TAB}/erase", typed_name="acme")
+    assert "no earlier data" in page.one("#message").text
+    assert b"lovelace" not in bucket_content(site.bucket)
+
+
+def test_pages_warn_while_shipping_fails(site: Site, operator: Browser) -> None:
+    assert "Shipping" in operator.get("/server").one("#shipping").text
+    assert "Continuous backup" not in operator.get("/").text
+    site.bucket.rename(site.bucket.with_name("moved"))
+    site.bucket.touch()
+    with pytest.raises(pyesdb.PyesdbError):
+        site.write("acme", "second")
+    for address in "/", "/server", TAB:
+        assert "fails. The bucket is up to 10 s" in operator.get(address).one(".attention").text
+
+
+def test_a_tenant_sees_its_window_but_not_the_bucket(site: Site, port: int) -> None:
+    with browser(port, operations.add_token(site.db, "a", stores=["acme"], may=["manage"])) as user:
+        page = user.get(TAB)
+        assert page.all("#window")
+        assert site.url not in page.text
+        assert user.act(f"{TAB}/restore", id="other").status == 403
+    with browser(port, operations.add_token(site.db, "b", stores=["acme"], may=["read"])) as user:
+        assert "Backups" not in user.get("/stores/acme").one("#tabs").text
+        assert user.get(TAB).status == 403
+
+
+def test_erasing_from_the_trash_reports_an_unreachable_bucket(
+    site: Site, operator: Browser
+) -> None:
+    site.db.remove_store("acme")
+    site.bucket.rename(site.bucket.with_name("moved"))
+    site.bucket.touch()
+    page = operator.act("/trash/erase?id=acme", typed_name="acme")
+    assert "not confirmed" in page.one("#message").text
