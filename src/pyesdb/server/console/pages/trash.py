@@ -91,7 +91,8 @@ async def erase(visit: Visit) -> ActionForm:
     return ActionForm(
         f"Erase {store.store_id}, which was removed {formats.ago(store.removed)}?",
         f"This deletes {formats.size(store.bytes)} of data permanently, and any continuous backup "
-        "of the store. It cannot be recovered. Other stores that have or had this id are not affected.",
+        "of the store. It cannot be recovered. Other stores that have or had this id are not "
+        "affected.",
         "Erase",
         submit,
         back,
