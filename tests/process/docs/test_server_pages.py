@@ -14,6 +14,7 @@ import click
 import pytest
 
 import pyesdb
+from pyesdb import operations
 from pyesdb.cli import main
 from pyesdb.config.load import load
 from pyesdb.config.settings import SERVER
@@ -27,6 +28,7 @@ from tests.support.server.monitoring import get, samples
 
 PAGES = sorted([*HOWTO.glob("server*.md"), *HOWTO.glob("cluster*.md"), HOWTO / "deploy.md"])
 PAGES += [HOWTO / "console.md", HOWTO.parent / "coming-from" / "kurrentdb.md"]
+PAGES += sorted(HOWTO.glob("backup*.md"))
 
 
 def parse(command: click.Command, words: list[str], parent: click.Context | None = None) -> None:
@@ -54,6 +56,7 @@ def test_every_metric_exists(tmp_path: Path) -> None:
         db.store().append("s", pyesdb.NewEvent("E"))
         with db.store().consume("s") as consumer:
             consumer.defer(next(consumer), until=datetime(2100, 1, 1, tzinfo=UTC))
+        operations.ship(db, (tmp_path / "bucket").as_uri())
         application = app(db, lambda _: Identity("operator"))
         meter = application.service.shared.meter
         application.service.shared.find("default")
@@ -70,11 +73,13 @@ def test_every_metric_exists(tmp_path: Path) -> None:
 
 
 def test_settings_for_backups_are_ones(tmp_path: Path) -> None:
-    text = (HOWTO / "backup.md").read_text("utf-8")
-    (settings,) = re.findall(r"^```toml\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
-    (tmp_path / "pyesdb.toml").write_text(settings)
-    known = {setting.name for setting in SERVER if setting.name.startswith("backup_")}
-    assert set(load(tmp_path / "pyesdb.toml", {}).given) == known
+    shown: set[str] = set()
+    for page in "backup.md", "backup-files.md":
+        text = (HOWTO / page).read_text("utf-8")
+        (settings,) = re.findall(r"^```toml\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+        (tmp_path / "pyesdb.toml").write_text(settings)
+        shown.update(load(tmp_path / "pyesdb.toml", {}).given)
+    assert shown == {setting.name for setting in SERVER if setting.name.startswith("backup_")}
 
 
 def test_a_first_start_that_was_interrupted_goes_on(tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ from tests.support.docs.examples import PROGRAMS, ROOT, WITHOUT_A_PAGE, program
 OFTEN = ("decisions", "projections", "transfer", "typed-events")
 """What is built on the public names alone."""
 RARELY = (
-    "appending", "async", "backup", "consuming", "dcb", "following", "many-stores",
+    "appending", "async", "backup-files", "consuming", "dcb", "following", "many-stores",
     "reading", "retention", "scheduled", "snapshots", "testing",
 )  # fmt: skip
 
