@@ -67,7 +67,8 @@ class Rounds:
             raise Unavailable("This node has no majority, so its replicas may be behind.")
         self.packer.discard()
         self.stores.scan()
-        changed = {store for store in list(self.stores.active) if self._check(store)}
+        without_base = {order.store for order in list(self.orders.values()) if not order.span}
+        changed = {store for store in self.stores.active - without_base if self._check(store)}
         if changed or self.must_refresh or self._has_other_changes():
             self.must_refresh = True  # until this round has succeeded
             self._view.refresh()

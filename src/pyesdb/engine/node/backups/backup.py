@@ -6,6 +6,7 @@ cluster, a backup has every event that was acknowledged before the call, or is r
 
 from collections.abc import Mapping
 from contextlib import closing
+from functools import cache
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -288,8 +289,6 @@ def _manifest(
         raise StoreRemoved(f"Store {store_id!r} was removed.")
     template = node.catalog.template(record.template) if record.template else None
     state = newest_state(snapshot.all)
-    from importlib.metadata import version
-
     return archive.Manifest(
         format=archive.MANIFEST_FORMAT,
         store_id=store_id,
@@ -301,13 +300,20 @@ def _manifest(
         bytes=size,
         sha256=sha256,
         created=to_datetime(now_us()).isoformat(timespec="seconds"),
-        pyesdb=version("pyesdb"),
+        pyesdb=_package_version(),
         encrypted=encrypted,
         frozen=bool(snapshot.identity.get("frozen", 0)),
         key=cipher.new_check(snapshot.key) if snapshot.key else None,
         lives=previous_incarnations(snapshot.identity),
         **settings_of(record, template),
     )
+
+
+@cache  # parsing the metadata takes a quarter of a small store's backup
+def _package_version() -> str:
+    from importlib.metadata import version
+
+    return version("pyesdb")
 
 
 def settings_of(record: Record, template: Template | None) -> dict[str, Any]:
