@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from pyesdb.model.results import RedactionResult
-from pyesdb.model.wording import plural
+from pyesdb.model.wording import plural, printable
 
 _PREVIEW_BYTES = 2000
 
@@ -31,4 +31,4 @@ def preview_lines(result: RedactionResult) -> Iterator[str]:
         yield f"Position {event.position:,}"
         for name, content in ("data", event.data), ("metadata", event.metadata):
             rest = "…" if len(content) > _PREVIEW_BYTES else ""
-            yield f"  {name}: {content[:_PREVIEW_BYTES].decode(errors='replace')}{rest}"
+            yield printable(f"  {name}: {content[:_PREVIEW_BYTES].decode(errors='replace')}{rest}")

@@ -301,8 +301,12 @@ def test_a_released_server_refuses_newer_arguments_and_a_released_client_reads_t
             lambda store: list(store.read_all(hidden=False)),
             lambda store: next(store.follow(hidden=False)),
             lambda store: store.consume("sub", hidden=False).get(60),
+            lambda store: store.redact(1, data={"name": ""}, dry_run=True),
         ]
         store.save_subscription("sub", pyesdb.select.everything)
+        counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1)
+        store.handle(counter, "counted", lambda _: pyesdb.NewEvent("E"), snapshot_every=1)
+        assert store.list_snapshots()  # without the guard against redactions
         for call in NEWER_CALLS + reads:
             with pytest.raises(pyesdb.NewerFormat, match="too old"):
                 call(store)

@@ -96,6 +96,7 @@ STORE: dict[str, Callable[[Any], Any]] = {
     "tombstone_stream": lambda store: store.tombstone_stream("order-1"),
     "truncate_stream": lambda store: store.truncate_stream("order-1", before_version=1),
     "set_stream_metadata": lambda store: store.set_stream_metadata("order-1", max_count=1),
+    "redact": lambda store: store.redact(1, data={"name": ""}, dry_run=True),
     "scavenge": lambda store: store.scavenge(),
     "record_snapshot": lambda store: store.record_snapshot("a", "order-1", 0, {}),
     "read_snapshot": lambda store: store.read_snapshot("a", "order-1"),
@@ -256,7 +257,10 @@ RIGHTS: dict[str, tuple[set[str], dict[str, Callable[[Any], Any]]]] = {
     "write": ({"write", "manage", "admin"}, {"append": STORE["append"]}),
     "manage": (
         {"manage", "admin"},
-        {name: STORE[name] for name in ("set_stream_metadata", "scavenge", "tombstone_stream")},
+        {
+            name: STORE[name]
+            for name in ("set_stream_metadata", "redact", "scavenge", "tombstone_stream")
+        },
     ),
 }
 
