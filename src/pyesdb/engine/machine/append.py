@@ -242,7 +242,7 @@ def _check_first_version(
 
 
 def _set_first_versions(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]) -> None:
-    """Let new streams begin after `expected`, as if a scavenge had removed the earlier events."""
+    """Start new streams after `expected`, as if a scavenge had removed the earlier events."""
     for part in parts:
         if part.stream in begins:
             stream = tx.stream(part.stream) or tx.add_stream(part.stream)

@@ -78,10 +78,7 @@ def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
 
 
 def extend_chain(chain: bytes, seq: int, time: int, parts: list[bytes]) -> bytes:
-    """The chain after an entry. It is equal on every replica that applied the same entries.
-
-    `parts` are the id, digest and encoded outcome of each command.
-    """
+    """Hash an entry into the chain. `parts`: each command's id, digest and encoded outcome."""
     return blake2b(b"".join((chain, _ENTRY.pack(seq, time), *parts)), digest_size=16).digest()
 
 

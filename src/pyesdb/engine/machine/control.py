@@ -30,7 +30,6 @@ def configure(tx: Tx, command: Configure) -> Done:
 
 
 def _apply_settings(tx: Tx, command: Configure | Adopt) -> None:
-    """Replace the settings, and the revision and the freeze that belong to them."""
     settings = _parse_settings(command.settings)
     previous_paths = tx.settings.indexed_payload
     _set_meta_rows(tx, _settings_rows(command.revision, settings, frozen=command.frozen))

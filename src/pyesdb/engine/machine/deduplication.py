@@ -13,7 +13,7 @@ from pyesdb.model.commands import Command
 from pyesdb.model.outcomes import Appended, Outcome, Refused, decode_outcome, encode_outcome
 
 RecordMap = dict[bytes, list[tuple[bytes, bytes]]]
-"""Command id -> (content digest, encoded outcome), as far as recorded."""
+"""Command id -> (content digest, encoded outcome), for the commands that have records."""
 
 _TRANSIENT_CODES = ("store_frozen", "store_removed")
 PRUNE_EVERY = 1000
@@ -51,10 +51,7 @@ def recall(records: RecordMap, command: Command) -> Outcome | None:
 
 
 def _applies_to(refusal: Refused, command: Command) -> bool:
-    """Whether a recorded refusal applies to a command with the same id and content.
-
-    A refusal that records an expiry answers only copies of the refused call, not a new call.
-    """
+    """A refusal that records an expiry applies only to copies of that call, not to a new call."""
     is_transient = refusal.code in _TRANSIENT_CODES or "expires" in refusal.fields
     return not is_transient or refusal.fields.get("expires") == command.expires
 
@@ -74,10 +71,7 @@ def add(tx: Tx, records: RecordMap, command: Command, outcome: Outcome) -> bytes
 
 
 def prune(tx: Tx) -> None:
-    """Examine the next 2000 records in order of id, and delete the old ones.
-
-    This needs no index on time, and causes no long pause.
-    """
+    """Delete old records among the next 2000 by id: no time index or long pause is needed."""
     cursor = tx.meta.get("prune_after", b"")
     last = tx.all("later_record", cursor, _PRUNE_ROWS - 1)
     oldest = tx.now - tx.settings.dedup_window

@@ -37,13 +37,13 @@ LOST = "the consumer was lost"
 LATE = "not acknowledged in time"
 NO_CONSUMER = b""
 DONE = 0
-"""Attempt of an event in flight whose earlier delivery was acknowledged late."""
+"""The attempt number that marks an in-flight event whose earlier delivery was acked late."""
 _COLUMNS = 8
 _SEVERAL_CONSUMERS = b"several"
 
 
 class Deliveries:
-    """The deliveries of a subscription during one command. `held`: events in flight by position."""
+    """A subscription's deliveries during one command. `in_flight` is keyed by position."""
 
     def __init__(self, subscription: Subscription) -> None:
         self.subscription = subscription
@@ -188,7 +188,7 @@ class Deliveries:
 
 
 class ClaimHandler(Deliveries):
-    """A claim: due events first, then new ones."""
+    """Handles one claim: delivers due events first, then new ones."""
 
     def __init__(self, subscription: Subscription, command: c.Claim) -> None:
         super().__init__(subscription)
@@ -407,10 +407,7 @@ def tick(tx: Tx, command: c.Tick) -> Done | Refused:
 
 
 def unpark(tx: Tx, command: c.Unpark) -> Done | Refused:
-    """Deliver parked events again, from attempt 1, or drop them.
-
-    The outcome is the number of events, and the position to continue after (None at the end).
-    """
+    """Replay parked events from attempt 1, or drop them. Outcome: [count, next `after` | None]."""
     subscription = find_by_name(tx, command.name)
     if isinstance(subscription, Refused):
         return subscription

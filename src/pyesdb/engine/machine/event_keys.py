@@ -66,10 +66,7 @@ def as_repetition(tx: Tx, command: Command) -> Appended | None:
 
 
 def recall_events(tx: Tx, known: deduplication.RecordMap, command: Command) -> Appended | None:
-    """The recorded success of the command's id, if it was for the same events.
-
-    The digest of a command cannot show this, because it includes the metadata.
-    """
+    """Recall the id's success if the events match. Digests may differ in metadata alone."""
     repetition = as_repetition(tx, command)
     if repetition and sum(result[1] for result in repetition.results) == weight(command)[0]:
         for _, encoded in known[command.id]:
@@ -87,7 +84,7 @@ def _events_of(command: AppendEvents, keys: EventKeys) -> list[list[_Event]]:
 def _recognize(
     tx: Tx, command: AppendEvents, keys: EventKeys, parts: Sequence[list[_Event]]
 ) -> Appended | Refused | None:
-    """Set the places of the stored events. Return an outcome if nothing is to be written."""
+    """Locate the events already stored. Return an outcome if nothing is to be written."""
     events = [event for part in parts for event in part]
     if keys.request:
         _find_by_request(tx, command, keys.request, parts)
@@ -152,7 +149,7 @@ def _check_mismatch(events: Sequence[_Event]) -> Refused | None:
 def _recognize_in_streams(
     tx: Tx, command: AppendEvents, parts: Sequence[list[_Event]]
 ) -> Refused | None:
-    """Apply KurrentDB's rules. An append that begins as a repetition must be one entirely."""
+    """Apply KurrentDB's rules. If the first event is a duplicate, all events must be."""
     streams: dict[str, tuple[int, list[_Event]]] = {}
     for part, events in zip(command.appends, parts, strict=True):
         if events:

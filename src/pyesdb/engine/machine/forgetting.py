@@ -38,13 +38,13 @@ def forget(tx: Tx, command: Forget) -> Done:
 
 
 def record_rewrite(tx: Tx, command: Cleaned) -> Done:
-    """Record up to which removal the file was rewritten."""
+    """Record the removal count at which the file was last rewritten."""
     tx.set_meta(CLEAN, command.removed)
     return Done()
 
 
 def count_removals(tx: Tx, count: int) -> None:
-    """Record that the file has old bytes, so that the next scavenge rewrites it."""
+    """Record that the file holds erased data, so that the next scavenge rewrites it."""
     tx.set_meta(FORGOTTEN, tx.meta.get(FORGOTTEN, 0) + count)
 
 

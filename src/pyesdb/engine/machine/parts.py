@@ -17,9 +17,9 @@ Result = tuple[int, int, int, int]
 
 
 def join(parts: tuple[StreamAppend, ...]) -> tuple[StreamAppend, ...]:
-    """Return one part for each stream, or `parts` itself if no stream appears twice.
+    """Merge each stream's parts, or return `parts` itself if no stream appears twice.
 
-    A joined part serves only for checks: its digest and size do not match its events.
+    A merged part is only for checks: its digest and size do not match its events.
     """
     if len({part.stream for part in parts}) == len(parts):
         return parts

@@ -31,5 +31,5 @@ def stream_tombstoned(stream: str) -> Refused:
 
 
 def over_limit(setting: str, limit: int, value: int) -> Refused:
-    """Something is larger than its limit."""
+    """A value exceeds the limit that `setting` names."""
     return refuse("limit_exceeded", limit=limit, value=value, setting=setting)

@@ -29,11 +29,11 @@ from pyesdb.model.outcomes import Done
 
 _STREAMS = 100
 _ROWS = 16
-"""Events in memory at once. Each may have a megabyte."""
+"""At most this many events are loaded at once, because each may be a megabyte."""
 
 
 class _Sweep(NamedTuple):
-    """The next consecutive events that a stream can lose, and the deferred events before them."""
+    """The next consecutive events to remove from a stream, and the deferred events before them."""
 
     rows: list[Row]
     skipped: int
@@ -99,7 +99,7 @@ def _is_deferred(tx: Tx, needed: NeededEvents, position: int) -> bool:
 def _count_unneeded(
     tx: Tx, name: str, stream: Stream, needed: NeededEvents, rows: list[Row]
 ) -> int:
-    """How many of these events, counted from the first, no subscription needs."""
+    """Count the leading events that no subscription needs."""
     count = sum(position < needed.first for _, position, _ in rows)
     while count < len(rows):
         limit = min(_ROWS, len(rows) - count)

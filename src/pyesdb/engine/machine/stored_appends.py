@@ -14,7 +14,7 @@ Row = tuple[Any, ...]
 
 
 def append_around(tx: Tx, stream: int, version: int) -> list[Row]:
-    """The events of the append that has a version."""
+    """Return the events of the append that contains `version`."""
     previous_end = tx.all("cut_whole_before", stream, version)[0][0]
     return append_from(tx, stream, 0 if previous_end is None else previous_end + 1)
 
@@ -44,7 +44,7 @@ def is_intact(tx: Tx, stream: int, rows: list[Row]) -> bool:
 
 
 def record_of(row: Row) -> Record:
-    """The event in the form that an append has."""
+    """Convert an event row to the record format of an append."""
     tags = tuple(decode_json(row[9], "tags")) if row[9] else ()
     return row[3], row[4], row[5], row[6], row[7], row[8], tags
 

@@ -21,7 +21,7 @@ DUE, IN_FLIGHT, PARKED, WAITING, OVERDUE, DEFERRED = range(6)
 REPLACING_SINCE = 4
 """The first machine version in which a subscription can replace another."""
 WAKE_ROWS = 256
-"""How many deferred events one step puts into their queues."""
+"""One step queues at most this many deferred events."""
 
 _clauses_decoder = msgspec.msgpack.Decoder(tuple[Clause, ...])
 _rules_decoder = msgspec.msgpack.Decoder(Kept)

@@ -30,7 +30,7 @@ STEP = 1024
 _EVENT_COST = 4
 """The cost of indexing one event or reordering one stream's queue, in the units of STEP."""
 _EVENTS = 64
-"""Events in memory at once. Each may have a megabyte."""
+"""At most this many events are loaded at once, because each may be a megabyte."""
 _INDEX, _DROP, _ORDER = f"{TIDY}index ", f"{TIDY}deliveries ", f"{TIDY}order "
 _DEFERRED = f"{TIDY}deferred "
 

@@ -95,10 +95,7 @@ class Tx:
         self._execute(statement(name), args, can_cache=size <= self.parameters_max).fetchall()
 
     def find(self, name: str, keys: Sequence[Any], *first: Any) -> list[tuple[Any, ...]]:
-        """All rows of a statement that ends in `IN (?)`, for any number of keys.
-
-        `first`: the arguments before the keys.
-        """
+        """Run a statement that ends in `IN (?)` for any number of keys, bound after `first`."""
         results: list[tuple[Any, ...]] = []
         for start in range(0, len(keys), ROWS):
             part = keys[start : start + ROWS]
@@ -170,7 +167,6 @@ class Tx:
         """True if appends may use the fast path: no quota, freeze or similar rule applies."""
 
     def _clear_buffers(self) -> None:
-        """Create the buffers for rows of an entry."""
         self.new_streams: list[Any] = []
         self.new_types: list[Any] = []
         self.new_tags: list[Any] = []

@@ -97,10 +97,7 @@ class Context(ABC):
             return live_values(self._runtimes)
 
     def close_removed(self, record: Record, error: PyesdbError | None = None) -> None:
-        """Close the files of a store that is being removed, or for another reason (`error`).
-
-        A newer store may have its id already, and stays open.
-        """
+        """Close a store with `error` or StoreRemoved. A newer store with its id stays open."""
         store_id = record.store_id
         with self._mutex:
             runtime = self._runtimes.get(store_id)

@@ -150,10 +150,7 @@ def prepare(base: Path, *, create: bool, clustered: bool = False) -> Marker:
 
 
 def join(base: Path, database: str) -> None:
-    """Create the directory of a cluster node, with the cluster's database id.
-
-    Raises InvalidTarget if another database is there.
-    """
+    """Create a cluster node's directory. Raises InvalidTarget if it holds another database."""
     marker = read_marker(base) or _create_database(base, Marker(CLUSTERED, database))
     if marker != Marker(CLUSTERED, database):
         raise InvalidTarget(
@@ -206,7 +203,7 @@ def read_marker(base: Path) -> Marker | None:
 
 
 def _may_precede_marker(name: str) -> bool:
-    """Whether a file may be in the directory of a database before its marker is."""
+    """Whether a file is allowed in a database directory that has no marker yet."""
     return name.startswith(".pyesdb") or name in CLUSTER_FILES or is_system_entry(name)
 
 
@@ -278,10 +275,7 @@ def lock_database(layout: Layout, *, exclusive: bool, writable: bool) -> LockFil
 
 
 def wait_for_upgrade(lock: LockFile) -> bool:
-    """Wait while another process upgrades the directory, which takes less than a second.
-
-    Returns False if the lock is held for longer than that: by an open with exclusive=True.
-    """
+    """Wait for another process's upgrade. Return False on a timeout or an exclusive open."""
     deadline = time.monotonic() + UPGRADE_WAIT_S
     while (pid := lock.exclusive_holder()) is not None:
         try:

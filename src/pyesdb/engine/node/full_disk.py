@@ -39,7 +39,7 @@ RESERVE = ".pyesdb.reserve"
 _FREE_SPACE_FACTOR = 2
 """The reserve is created when the free space is at least this multiple of its size."""
 _OTHER_LOGS_MAX = 64
-"""Before a call fails, the logs of this many other stores are emptied, the largest first."""
+"""Before a call fails, the WALs of at most this many other stores are emptied, largest first."""
 _QUIET_S = 2.0
 FREEING = (c.DeleteStream, c.TruncateStream, c.SetStreamMetadata)
 """Commands after which a scavenge can free space."""
@@ -147,7 +147,7 @@ def _largest_logs(node: Context) -> list[StoreRuntime]:
     for store_id in ready_ids[:_OTHER_LOGS_MAX]:
         try:
             runtimes.append(node.runtime(store_id))
-        except PyesdbError:  # it is being moved, or failed: its log stays as it is
+        except PyesdbError:  # it is being moved, or failed: skip its WAL
             continue
     return runtimes
 

@@ -66,7 +66,7 @@ class Keyring:
         return [fault for source in self._sources if (fault := source.fault())]
 
     def may_be_plain_by_mistake(self, store_id: str, path: Path) -> bool:
-        """Whether a store's file is unencrypted, possibly by mistake (see KeySource.misses)."""
+        """Whether a store's file is unencrypted, possibly by mistake (see `KeySource`)."""
         check = cipher.read_check(path)
         return check is None and any(
             source.may_be_plain_by_mistake(store_id) for source in self._sources

@@ -40,10 +40,7 @@ def run_without_writers(
 
 
 def run_locked(node: Context, store_id: str, deadline: float, action: Callable[[], T]) -> T:
-    """Run an action under a store's lock file, while no process writes to the store.
-
-    Raises Unavailable at the deadline (monotonic), with the process that holds the lock.
-    """
+    """Run `action` under a store's lock file. Raises Unavailable at `deadline` (monotonic)."""
     turn = _Turn(node.lock_file(store_id))
     try:
         while not turn.is_acquired():

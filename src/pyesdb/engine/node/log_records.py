@@ -115,7 +115,7 @@ class LogRecords:
         return len(self._stores.get(key, ()))
 
     def count_steps(self, key: str) -> int:
-        """How many ends and drops of periods must be recorded until a shared stream is empty."""
+        """Count the catalog updates (period ends and drops) needed to empty a shared stream."""
         periods = [self.of(store).current for store in self.stores_in(key)]
         return len(periods) + sum(period.stream == key for period in periods if period)
 

@@ -96,7 +96,7 @@ class Node(Context):
         super().__init__(base, marker.database, keyring, read_only=read_only, exclusive=exclusive)
         self.replication = replication
         self.strictly_read_only = read_only and twin is None
-        """Whether this process must not create or change any file, not even the index of a log."""
+        """Whether this process must not create or change any file, not even a WAL index."""
         self.temporary = False
         self.handles = self.closing_handles = 0
         """Open handles, and how many of them are being closed now."""
@@ -207,10 +207,7 @@ class Node(Context):
             self._refreshed_position = position
 
     def apply_record(self, runtime: StoreRuntime, record: Record) -> bool:
-        """Apply a catalog record to an open store, and to its file before this returns.
-
-        Returns False if the store was up to date.
-        """
+        """Apply a catalog record to an open store and its file; return False if up to date."""
         if not runtime.configure(*self.desired_state(record)):
             return False
         if not self.read_only:
@@ -288,7 +285,7 @@ class Node(Context):
             listener(store_id)
 
     def _configure(self, runtime: StoreRuntime) -> None:
-        """Give a store the settings of the catalog. Its next command records them."""
+        """Pass the catalog's settings to a store. Its next command records them."""
         position = self.catalog.count()[1]
         if position != runtime.catalog_position and (record := self._existing_record(runtime)):
             runtime.configure(*self.desired_state(record))

@@ -152,10 +152,7 @@ def _step(node: Context, store_id: str) -> tuple[c.Record, str] | None:
 
 
 def _create_store_file(node: Context, record: c.Record) -> bool:
-    """Create a complete file of this incarnation, or none: built aside, then renamed into place.
-
-    Returns False if the store was to be made from a draft that is lost.
-    """
+    """Create the store's file atomically, by a rename. Return False if its draft is lost."""
     layout, store_id = node.layout, record.store_id
     folder = layout.folder(store_id)
     key = node.keys.required_key(store_id) if record.encrypted else None
@@ -337,10 +334,7 @@ def to_trash(node: Context, record: c.Record) -> None:
 def _seal(
     node: Context, record: c.Record, path: Path, keys: Keys | None, removal: int | None = None
 ) -> None:
-    """Append the entry that seals a store, or unseals it if there is no `removal`.
-
-    A log that was never synced may be cut.
-    """
+    """Seal a store, or unseal it if `removal` is None. An unsynced WAL may be truncated."""
     revision = record.revision if removal is None else removal
     store = node.database, record.incarnation
     command = catalog_command(Seal, store, revision, removal is not None, revision)
@@ -383,7 +377,7 @@ def erase(node: Context, record: c.Record, deadline: float) -> None:
 
 
 def _wipe(node: Context, erased: c.Record) -> None:
-    """Under the lock: delete an erased store, also if its move to the trash was interrupted."""
+    """Under the lock: delete an erased store, even if its move to the trash was interrupted."""
     latest = node.catalog.get(erased.store_id)
     with typed_errors(node.layout.trash):
         if latest is not None and latest.incarnation == erased.incarnation:
@@ -416,9 +410,7 @@ def sweep(node: Context) -> None:
 
 
 def _set_aside_incarnation(node: Context, name: str) -> int | None:
-    """The incarnation of a replica that this cluster node has set aside. Another node may have
-    received the request to erase its store.
-    """
+    """The incarnation of a set-aside replica, whose store another node may have erased."""
     if not node.replication or ASIDE.fullmatch(name) is None:
         return None
     path = node.layout.trash / name / "store.db"

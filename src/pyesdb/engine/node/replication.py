@@ -15,7 +15,7 @@ from pyesdb.model.results import CopyState
 
 
 class StoreElsewhere(StoreStarting):
-    """Other nodes keep the store, and this one has no replica. Nothing was done."""
+    """Other nodes host the store, and this one has no replica. Nothing was done."""
 
     incarnation: int = 0
 
@@ -38,7 +38,7 @@ class PlacementRules(NamedTuple):
 
 
 class NewStream(NamedTuple):
-    """An empty stream that the catalog has not recorded."""
+    """An empty NATS stream that the catalog has not recorded."""
 
     key: str
     until: int
@@ -86,14 +86,11 @@ class Replication(Protocol):
         ...
 
     def create(self, store_id: str, incarnation: int, after: int = 0) -> None:
-        """Create the log of a new store, whose first entry has the number `after` + 1.
-
-        If there is one already, nothing changes.
-        """
+        """Create a store's log, starting at entry `after` + 1, unless it exists."""
         ...
 
     def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> Log:
-        """The stream of one period of a store's log. It is not started."""
+        """The NATS stream of one period of a store's log. It is not started."""
         ...
 
     def follow_records(self, records: LogRecords) -> None:
@@ -138,24 +135,15 @@ class Replication(Protocol):
         ...
 
     def is_kept(self, copy: CopyState) -> bool:
-        """Whether all nodes that should keep a store have every entry of this node's replica.
-
-        If so, this replica is no longer needed.
-        """
+        """Whether this replica is redundant: all of the store's assigned nodes have its entries."""
         ...
 
     def stale_since(self, incarnation: int) -> int | None:
-        """Since when (us) this node may lack entries of a store, because no majority answers.
-
-        None while a majority answers. It does not block.
-        """
+        """Since when (us) no majority has answered for a store, or None. It does not block."""
         ...
 
     def last_entry(self, incarnation: int) -> int:
-        """The newest entry of a store's log that this node knows of, even without a replica.
-
-        It does not block.
-        """
+        """The newest known entry of a store's log, even without a replica. It does not block."""
         ...
 
     def report_entries(self, on_entry: Callable[[int], None]) -> None:
@@ -188,10 +176,7 @@ class Replication(Protocol):
         ...
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
-        """Write a backup of another node's replica of a store into a new file.
-
-        Raises Unavailable if no other node can provide one.
-        """
+        """Download a backup of another node's replica to a new file. Raises Unavailable."""
         ...
 
     def wait_for_copies(self, store_id: str, incarnation: int, wait_s: float) -> None:
@@ -202,5 +187,5 @@ class Replication(Protocol):
         ...
 
     def delete(self, incarnation: int) -> None:
-        """Delete the streams of an erased store that are still there, and not shared."""
+        """Delete an erased store's remaining NATS streams, except shared ones."""
         ...

@@ -1,6 +1,6 @@
 """A scavenge: removes hidden events, then unused names and texts, then their bytes in the file.
 
-Commands remove the events in small steps. SQLite leaves their bytes in the file and its log until
+Commands remove the events in small steps. SQLite leaves their bytes in the file and its WAL until
 the file is rewritten, for which writers must wait. So a large file is rewritten only on request;
 otherwise its free pages are returned in small steps.
 
@@ -44,7 +44,7 @@ GROWN_BYTES = 8 << 20
 
 _QUIET_S = 15.0
 _LOG_S = 2.0
-"""How long to wait for readers that still need the log."""
+"""How long to wait for readers that still need the WAL."""
 _PAUSE_S = 0.05
 
 
@@ -58,7 +58,7 @@ def scavenge(
     rewrite: bool | None,
     is_scheduled: bool = False,
 ) -> ScavengeResult:
-    """Remove hidden events from a store and its files; `going` is called between steps.
+    """Remove hidden events from a store and its files; `check_cancelled` runs between steps.
 
     `rewrite`: whether to rewrite the file; None: only if at most `REWRITE_BYTES` are left in it.
     """
@@ -102,7 +102,7 @@ def _erase_names(
         check_cancelled()
         runtime.submit(command, timeout_s)
     after: leftovers.Key | None = b"", b""
-    # then only outcomes that name removed streams
+    # in a clean file, only outcomes that name removed streams are redacted
     is_clean = runtime.ask(leftovers.removal_state)[1]
     while after is not None:
         check_cancelled()
@@ -149,7 +149,7 @@ def clean_replica(node: Node, runtime: StoreRuntime) -> bool:
 
 
 class _FileCleaner:
-    """Removes what SQLite keeps of removed events in a store's file and its log."""
+    """Erases the leftover bytes of removed events from a store's file and its WAL."""
 
     def __init__(
         self,
@@ -166,10 +166,7 @@ class _FileCleaner:
         self._removed = 0
 
     def run(self, cleaned: int | None = None) -> bool:
-        """Returns whether nothing of the removed data is left.
-
-        `cleaned`: what another node has recorded as removed from its file.
-        """
+        """Return True if no removed data is left. `cleaned`: another node's `Cleaned` count."""
         runtime = self._runtime
         with closing(Compactor(runtime.path, self._node.keys.of(runtime.store_id))) as file:
             with typed_errors(runtime.path):
@@ -230,7 +227,7 @@ class _FileCleaner:
             return False
 
     def _empty_log(self, file: Compactor) -> bool:
-        """Empty the log as soon as no reader needs it."""
+        """Empty the WAL as soon as no reader needs it."""
         deadline = time.monotonic() + _LOG_S
         while not self._run_exclusively(file.empty_wal):
             self._check_cancelled()

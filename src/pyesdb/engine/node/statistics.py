@@ -36,7 +36,7 @@ SUBSCRIPTIONS_MAX = 100
 """The maximum number of subscriptions that are reported for one store."""
 
 Stamp = tuple[int, ...]
-"""Size and time of the last change, of a store's file and of its log."""
+"""The size and modification time of a store's file and of its WAL."""
 
 
 class _CachedSample(NamedTuple):

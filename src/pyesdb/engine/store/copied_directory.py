@@ -81,10 +81,7 @@ class CopyCheck:
             lock.write(content)
 
     def _inodes(self, inode: int, lock: LockFile) -> bytes:
-        """The inodes of the file, its directory and its lock file.
-
-        A single inode could be the same on another file system.
-        """
+        """Inodes of the file, its directory and its lock; one alone could match by chance."""
         others = os.stat(self._path.parent).st_ino, os.stat(lock.path).st_ino
         return b"files %d %d %d" % (inode, *others)
 
@@ -108,10 +105,7 @@ class CopyCheck:
         return "" if result.ok else result.problems[0].what
 
     def _last_entry_without_log(self) -> int:
-        """The number of the last entry in the file alone, without its write-ahead log.
-
-        0 if that cannot be read: a power cut may have torn a page that the log still has.
-        """
+        """The last entry without the WAL; 0 if unreadable, as when a power cut tore a page."""
         try:
             return self._last_entry(files.open_without_wal)
         except Corrupt:

@@ -17,7 +17,7 @@ from pyesdb.model.limits import POSITION_MAX
 _NAMES = 1000
 _RECORDS = 2000
 _STREAMS = 1000
-"""How many streams `holders` examines. Usually the same subscriptions hold back all streams."""
+"""`holders` examines at most this many streams: usually the same subscriptions hold all back."""
 Key = tuple[bytes, bytes]
 Ids = tuple[int, int, int]
 """The ids of a stream, a type and a tag."""

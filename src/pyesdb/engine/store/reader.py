@@ -90,10 +90,7 @@ class Reader:
 
     @contextmanager
     def transaction(self) -> Generator[None]:
-        """A read transaction, for several statements that must see the same state.
-
-        Keep it short: while it is open, the write-ahead log cannot be reset.
-        """
+        """Open a read transaction. Keep it short, because it prevents a reset of the WAL."""
         self.execute("BEGIN").fetchall()
         try:
             yield

@@ -191,10 +191,7 @@ class StoreRuntime:
         self._copy_check.check()
 
     def configure(self, config: StoreConfig, control: Control) -> bool:
-        """Adopt the settings of the catalog. The next command writes them into the file.
-
-        Returns False if the store already has these settings or newer ones.
-        """
+        """Adopt newer catalog settings, or return False. The next command stores them."""
         with self._config_mutex:
             current = self.applier.control
             if current is not None and current.revision >= control.revision:
@@ -207,10 +204,7 @@ class StoreRuntime:
             return True
 
     def catch_up(self, timeout_s: float) -> None:
-        """Apply everything that was committed before this call, on any node.
-
-        A local store is always up to date.
-        """
+        """Apply everything that any node committed before this call. A no-op for a local store."""
         if self._shares_log:
             try:
                 self.queue.submit(self.queue.barrier(), timeout_s)
@@ -289,14 +283,11 @@ class StoreRuntime:
     def sync(self) -> None:
         """Make all earlier commits durable, even if the durability is not "fsync"."""
         log = Path(f"{self.path}-wal")
-        with typed_errors(log), suppress(FileNotFoundError):  # without a log, all is in the file
+        with typed_errors(log), suppress(FileNotFoundError):  # without a WAL, all is in the file
             files.sync(log)
 
     def _on_applied(self, entry: Entry) -> None:
-        """Notify consumers of an entry, before its calls are answered.
-
-        So a change to a subscription is in effect when its call returns.
-        """
+        """Notify consumers before the calls return, so subscription changes are then in effect."""
         self.counted_in.add(self)
         if self.changes.groups.used:
             try:
@@ -309,10 +300,7 @@ class StoreRuntime:
             self._tidy()
 
     def _tidy(self) -> None:
-        """Propose the next step of incremental work. Applying it triggers the following step.
-
-        Called by the leader. The command is queued like any other.
-        """
+        """As the leader, queue the next `Tidy` step. Applying it triggers the following one."""
         self._tidy_call = call = PostedCall(with_digest(Tidy, uuid7_bytes()), self._on_tidied)
         try:
             self.queue.post(call)
@@ -384,19 +372,13 @@ class StoreRuntime:
         self.queue.post(call)
 
     def make_room(self) -> None:
-        """Prepare the opening of this store: read its settings, close others if too many are open.
-
-        That takes milliseconds, so no event loop may do it.
-        """
+        """Read this store's settings and evict others if needed. Too slow for an event loop."""
         self._on_open(self)
 
     def submit_async(
         self, command: Command, timeout_s: float, loop: AbstractEventLoop
     ) -> Awaitable[Outcome]:
-        """Like `submit`, without blocking the running `loop`.
-
-        Cancelling withdraws the command if it is still queued.
-        """
+        """Like `submit`, without blocking `loop`. Cancelling withdraws a still queued command."""
         self.used = time.monotonic()
         return self.queue.submit_async(command, timeout_s, loop)
 
@@ -438,7 +420,7 @@ class StoreRuntime:
         return results
 
     def ask_nowait(self, question: Callable[[Reader], T], value_bytes: int) -> T:
-        """Like `ask_short`, but may raise NotAtOnceError; see `ReaderPool.read_nowait`."""
+        """Like `ask_short`, but may raise WouldBlockError; see `ReaderPool.read_nowait`."""
         self.used = time.monotonic()
         self._reads += 1
         self.counted_in.add(self)
@@ -451,7 +433,7 @@ class StoreRuntime:
         return self.readers.read_nowait(question, value_bytes)
 
     def check_log(self) -> None:
-        """Raise Corrupt if commits follow a damaged frame of the log."""
+        """Raise Corrupt if commits follow a damaged frame of the WAL."""
         try:
             self.readers.check_log()
         except Corrupt as error:
@@ -489,7 +471,7 @@ class StoreRuntime:
             self._polled_entry = applied  # last, so that the next poll notifies after an interrupt
 
     def end(self, error: PyesdbError) -> None:
-        """Let new calls raise `error`, and wake all waiters."""
+        """Make new calls raise `error`, and wake all waiters."""
         if self.end_error is None:
             self.end_error = error
         self.changes.notify_all()
@@ -502,10 +484,7 @@ class StoreRuntime:
         check_cancelled: Callable[[], None] = lambda: None,
         submit: Callable[[Command, float], Outcome] | None = None,
     ) -> None:
-        """Hide the events that max_age has expired, in steps of many streams.
-
-        `going` is called before each step, and may raise an error to stop.
-        """
+        """Hide events older than max_age, calling `check_cancelled` before each step."""
         after: int | None = 0
         while after is not None:
             check_cancelled()
@@ -556,7 +535,7 @@ class StoreRuntime:
     ) -> int:
         """Remove hidden events in small steps; returns how many. Progress is (done, total) events.
 
-        `going` is called before each step, and may raise an error to stop.
+        `check_cancelled` is called before each step, and may raise an error to stop.
         """
         self.expire(timeout_s, check_cancelled, submit)
         total = self.ask(answers.hidden_events) if on_progress else 0
@@ -598,7 +577,7 @@ class StoreRuntime:
 
     @property
     def descriptors(self) -> int:
-        """The store's descriptors: file and log per connection, the log's index, and locks."""
+        """The store's descriptors: file and WAL per connection, the WAL index, and locks."""
         reader_descriptors = self.readers.peak + self.readers.open
         has_lock = self._lock is not None and (self.sizes is LARGE or self._lock.is_open)
         has_journal = self.applier.journals.is_on and self.sizes is LARGE
@@ -630,7 +609,7 @@ class StoreRuntime:
         return applier.must_resize and applier.open and self.queue.run_if_idle(applier.resize)
 
     def shrink(self) -> bool:
-        """Free what exceeds the sizes. Returns False if this must be repeated later.
+        """Shrink the caches to `sizes`. Returns False if this must be repeated later.
 
         A store that was large is closed, because only that frees its statements and descriptors. A
         store is also closed after long work such as a backup, because SQLite keeps that work's
@@ -666,10 +645,7 @@ class StoreRuntime:
         return now - self.last_active >= self.config.idle_close_after
 
     def close_if_idle(self) -> bool:
-        """Close the files if they are not in use; returns whether none is open.
-
-        The next call opens them again.
-        """
+        """Close unused files until the next call; return True if all are closed."""
         self.queue.run_if_idle(self._close_files)
         return not self.open
 
@@ -720,10 +696,7 @@ class StoreRuntime:
         self.dispose(error)
 
     def abandon(self, error: PyesdbError) -> None:
-        """In a forked child: let calls raise `error`.
-
-        Takes no lock, because threads that exist only in the parent may hold it.
-        """
+        """Fail calls in a forked child. Takes no lock, because a parent's thread may hold it."""
         self.end_error = error
         self.queue.refuse(error)
         self.readers.refuse(error)

@@ -139,7 +139,7 @@ def is_current(context: RequestContext, request: CompareBackup) -> bool:
 
 
 def _fetch_backup(node: Node, store_id: str, incarnation: int, part: Path) -> BackupInfo:
-    """Let a node that keeps the store write the backup, so that one node can back up all stores."""
+    """Fetch a backup from a node that hosts the store, so that one node can back up all stores."""
     assert node.replication is not None
     confirm = None if _lacks_majority(node, incarnation) else node.confirm_elsewhere
     confirmed = confirm(store_id, incarnation, CATCH_UP_S) if confirm else None
@@ -168,10 +168,7 @@ def _newer_backup(node: Node, store_id: str, part: Path) -> BackupInfo | None:
 
 
 def write_backup(node: Node, store_id: str, file: Path, on_progress: Progress | None) -> BackupInfo:
-    """Write a backup into an internal file, which the caller deletes after an error.
-
-    Raises StoreElsewhere if only other nodes keep the store.
-    """
+    """Write a backup to `file`, which the caller deletes on error. Raises StoreElsewhere."""
     with closing(snapshot_of(node, store_id)) as snapshot:
         replica = node.running(store_id) if node.replication and store_id != SYSTEM else None
         try:
@@ -207,10 +204,10 @@ def write_trash_backup(
 def snapshot_of(node: Node, store_id: str) -> FileSnapshot:
     """A consistent snapshot of a store's file; raises StoreNotFound, StoreFailed."""
     runtime = node.system if store_id == SYSTEM else node.runtime(store_id)
-    runtime.ask(last_applied)  # checks the log too: a copy of a damaged log would hide the damage
+    runtime.ask(last_applied)  # checks the WAL too: a copy of a damaged WAL would hide the damage
     runtime.check_log()
     if not node.strictly_read_only:
-        try_repair(runtime.path)  # the backup reads every page, also those no read has checked
+        try_repair(runtime.path)  # the backup reads every page, including unchecked ones
     snapshot = FileSnapshot(
         runtime.path, read_only=node.strictly_read_only, keys=node.keys.of(store_id)
     )
@@ -222,10 +219,7 @@ def snapshot_of(node: Node, store_id: str) -> FileSnapshot:
 def copy_snapshot(
     node: Node, snapshot: FileSnapshot, target: Path, on_progress: Progress | None
 ) -> None:
-    """Copy a snapshot of a store's file, without the data that was removed from the store.
-
-    Usually a scavenge has cleaned the file; otherwise the copy is written twice.
-    """
+    """Copy a snapshot, then rewrite the copy if it may still hold bytes of removed data."""
     backup.run_steps(snapshot.copy(target), on_progress)
     meta: dict[str, Any] = snapshot.identity
     reclaimed = snapshot.all("reclaimed")[0][0]

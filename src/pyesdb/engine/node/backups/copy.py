@@ -101,7 +101,7 @@ def _split(
         raise drafts.without_key(target)
     identity = {"database": node.database, "store": source, "incarnation": 0}
     files.create(draft.file, identity, key)
-    # checks the log too, or commits after damage would be left out
+    # checks the WAL too, or commits after damage would be left out
     runtime.ask(answers.last_applied)
     try_repair(runtime.path)
     with (

@@ -66,7 +66,7 @@ def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key
         raise StoreNotFound(f"Store {runtime.store_id!r} was removed during the call.")
     if cipher.read_check(runtime.path) != check:
         return False
-    runtime.ask(last_applied)  # checks the log too, or commits after damage would be left out
+    runtime.ask(last_applied)  # checks the WAL too, or commits after damage would be left out
     folder = runtime.path.parent
     with typed_errors(folder):
         new_path = replace_directory.begin(folder) / runtime.path.name

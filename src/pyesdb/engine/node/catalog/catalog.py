@@ -416,10 +416,7 @@ def not_found_error(store_id: str, record: Record | None) -> StoreNotFound:
 def append_to_catalog(
     system: StoreRuntime, stream: str, version: int, kind: str, data: dict[str, Any]
 ) -> int:
-    """Append an event to a stream of `$system` after `version`; returns its position.
-
-    Raises WrongExpectedVersion (another process was faster).
-    """
+    """Append a catalog event after `version`; return its position. Raises WrongExpectedVersion."""
     return append_together(system, [(stream, version, kind, data)])
 
 
@@ -429,10 +426,7 @@ def append_change(
     read: Callable[[], R | None],
     change: Callable[[R | None], tuple[str, dict[str, Any]] | None],
 ) -> str:
-    """Append the event that `change` returns for a record; return its type, or "" if none.
-
-    If another process was faster, the record is read again.
-    """
+    """Append the event from `change(read())`, retrying on conflict. Return its type, or ""."""
     while event := change(record := read()):
         with suppress(WrongExpectedVersion):
             append_to_catalog(system, stream, -1 if record is None else record.version, *event)
@@ -528,7 +522,7 @@ class Catalog:
         return self._fold.ids.get(incarnation, "")
 
     def previous_ids(self, record: Record) -> list[str]:
-        """The ids that a store has lost, through a recovery under another id or an erasure."""
+        """The ids that a store had before it was erased or recovered under another id."""
         with self._mutex:
             self._update()
             ids = {
@@ -557,10 +551,7 @@ class Catalog:
             return latest, self._fold.templates.get(latest.template or "")
 
     def trash(self, store_id: str | None = None) -> list[Record]:
-        """The stores that can be recovered, of one id or of all, the oldest removal first.
-
-        Each record has the present version of its id's stream.
-        """
+        """The recoverable stores, oldest removal first, each with its stream's current version."""
         with self._mutex:
             self._update()
             records = self._fold.records

@@ -28,10 +28,7 @@ def random_beginning(after: int = 0) -> int:
 
 
 def avoid(catalog: Catalog, system: StoreRuntime, incarnation: int) -> None:
-    """Make sure that the next new store does not get the incarnation of a backup.
-
-    This matters for the catalogs of earlier releases, which all begin at position 1.
-    """
+    """Skip past a backup's incarnation, because catalogs of earlier releases all begin at 1."""
     with first_event.outside_request():
         while 0 < incarnation - catalog.count()[1] <= _NEAR:
             append_to_catalog(system, _SKIPPED_STREAM, ANY, _SKIPPED, {})

@@ -127,10 +127,7 @@ def save_template(context: RequestContext, request: a.SaveTemplate) -> None:
 
 
 def remove_template(context: RequestContext, request: a.RemoveTemplate) -> None:
-    """Remove a template. New stores cannot use it, but the stores that have it keep it.
-
-    Raises InvalidConfig if it does not exist.
-    """
+    """Remove a template; stores that use it keep it. Raises InvalidConfig if it is unknown."""
     node, name = context.node, request.name
 
     def change(template: c.Template | None) -> tuple[str, dict[str, Any]]:
@@ -145,10 +142,7 @@ def remove_template(context: RequestContext, request: a.RemoveTemplate) -> None:
 def check_cluster_settings(
     node: Node, settings: Mapping[str, Any], template: str | None = None
 ) -> None:
-    """Raise InvalidConfig for settings that this cluster, or a single directory, cannot support.
-
-    `template` is the template that the store gets together with these settings.
-    """
+    """Raise InvalidConfig if this database cannot support `settings` combined with `template`."""
     template_record = node.catalog.template(template) if template else None
     inherited = template_record.settings if template_record else {}
     for name, version in table.SINCE.items():

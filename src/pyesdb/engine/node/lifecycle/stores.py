@@ -237,10 +237,7 @@ def _record_failure(node: Node, record: c.Record, error: PyesdbError) -> bool:
 
 
 def _check_created(node: Node, store_id: str, incarnation: int) -> None:
-    """Raise StoreFailed if a store was not created.
-
-    A later removal or creation is not a failure. The store's handle reports it.
-    """
+    """Raise StoreFailed if creation failed. A later removal is left for the handle to report."""
     record = node.catalog.get(store_id)
     if record is not None and record.incarnation != incarnation:
         return
@@ -249,10 +246,7 @@ def _check_created(node: Node, store_id: str, incarnation: int) -> None:
 
 
 def remove_store(context: RequestContext, request: a.RemoveStore) -> None:
-    """Remove a store: move its data to the trash, or erase it at once.
-
-    `purge`: also erase what the trash has under this id, even if the store does not exist.
-    """
+    """Move a store to the trash. `purge` erases it, if any, and all trashed stores of its id."""
     node, store_id, purge = context.node, request.store_id, request.purge
     if store_id in (SYSTEM, context.default):
         raise RequestError(

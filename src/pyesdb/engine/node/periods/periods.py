@@ -172,10 +172,7 @@ class Periods:
             time.sleep(_POLL_S)
 
     def record_end(self, runtime: StoreRuntime, on_done: OnWritten) -> bool:
-        """Start recording that a store sleeps, if its file ends with the open period's `Close`.
-
-        Returns whether a request was sent to the catalog.
-        """
+        """Ask the catalog to mark a store asleep if its period has closed; return True if sent."""
         record, closed = self.records.of(runtime.incarnation), log_of(runtime).end.entry
         if record.last is not None or not record.ends_with(closed, closed):
             return False

@@ -18,7 +18,7 @@ from pyesdb.model.mutexes import new_lock
 
 
 class StreamOffer:
-    """Creates a stream and offers it to the catalog, one at a time.
+    """Creates a NATS stream and offers it to the catalog, one at a time.
 
     After an error, the same stream is offered again. A node whose catalog keeps failing would
     otherwise leave several streams behind each second.

@@ -226,7 +226,6 @@ def _changes(stores: list[StoreFile], old: OldCatalog) -> Iterator[list[c.Change
 
 
 def _lifecycle_events(store: StoreFile, old: OldCatalog) -> Iterator[tuple[str, dict[str, Any]]]:
-    """The events that record a store's lifecycle in the new catalog."""
     record = old.records.get(store.incarnation)
     trashed_as = "" if record is None else record.trashed_as
     yield c.RECOVERED, {"from": trashed_as, "record": _record(store, record, old)}

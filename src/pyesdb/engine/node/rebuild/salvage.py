@@ -1,4 +1,4 @@
-"""Reads what is readable of a damaged catalog, from both ends towards the damage.
+"""Salvages events from a damaged catalog, reading from both ends towards the damage.
 
 Its content shows how stores were set up, never which stores exist. Invariants: damage raises no
 error; the file is not changed; a catalog of another database is not trusted.

@@ -149,7 +149,6 @@ in_child(_forget)
 
 
 def _referenced_drafts(node: Context) -> set[str]:
-    """Drafts that the catalog refers to."""
     return {record.draft for record in node.catalog.records().values() if record.last == CREATED}
 
 
@@ -189,7 +188,7 @@ def sweep_empty(node: Context) -> None:
 
 
 def _sweep_empty(node: Context, folder: Path, store_id: str, incarnation: str) -> None:
-    """Under the store's lock, so that no process creates it; keeps it if the catalog needs it."""
+    """Delete an unfinished store unless the catalog needs it. The caller holds its lock."""
     record = node.catalog.get(store_id)
     if record is None or (record.last, record.incarnation) != (CREATED, int(incarnation)):
         shutil.rmtree(folder, ignore_errors=True)

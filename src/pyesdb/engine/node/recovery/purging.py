@@ -91,10 +91,7 @@ def expire(node: Context) -> None:
 
 
 def _erase(node: Context, record: c.Record, now: int | None, timeout_s: float) -> bool:
-    """Erase one incarnation; with `now` (us) only if the catalog then says that it has expired.
-
-    Returns False if this call has not erased it.
-    """
+    """Erase an incarnation, if expired at `now` (us) when given; return whether this call did."""
     current: c.Record | None = record
     while current is not None and (now is None or current.trash_until <= now):
         try:

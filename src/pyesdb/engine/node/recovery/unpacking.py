@@ -36,7 +36,7 @@ def verify_backup(
 ) -> None:
     """Verify pages, indexes, digests and counters, and that the history matches the manifest.
 
-    `of_cluster`: the machine version of the cluster that receives the store.
+    `cluster_version`: the machine version of the cluster that receives the store.
     """
     with closing(FileSnapshot(path, read_only=False, keys=keys)) as snapshot:
         if not other_programs.has_no_executable_schema(snapshot.connection):

@@ -1,4 +1,4 @@
-"""Handles requests to abandon a vanished stream, so that its periods can be ended."""
+"""Handles requests to abandon a vanished NATS stream, so that its periods can be ended."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def _last_state(node: Context, record: Record) -> CopyState | None:
 
 
 def _has_replica(node: Context, record: Record) -> bool:
-    """Whether this node has a replica, also one that a recovery has not moved into place yet.
+    """Whether this node has a replica, including one that a recovery has not moved into place.
 
     The places are checked in the order in which another thread may move the replica meanwhile.
     """

@@ -58,7 +58,7 @@ _MOVED_S = 0.01
 
 
 def check_here(node: Context, record: c.Record) -> None:
-    """Raise StoreElsewhere if only other nodes keep a store, and this one has no replica."""
+    """Raise StoreElsewhere if only other nodes host a store, and this one has no replica."""
     is_assigned = node.replication is None or node.replication.keeps(record.incarnation)
     if not is_assigned and not is_here(node, record):
         raise StoreElsewhere(
@@ -151,10 +151,7 @@ def make_room(node: Context, record: c.Record) -> None:
 
 
 def _is_missing(node: Context, record: c.Record) -> bool:
-    """Whether a store exists and has no replica here. The caller holds the store's lock.
-
-    A store that it has replaced is moved to the trash.
-    """
+    """Under the lock: whether a store needs a replica here. Moves away any predecessor's files."""
     if not _exists(node, record):
         return False
     if node.layout.folder(record.store_id).exists():
@@ -171,7 +168,7 @@ def _exists(node: Context, record: c.Record) -> bool:
 
 
 def release(node: Context, record: c.Record, deadline: float) -> bool:
-    """Delete a replica that this node should not keep, once the other nodes have all its entries.
+    """Delete a replica that this node should not host, once the other nodes have all its entries.
 
     Returns whether it was deleted. Meanwhile the replica is marked as leaving. Otherwise, after a
     change of placement, two nodes could each delete their replica because the other one has one.

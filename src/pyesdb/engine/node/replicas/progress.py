@@ -1,4 +1,4 @@
-"""Reads how far this node's replica of a store is, without starting or creating the replica."""
+"""Reads the last applied entry of a local replica, without starting or creating the replica."""
 
 from __future__ import annotations
 

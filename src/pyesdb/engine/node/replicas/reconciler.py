@@ -223,7 +223,7 @@ class Reconciler:
                     logger.warning("Store %s cannot be copied yet: %r", store_id, error)
 
     def _release(self) -> None:
-        """Delete the replicas that this node should not keep, if the other nodes have them."""
+        """Delete the replicas that this node should not host, if the other nodes have them."""
         for store_id in list(self._unsettled):
             record = self._reconciled.get(store_id)
             if record is None or self._stopped or self._keeps(record):

@@ -11,7 +11,7 @@ STORES_MAX = 20_000
 MEMORY_SHARE = 4
 """The default budget is the process's memory limit divided by this."""
 LARGE_MAX = 64
-"""How many stores may have large caches."""
+"""At most this many stores have large caches."""
 LARGE_BYTES = 8 << 20
 """The memory that is set aside for a store with large caches."""
 REOPENINGS_MAX, WINDOW_S = 600, 60.0

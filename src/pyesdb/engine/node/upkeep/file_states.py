@@ -28,10 +28,7 @@ Stamp = tuple[int, ...]
 
 
 class FileState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The cached state of a store's file. It is valid until the file's stamp changes.
-
-    See `CopyState` for the other fields.
-    """
+    """A file's cached state (see `CopyState`), valid until the file's stamp changes."""
 
     stamp: Stamp
     entry: int
@@ -49,7 +46,7 @@ class FileState(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.stamp[2] > 0
 
     def of(self, store_id: str, incarnation: int) -> CopyState:
-        """Describe it as the replica of a store."""
+        """Convert this state to the `CopyState` of a store's replica."""
         entry, chain = self.entry, self.chain
         marks = {entry: chain}
         return CopyState(
@@ -94,11 +91,7 @@ class FileStates:
                 self._states = msgspec.msgpack.decode(encoded, type=dict[int, FileState])
 
     def save(self) -> None:
-        """Write the states, if any has changed.
-
-        A file with a write-ahead log is left out, because a power cut may damage that log without
-        changing the stamp.
-        """
+        """Save any changes. Skip files with a WAL, which a power cut can damage undetected."""
         with self._saving:
             if not self._has_changed:
                 return

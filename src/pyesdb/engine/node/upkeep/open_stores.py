@@ -32,7 +32,7 @@ CROWDED_S = 300.0
 _QUIET = 1.0
 """Below this average, `resize` no longer examines a small store."""
 IDLE_CHECKS_MAX = 500
-"""A call of `close_idle` ends after this many stores of which none was idle."""
+"""A call of `close_idle` ends after a batch of this many stores contains no idle one."""
 _CLOSERS = 8
 """Threads that close stores at shutdown. They mostly wait for the disk."""
 _NOTHING = Usage()
@@ -40,7 +40,7 @@ _NOTHING = Usage()
 
 @dataclass(slots=True)
 class _Account:
-    """What is known about one open store."""
+    """The activity and resource usage of one open store."""
 
     operations: int
     """Its count of commits and reads at the last `resize`."""
@@ -333,10 +333,7 @@ class OpenStores:
                 self._update_usage(runtime)
 
     def expire(self) -> None:
-        """Apply max_age in the stores that were open since the last run.
-
-        Any process may do this, and repeating it changes nothing.
-        """
+        """Apply max_age to the stores open since the last run. Idempotent across processes."""
         with self._mutex:
             closed = self._closed.difference(self._open)
             self._closed.clear()

@@ -20,10 +20,7 @@ def descriptor_limit() -> int:
 
 
 def raise_descriptor_limit() -> int:
-    """Raise the soft limit toward the hard limit, and return it.
-
-    Only commands do this. The library leaves the limits of its host program as they are.
-    """
+    """Raise and return the soft limit. Only commands do so; a host program keeps its limits."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for target in _DESCRIPTORS_WANTED:
         soft = target if hard == resource.RLIM_INFINITY else min(hard, target)

@@ -5,13 +5,13 @@ from pathlib import Path
 
 
 def content_stamp(path: Path | str) -> tuple[int, ...]:
-    """Size and time of the last change, of the file and of its log."""
+    """Return the size and modification time of the file and of its WAL."""
     stamp: list[int] = []
     for name in (path, f"{path}-wal"):
         try:
             status = os.stat(name)
         except OSError:
             stamp += [0, 0]
-        else:  # closing a store deletes its empty log, which does not count as a change
+        else:  # closing a store deletes its empty WAL, which does not count as a change
             stamp += [status.st_size, status.st_mtime_ns if status.st_size else 0]
     return tuple(stamp)

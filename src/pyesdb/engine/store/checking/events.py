@@ -31,7 +31,7 @@ CONTENT, DATA, METADATA, TAGS, DIGEST, ENTRY = range(7, 13)
 
 
 class Tally:
-    """What the check has counted."""
+    """The totals and hash chains that the event check collects."""
 
     def __init__(self) -> None:
         self.events = 0

@@ -12,7 +12,7 @@ from pyesdb.engine.sqlite.advice import remedy_for
 from pyesdb.model.results import Problem
 
 LISTED_MAX = 25
-"""Problems of one kind that are listed. Further ones are only counted."""
+"""At most this many problems of one kind are listed. Further ones are only counted."""
 
 RESTORE = (
     "keep a copy of this directory, then restore the newest backup that verifies; events that the "
@@ -43,7 +43,7 @@ IDENTITY = (
 
 
 class Findings:
-    """The problems of one file, at most KEPT of each kind."""
+    """The problems of one file, at most `LISTED_MAX` of each kind."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -69,7 +69,7 @@ class Findings:
             self._problems.append(Problem(where, what, advice))
 
     def problems(self) -> tuple[Problem, ...]:
-        """Return the listed problems, and a summary for each kind that has more than KEPT."""
+        """Return the listed problems, and a summary for each kind that exceeds `LISTED_MAX`."""
         summaries = [
             Problem(
                 str(self.path), f"{count - LISTED_MAX:,} more like it: {kind}", self._advice[kind]

@@ -94,9 +94,9 @@ def _stamp(path: Path) -> Stamp:
 
 
 def _exclude_pages_in_log(path: Path, mismatches: dict[int, Mismatch]) -> dict[int, Mismatch]:
-    """The pages that SQLite does not read from the log.
+    """The pages that SQLite does not read from the WAL.
 
-    A power cut in a checkpoint leaves torn pages in the file. The log has them intact, and the next
+    A power cut in a checkpoint leaves torn pages in the file. The WAL has them intact, and the next
     checkpoint writes them again.
     """
     if not mismatches:
@@ -175,7 +175,6 @@ def _examine(path: Path, mismatches: dict[int, Mismatch]) -> tuple[str, int]:
 
 
 def _merge_ranges(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
-    """The ranges, with overlapping ones joined."""
     merged: list[tuple[int, int]] = []
     for begin, end in sorted(ranges):
         if merged and begin <= merged[-1][1]:
@@ -219,7 +218,7 @@ class _PageVerifier:
         return 1
 
     def problem(self) -> str:
-        """The first thing that contradicts the proof, or ""."""
+        """Return the first reason why the pages are not provably intact, or ""."""
         for number, owner in self._owners.items():
             if owner in _NEVER_UPDATED and self._misfits[number].byte_changed():
                 return f"a byte of page {number} changed, in table {owner}"
@@ -274,7 +273,7 @@ class _PageVerifier:
 
     def _ranges(self, until: int) -> list[tuple[int, int]]:
         """Return the position ranges (exclusive, inclusive] of the appends on these pages."""
-        # if the log has one of these pages, the file lacks its newest rows
+        # if the WAL has one of these pages, the file lacks its newest rows
         if not self._pages_in_log.isdisjoint(self._leaves):
             return [(self._start_position(), until)]
         ranges: list[tuple[int, int]] = []

@@ -54,10 +54,7 @@ class TableCheck:
     def _walk(
         self, name: str, key: tuple[Any, ...], bounds: tuple[int, ...], check: Callable[[Row], None]
     ) -> int:
-        """Check a statement's rows page by page; returns how many there are.
-
-        The first columns of a row are its key, and the next page begins after it.
-        """
+        """Check and count a statement's rows, paginating by their leading key columns."""
         count, width = 0, len(key)
         while True:
             try:

@@ -61,7 +61,7 @@ def verify_file(
 
 
 def _open_checked(path: Path, keys: Keys | None) -> Reader:
-    """Open a reader; raises Corrupt if the log has commits that it cannot read."""
+    """Open a reader; raises Corrupt if the WAL has unreadable commits."""
     reader = Reader(path, read_only=False, keys=keys)
     with closed_on_error(reader.connection):
         tail.check(reader.connection, path)
@@ -154,7 +154,7 @@ def _checkpoint(reader: Reader) -> None:
         reader.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
     except FAILURES as error:
         translated = translate(error, "the write-ahead log")
-        if isinstance(translated, DiskFull):  # the file is incomplete now, but the log has the rest
+        if isinstance(translated, DiskFull):  # the file is incomplete now, but the WAL has the rest
             raise translated from error
         # a read-only handle cannot run a checkpoint
         logger.info("Verification could not run a checkpoint: %s", error)
@@ -166,7 +166,7 @@ def _check_pages(
     progress: Progress,
     checkpoint: Callable[[], None] = lambda: None,
 ) -> None:
-    """Check the checksum of each page."""
+    """Verify the checksum of each page."""
     reported = 0
 
     def on_pages(done: int, _: int) -> None:

@@ -29,10 +29,7 @@ def commit_into(
     durability: str = "fsync",
     journals: Switch | None = None,
 ) -> None:
-    """Commit one entry durably into a file that is not open.
-
-    `durability` is the setting with which its write-ahead log was written.
-    """
+    """Durably commit an entry to a closed file whose WAL was written with `durability`."""
     applier = Applier(path, "fsync", keys=keys)
     applier.synced = durability == "fsync"
     applier.journals = journals or Switch()

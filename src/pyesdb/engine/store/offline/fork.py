@@ -38,7 +38,7 @@ from pyesdb.model.outcomes import Appended, decode_outcome
 
 _PAGE = 1000
 _EVENTS = 64
-"""Events in memory at the same time. Each may have a megabyte."""
+"""At most this many events are loaded at once, because each may be a megabyte."""
 Row = tuple[Any, ...]
 
 

@@ -50,10 +50,7 @@ from pyesdb.runtime.telemetry.log import logger
 
 
 def answer(store: Source, clock: LogClock, query: q.Query[Any], reader: Reader) -> Any:
-    """The answer to a query, of the type that the query's class names.
-
-    `clock` is the clock of the store's log.
-    """
+    """Answer a query with the result type that it declares. `clock` is the log's clock."""
     handler = _ANSWERS.get(query.__class__)
     if handler is None:
         raise NewerFormat(f"This pyesdb does not know the query {query!r:.80}: upgrade pyesdb.")
@@ -61,7 +58,7 @@ def answer(store: Source, clock: LogClock, query: q.Query[Any], reader: Reader) 
 
 
 def seal_revision(reader: Reader) -> int:
-    """The revision with which the store was last sealed or unsealed, as far as its own log says."""
+    """The revision with which the store was last sealed or unsealed, according to its own log."""
     return dict(reader.all("meta")).get(SEALING, 0)
 
 
@@ -96,7 +93,7 @@ def streams(
 
 
 def stream_info(reader: Reader, stream: str) -> StreamInfo:
-    """The facts about a stream, deleted or not; raises StreamNotFound."""
+    """Describe a stream, even a deleted one; raises StreamNotFound."""
     with reader.transaction():
         rows = reader.all("stream_info", stream) or reader.erased_rows("stream_info", stream)
         if not rows:

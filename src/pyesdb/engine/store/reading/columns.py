@@ -30,10 +30,7 @@ def _join_statement(name: str) -> str:
 
 
 class JoinedPage:
-    """The rows of a named statement as columns. Raises NoColumnsError.
-
-    Its attributes mean the same as in `read.Page`.
-    """
+    """Like `read.Page`, with the rows joined into columns. Raises NoColumnsError."""
 
     cut = False
 

@@ -60,7 +60,7 @@ class ReaderPool:
         self._on_moved = on_moved
         self._on_open = on_open
         self._read_only = read_only
-        """Whether nothing beside the file may be created or changed, not even the log's index."""
+        """Whether nothing beside the file may be created or changed, not even the WAL index."""
         self._shared = shared
         self._idle: list[Reader] = []
         self._all: WeakSet[Reader] = WeakSet()
@@ -127,7 +127,7 @@ class ReaderPool:
     def read_nowait(self, question: Callable[[Reader], T], value_bytes: int) -> T:
         """Like `read`, but never open, wait, repair, or read a value above `value_bytes`.
 
-        Raises NotAtOnceError if any of these is needed, and in place of every other error.
+        Raises WouldBlockError if any of these is needed, and in place of every other error.
         """
         try:
             if self._closed is not None or (self._shared and not self._is_in_place()):
@@ -148,7 +148,7 @@ class ReaderPool:
         return (stat.st_dev, stat.st_ino) == self._inode
 
     def check_log(self) -> None:
-        """Raise Corrupt if commits follow a damaged frame of the log.
+        """Raise Corrupt if commits follow a damaged frame of the WAL.
 
         Other connections check this when they open. A read-only connection reads up to the damage,
         so that the remaining data can be rescued. But a copy or a result of `verify` must not hide
@@ -244,7 +244,7 @@ class ReaderPool:
         self._close_idle()
 
     def renew(self) -> None:
-        """Close idle connections, because this process has replaced the file or its log."""
+        """Close idle connections, because this process has replaced the file or its WAL."""
         self._inode = None
         self._close_idle()
 

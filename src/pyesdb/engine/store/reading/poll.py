@@ -22,7 +22,7 @@ from pyesdb.model.limits import CLAIM_EVENTS_MAX
 from pyesdb.model.subscriptions import GENERATION, Kept
 
 PIECES = 16
-"""Pieces of the store that one poll examines at most. Each is as large as a page can grow."""
+"""One poll calls `next_piece` at most this often. Each call reads up to a full page."""
 
 _LONGEST_WAIT_US = 3_600_000_000
 """A consumer polls again after this time, because a deferred event may be centuries away."""

@@ -48,10 +48,7 @@ rows at most. The checks cost 1 % of a read's instructions; with fewer rows they
 
 
 class Page:
-    """The rows of one page and the bytes of their data and metadata.
-
-    `cut`: whether the page ended because of its bytes.
-    """
+    """A page of rows. `size`: bytes of data and metadata; `cut`: the byte limit ended it."""
 
     __slots__ = ("count", "cut", "last", "rows", "size")
 
@@ -206,10 +203,7 @@ def visible_rows(reader: Reader, rows: list[Row]) -> list[Row]:
 def build(
     reader: Reader, source: Source, rows: list[Row], stream: str | None = None
 ) -> list[RecordedEvent]:
-    """Build events from rows, with the cached names of the store.
-
-    `stream`: the stream of all rows. Their second column is then ignored.
-    """
+    """Build events from rows and cached names. `stream` overrides the rows' stream column."""
     origin, names = source.origin, source.names
     for _ in range(2):
         streams, types = names.streams, names.types
@@ -270,7 +264,7 @@ class Read(Repeatable):
         return self._last
 
     def limit_page(self, rows: int) -> None:
-        """Let the next page have at most this many rows."""
+        """Limit the next page to this many rows."""
         self._page = rows
 
     def next_state(self) -> q.ReadState | None:
@@ -378,7 +372,7 @@ def last_position_of(reader: Reader, query: q.ReadStream | q.ReadAll) -> int | N
 
 
 def position_at(reader: Reader, moment: int) -> int:
-    """The last position that was `created` at a moment (microseconds) or before."""
+    """Return the last position created at or before `moment` (us)."""
     low, high = 0, reader.all("head")[0][0]
     while low < high:  # `created` never decreases along positions
         middle = (low + high + 1) // 2

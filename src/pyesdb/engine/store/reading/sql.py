@@ -57,7 +57,7 @@ class SqlSource(Protocol):
 def run_sql(
     store: SqlSource, query: Sql, timeout_s: float, check_caller: Callable[[], None]
 ) -> SqlResult:
-    """Return the result of a statement. `going` is called regularly, and may raise to cancel."""
+    """Return a statement's result. `check_caller` is called regularly, and may raise to cancel."""
     sql, parameters = check_statement(query.sql, query.parameters)
     deadline = time.monotonic() + timeout_s
 
@@ -78,7 +78,7 @@ def run_sql(
         return _run_in_child(request, check_cancelled)
 
     check_cancelled()
-    store.ask(head)  # opens the file, which recovers its log or repairs it if necessary
+    store.ask(head)  # opens the file, which recovers its WAL or repairs it if necessary
     try:
         return cipher.open_with_key(store.path, store.readers.keys, run)
     except (InvalidSql, DeadlineExceeded):

@@ -54,12 +54,11 @@ from pyesdb.runtime.telemetry import clock as machine_clock
 from pyesdb.runtime.telemetry.log import logger
 
 _FULL_LOG_BYTES = files.LOG_PAGES * 4096
-"""The approximate size at which a checkpoint lets SQLite reuse the log from its start."""
+"""The approximate size at which a checkpoint lets SQLite reuse the WAL from its start."""
 _SMALL_COMMIT_BYTES = 64 << 10
-"""The usual upper bound of the log bytes that a COMMIT of a single append adds."""
+"""The usual upper bound of the WAL bytes that a COMMIT of a single append adds."""
 LOG_CHECK_S = 1.0
-"""How often the write-ahead log is checked after a COMMIT, while locks keep programs from
-deleting it."""
+"""The minimum interval between WAL checks, while locks keep programs from deleting the WAL."""
 
 
 class Control(NamedTuple):
@@ -134,11 +133,11 @@ class Applier:
         self.must_reopen = False
         """Whether the next transaction needs a new connection."""
         self._log_grows = False
-        """Whether COMMITs are synced, and still make the log longer."""
+        """Whether COMMITs are synced, and still extend the WAL."""
         self._log_size: int = 0
-        """The size of the log before the last COMMIT, with the zeros at its end."""
+        """The size of the WAL before the last COMMIT, with the zeros at its end."""
         self._zeros_end = 0
-        """The connection's count of written pages at which the log's zeros are used up."""
+        """The connection's count of written pages at which the WAL's zeros are used up."""
         self._next_log_check = self._log_check_s = 0.0
         """When to check the write-ahead log again (monotonic seconds), and the interval."""
         self.on_new_log: Callable[[], None] = lambda: None
@@ -360,7 +359,7 @@ class Applier:
                 tail.check(self._connection, self._path)
             if self._durability_in_effect == "fsync":
                 tail.rewrite_frames(self._connection, self._path)
-            # these locks stop SQLite programs; a log deleted with `rm` is still open here
+            # these locks stop SQLite programs; a WAL deleted with `rm` is still open here
             self._log_check_s = LOG_CHECK_S if self._connection.hold() else 0.0
             self._log_inode, self.must_reopen = self._stat_log_inode(), False
             self._log_grows, self._zeros_end = self._durability_in_effect == "fsync", 0
@@ -441,10 +440,7 @@ class Applier:
         return entry, self._apply_or_repair(entry)
 
     def deliver(self, entry: Entry) -> list[Outcome] | None:
-        """Apply an entry of a shared log and commit it; None if it was applied before.
-
-        Raises Fault if an entry is missing before it.
-        """
+        """Apply and commit a replicated entry; None if already applied. Raises Fault on a gap."""
         connection = self._connection
         if connection is None or not connection.in_transaction:
             self.begin()
@@ -547,7 +543,7 @@ class Applier:
             raise CommitInDoubtError(str(error), translated) from error
 
     def publish(self, entry: Entry) -> None:
-        """The second half of `complete`: check the log, and notify the waiters."""
+        """The second half of `complete`: check the WAL, and notify the waiters."""
         connection, tx = self._connection, self._tx
         if connection is None or tx is None:
             raise Internal("The store's file was closed during a commit.")
@@ -694,7 +690,7 @@ class Applier:
     def empty_wal(self) -> None:
         """Do the slow part of `close` while other threads run. No other process may write.
 
-        A log that was deleted or replaced must not be moved into the file.
+        A WAL that was deleted or replaced must not be moved into the file.
         """
         connection = self._intact_connection()
         if connection is not None and self._stat_log_inode() == self._log_inode:

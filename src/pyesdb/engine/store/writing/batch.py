@@ -166,7 +166,7 @@ class WriteBatch:
         self.calls = [call for call in self.calls if call.state is not DONE]
 
     def _answer_from_records(self, cause: CommitInDoubtError) -> None:
-        """After a COMMIT that failed: commit another entry, then answer what is recorded."""
+        """After a failed COMMIT, commit another entry, then give each call its stored outcome."""
         try:
             outcomes = self._applier.resolve_in_doubt([call.command for call in self.calls])
         except (PyesdbError, MovedError) as error:
@@ -177,10 +177,7 @@ class WriteBatch:
         self.fail(cause.error)
 
     def recover(self) -> None:
-        """After the leader was interrupted: roll back, and answer the calls that are recorded.
-
-        The calls that are left in the batch were not stored.
-        """
+        """Roll back after an interrupt, and answer the stored calls. Only unstored calls remain."""
         try:
             self._applier.rollback()
             waiting = [call for call in self.calls if call.state is not DONE]

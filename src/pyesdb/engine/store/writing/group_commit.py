@@ -66,7 +66,7 @@ _LOCK_WAITER = object()
 """The leader while it waits for the lock file of another process. Its batch is empty."""
 
 _BATCHES_MAX = 8
-"""Batches that one thread commits before it passes leadership on."""
+"""One thread commits at most this many batches before it passes leadership on."""
 _SMALL_CALLS, _SMALL_BYTES = 16, 16 << 10
 """The largest queue that joins a sweep of the pool, where other stores wait for it."""
 _LOCK_TIMEOUT_S = 1.0
@@ -281,10 +281,7 @@ class WriteQueue(WaitingCalls):
     async def submit_async(
         self, command: Command, timeout_s: float, loop: AbstractEventLoop
     ) -> Outcome:
-        """Like `submit`, without blocking the running `loop`.
-
-        Cancelling withdraws the call if it is still queued.
-        """
+        """Like `submit`, without blocking `loop`. Cancelling withdraws a still queued call."""
         deadline = loop.time() + timeout_s
         if self.is_full():
             await self._wait_for_space_on(loop, deadline)
@@ -380,10 +377,7 @@ class WriteQueue(WaitingCalls):
             leader.wake()
 
     def run_if_idle(self, action: Callable[[], None]) -> bool:
-        """Run `action` if no call is queued or in flight; returns whether it ran.
-
-        Calls that arrive meanwhile wait until it ends.
-        """
+        """Run `action` if the queue is idle, delaying new calls; return whether it ran."""
         pause = Pause()
         handover = Handover(pause)  # so another thread can claim leadership after an interrupt
         try:
@@ -466,11 +460,7 @@ class WriteQueue(WaitingCalls):
         return bool(batch)
 
     def _commit_batch(self, leader: object) -> bool:
-        """Commit the batch.
-
-        Returns False if another process holds the lock file. Another thread then waits for the
-        lock file, and leads.
-        """
+        """Commit, or return False if a new leader must wait for another process's lock."""
         if self._batch.commit():
             return True
         self._requeue()
@@ -500,7 +490,6 @@ class WriteQueue(WaitingCalls):
             self._queued_bytes = sum(call.bytes for call in self._queued)
 
     def _hand_over(self, leader: object) -> None:
-        """Pass leadership on."""
         handover = self._next_leader(leader)
         if handover is not None:
             self._dispatch(handover)

@@ -53,7 +53,7 @@ class SyncCall(PendingCall):
         self.gate.acquire()
 
     def wake(self) -> None:
-        """Let the waiting thread check the state."""
+        """Wake the waiting thread, so that it checks the state."""
         try:
             self.gate.release()
         except RuntimeError:
@@ -74,10 +74,7 @@ class AsyncCall(PendingCall):
 
 
 class PostedCall(PendingCall):
-    """A call that no caller waits for.
-
-    `on_done(call)` gets the answer on the leader's thread. It may be called twice.
-    """
+    """A call with no waiter. The leader's thread calls `on_done(call)`, possibly twice."""
 
     __slots__ = ("on_done",)
 

@@ -113,10 +113,7 @@ class Flight:
 
 
 class Proposer(WaitingCalls):
-    """The write path of a store whose log is shared with other nodes.
-
-    The parameters are those of `WriteQueue`; `clock()` is this machine's time (us).
-    """
+    """Like `WriteQueue`, for a replicated store. `clock()` returns this host's time (us)."""
 
     def __init__(
         self,
@@ -220,10 +217,7 @@ class Proposer(WaitingCalls):
         self._send_nowait()
 
     def barrier(self) -> Command:
-        """A command whose outcome shows that everything before this call is applied here.
-
-        All callers get the same command until it is sent, so one entry serves them all.
-        """
+        """Return a barrier that all callers share until it is sent, so one entry serves them."""
         with self._mutex:
             shared = self._barrier = self._barrier or super().barrier()
             return shared
@@ -248,10 +242,7 @@ class Proposer(WaitingCalls):
             self._queued_bytes += call.bytes
 
     def _wait(self, call: SyncCall, deadline: float) -> None:
-        """Wait until a call is answered or its deadline has passed.
-
-        A call in flight gets GRACE_S more, unless the log has no leader.
-        """
+        """Wait for an answer until `deadline`, plus GRACE_S if in flight and able to progress."""
         now = time.monotonic()
         end = deadline if now < deadline else deadline + GRACE_S
         if not call.gate.acquire(timeout=max(0.0, end - now)) and call.state is not DONE:

@@ -18,9 +18,9 @@ from pyesdb.model import browsing as b
 from pyesdb.model.checks import check_int
 
 SPAN = 50_000
-"""How many positions one query searches in each direction."""
+"""One query searches at most this many positions in each direction."""
 LINKS_MAX = 20
-"""How many causes, and how many effects, a chain shows."""
+"""A chain shows at most this many causes, and as many effects."""
 
 
 class _Metadata(msgspec.Struct):

@@ -12,7 +12,7 @@ from pyesdb.model.checks import check_int
 from pyesdb.model.durations import to_datetime
 
 COUNT_SPAN = 250_000
-"""How many positions one statement counts."""
+"""One statement counts at most this many positions."""
 _FIRST_NAME = " "
 """The placeholders of erased names sort before this, and no real name does."""
 _STATES = ("active", "deleted", "tombstoned")

@@ -20,12 +20,12 @@ from pyesdb.model.names import check_stream
 from pyesdb.model.selectors import EVERYTHING, Clause, Selector, check_selector
 
 _SPAN = 10_000
-"""How many positions one statement covers if it may have to examine each of them."""
+"""One statement covers at most this many positions if it may have to examine each of them."""
 _POSITIONS_MAX = 256
-"""How many positions one statement returns."""
+"""One statement returns at most this many positions."""
 _PAGE_BYTES = ANSWER_BYTES // 2
 _OTHER_BYTES = 1200
-"""The most that a preview needs for its names and numbers."""
+"""An upper bound on the bytes of a preview's names and numbers."""
 
 
 def search(
