@@ -74,7 +74,7 @@ class Replicated:
     def place_by(self, rules: Any) -> None:
         pass
 
-    def keeps_alone(self, incarnation: int) -> bool:
+    def hosts_only_replica(self, incarnation: int) -> bool:
         return False
 
     def keeps(self, incarnation: int) -> bool:

@@ -155,7 +155,7 @@ def test_no_room_is_made_by_cutting_off_commits_behind_a_damaged_page(
     before = log.read_bytes()
     with pyesdb.open(data_dir) as db:
         node = db._backend.node
-        assert full_disk._shorten_log(node, node.runtime("x"), how) is False
+        assert full_disk._shorten_wal(node, node.runtime("x"), how) is False
         assert log.read_bytes() == before
 
 

@@ -147,7 +147,7 @@ def test_a_store_that_is_slow_after_its_commit_does_not_hold_up_the_others(
         idle = threading.Barrier(pool.COMMITTERS)  # a late committing thread would help anyway
         list(tenants.pool._committers.map(idle.wait, [WAIT_S] * pool.COMMITTERS))
         assert tenants.pool._sweep is not None
-        tenants.pool._sweep.release()  # as the other leader does after PATIENCE_S
+        tenants.pool._sweep.unblock()  # as the other leader does after PATIENCE_S
         others = tenants.answered(4)
     finally:
         resume.set()

@@ -230,7 +230,7 @@ class Replication:
         """See `node.replication.Replication`."""
         return self.placement.keeps(incarnation)
 
-    def keeps_alone(self, incarnation: int) -> bool:
+    def hosts_only_replica(self, incarnation: int) -> bool:
         """See `node.replication.Replication`."""
         return self.placement.hosts(incarnation) == (self.placement.own,)
 

@@ -63,12 +63,9 @@ def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
         outcome, encoded = decision
         outcomes.append(outcome)
         parts += (command.id, command.digest, encoded)
-    previous_count = tx.state.commands
+    before = tx.state.commands
     tx.state.commands += len(entry.commands)
-    if (
-        previous_count // deduplication.PRUNE_EVERY
-        != tx.state.commands // deduplication.PRUNE_EVERY
-    ):
+    if before // deduplication.PRUNE_EVERY != tx.state.commands // deduplication.PRUNE_EVERY:
         deduplication.prune(tx)
     if event_keys.CURSOR in tx.meta:
         event_keys.prune_keys(tx, position)
@@ -208,8 +205,7 @@ def prefetch(tx: Tx, commands: Sequence[c.Command]) -> None:
                 tags.update(clause.tags)
                 names.update(dict.fromkeys(clause.streams or ()))
         elif isinstance(
-            command,
-            (c.DeleteStream, c.TruncateStream, c.SetStreamMetadata, c.RecordSnapshot),
+            command, (c.DeleteStream, c.TruncateStream, c.SetStreamMetadata, c.RecordSnapshot)
         ):
             names[command.stream] = None
     if names:

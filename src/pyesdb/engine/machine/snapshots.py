@@ -26,14 +26,7 @@ def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
         if rows[0][:3] == content:
             return Done(rows[0][3])
         return refuse("snapshot_conflict", **_key_fields(command))
-    tx.run(
-        "add_snapshot",
-        command.source,
-        command.stream,
-        command.version,
-        tx.now,
-        *content,
-    )
+    tx.run("add_snapshot", command.source, command.stream, command.version, tx.now, *content)
     if tx.settings.snapshots_keep:
         keep = tx.settings.snapshots_keep - 1
         tx.run("trim_snapshots", command.stream, command.source, keep)

@@ -69,10 +69,10 @@ def run_pending_tasks(tx: Tx) -> None:
     budget = STEP
     for key in tx.pending_tasks:
         while budget > 0 and key in tx.meta:
-            budget -= max(1, _step_of(key)(tx, key, budget))
+            budget -= max(1, _step_function(key)(tx, key, budget))
 
 
-def _step_of(key: str) -> Callable[[Tx, str, int], int]:
+def _step_function(key: str) -> Callable[[Tx, str, int], int]:
     if key.startswith(_DEFERRED):
         return _drop_deferred_step
     return (
@@ -202,9 +202,8 @@ def _drop_deferred_step(tx: Tx, key: str, budget: int) -> int:
     for number in sorted({number for number, _ in rows}):
         tx.find("drop_owed", [position for owner, position in rows if owner == number], number)
         subscription = find_by_number(tx, number)
-        if isinstance(
-            subscription, Subscription
-        ):  # later events may have waited for an overdue one
+        # later events may have waited for an overdue one
+        if isinstance(subscription, Subscription):
             subscription.set_heads([stream])
     if len(rows) < budget:
         tx.drop_meta(key)

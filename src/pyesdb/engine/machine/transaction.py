@@ -175,12 +175,7 @@ class Tx:
         self.new_payloads: list[Any] = []
         self.new_records: list[Any] = []
         self.dirty: dict[str, Stream] = {}
-        self._buffers = (
-            self.new_streams,
-            self.new_types,
-            self.new_tags,
-            self.new_payloads,
-        )
+        self._buffers = (self.new_streams, self.new_types, self.new_tags, self.new_payloads)
 
     def publish(self) -> None:
         """After COMMIT: clear the cache if it has become too large."""
@@ -360,14 +355,14 @@ class Tx:
         return (
             self.state.bytes - self._flushed_bytes <= count * _RECENT_BYTES
             and len(self.new_event_tags) <= 2 * count * _RECENT_TAGS
-            and not self._run_is_due()
+            and not self._is_index_run_due()
             and (
                 count <= SMALL_ENTRY_MAX
                 or count <= 2 * (len(set(events[1::EVENT_COLUMNS])) - self._cache_misses)
             )
         )
 
-    def _run_is_due(self) -> bool:
+    def _is_index_run_due(self) -> bool:
         return self._start_position // RUN != self.state.position // RUN
 
     def _carry_records(self) -> None:
@@ -424,7 +419,7 @@ class Tx:
             self.run("set_state", encoded, self.state.position)
         if self.new_records:
             self.insert("add_records", 4, self.new_records)
-        if self._run_is_due():
+        if self._is_index_run_due():
             self.index_recent()
         if self.state.seq % 1000 == 0:
             self.run("add_mark", self.state.seq, self.state.chain)

@@ -141,9 +141,7 @@ class Context(ABC):
         inherited = template.settings if template else {}
         config = table.effective(self.base, store_id, data["server"], inherited, data["settings"])
         revision = template.revision if template else 1
-        limits = {
-            key: value for key, value in table.for_machine(config).items() if value is not None
-        }
+        limits = {k: v for k, v in table.for_machine(config).items() if v is not None}
         return Control(revision, limits, data.get("frozen", False))
 
     def _merge_layers(self, record: Record, template: Template | None) -> StoreConfig:

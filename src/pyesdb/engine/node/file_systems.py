@@ -81,11 +81,9 @@ def file_system(base: Path) -> FileSystem | None:
     longest_match, kind = "", ""
     for line in mounts:
         fields = line.split(" ")
-        mount_point = (
-            _ESCAPE.sub(lambda code: chr(int(code[1], 8)), fields[1]) if len(fields) > 2 else ""
-        )
-        if len(mount_point) >= len(longest_match) and base.is_relative_to(mount_point):
-            longest_match, kind = mount_point, fields[2]
+        mount = _ESCAPE.sub(lambda code: chr(int(code[1], 8)), fields[1]) if len(fields) > 2 else ""
+        if len(mount) >= len(longest_match) and base.is_relative_to(mount):
+            longest_match, kind = mount, fields[2]
     fuse = kind.startswith("fuse.") and kind not in FUSE_ON_THIS_MACHINE
     return FileSystem(kind, fuse or kind in ALWAYS_REFUSED or kind in SHARED)
 

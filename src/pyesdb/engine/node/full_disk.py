@@ -128,19 +128,19 @@ def append_event(node: Context, record: Record, kind: str, data: dict[str, objec
 def _make_room(node: Context, runtime: StoreRuntime) -> Iterator[None]:
     """Make room in several steps; the caller tries its action after each."""
     (node.layout.base / RESERVE).unlink(missing_ok=True)
-    _shorten_log(node, node.system, Compactor.empty_wal)
+    _shorten_wal(node, node.system, Compactor.empty_wal)
     if runtime is not node.system:
-        _shorten_log(node, runtime, Compactor.empty_wal)
+        _shorten_wal(node, runtime, Compactor.empty_wal)
     yield
-    others = _largest_logs(node)
+    others = _stores_by_wal_size(node)
     for store in others:
-        _shorten_log(node, store, Compactor.truncate_wal_tail)
+        _shorten_wal(node, store, Compactor.truncate_wal_tail)
     for store in others:
-        if _shorten_log(node, store, Compactor.empty_wal):
+        if _shorten_wal(node, store, Compactor.empty_wal):
             yield
 
 
-def _largest_logs(node: Context) -> list[StoreRuntime]:
+def _stores_by_wal_size(node: Context) -> list[StoreRuntime]:
     ready_ids = [id_ for id_, record in node.catalog.records().items() if record.ready]
     ready_ids.sort(key=lambda id_: size_of(f"{node.layout.file(id_)}-wal"), reverse=True)
     runtimes: list[StoreRuntime] = []
@@ -152,7 +152,7 @@ def _largest_logs(node: Context) -> list[StoreRuntime]:
     return runtimes
 
 
-def _shorten_log(node: Context, store: StoreRuntime, shorten: Callable[[Compactor], bool]) -> bool:
+def _shorten_wal(node: Context, store: StoreRuntime, shorten: Callable[[Compactor], bool]) -> bool:
     """Free unused space in a store's write-ahead log. Returns False if that is not possible now."""
     if not size_of(f"{store.path}-wal"):
         return False

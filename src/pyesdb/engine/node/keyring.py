@@ -68,9 +68,7 @@ class Keyring:
     def may_be_plain_by_mistake(self, store_id: str, path: Path) -> bool:
         """Whether a store's file is unencrypted, possibly by mistake (see `KeySource`)."""
         check = cipher.read_check(path)
-        return check is None and any(
-            source.may_be_plain_by_mistake(store_id) for source in self._sources
-        )
+        return check is None and any(s.may_be_plain_by_mistake(store_id) for s in self._sources)
 
     def of(self, *store_ids: str) -> cipher.Keys:
         """A function that returns the keys of a store, for a file that is opened later."""

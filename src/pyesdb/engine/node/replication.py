@@ -130,7 +130,7 @@ class Replication(Protocol):
         """Whether placement assigns a replica of a store to this node."""
         ...
 
-    def keeps_alone(self, incarnation: int) -> bool:
+    def hosts_only_replica(self, incarnation: int) -> bool:
         """Whether placement assigns the only replica of a store to this node."""
         ...
 

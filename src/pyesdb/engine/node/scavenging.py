@@ -182,7 +182,7 @@ class _FileCleaner:
             rewritten = should_rewrite and self._rewrite(file)
             while not rewritten and self._run_exclusively(file.release_free_pages):
                 self._check_cancelled()
-            emptied = self._empty_log(file)
+            emptied = self._empty_wal(file)
         if emptied and (is_clean or rewritten):
             emptied = erase_journal(self._node, runtime)
         if rewritten and emptied:
@@ -226,7 +226,7 @@ class _FileCleaner:
             logger.warning("Store %s was not rewritten: %s", self._runtime.store_id, error)
             return False
 
-    def _empty_log(self, file: Compactor) -> bool:
+    def _empty_wal(self, file: Compactor) -> bool:
         """Empty the WAL as soon as no reader needs it."""
         deadline = time.monotonic() + _LOG_S
         while not self._run_exclusively(file.empty_wal):

@@ -60,7 +60,7 @@ class CopyCheck:
     def _examine(self, lock: LockFile, inode: int) -> Corrupt | None:
         """The error of the file, or None. Several threads and processes may do this at once."""
         recorded, current = lock.read(), self._inodes(inode, lock)
-        if recorded == _COPIED or (recorded not in (b"", current) and self._has_log()):
+        if recorded == _COPIED or (recorded not in (b"", current) and self._has_wal()):
             self._write(lock, _COPIED)
             if problem := self._problem():
                 lock.close_if_unused()
@@ -85,7 +85,7 @@ class CopyCheck:
         others = os.stat(self._path.parent).st_ino, os.stat(lock.path).st_ino
         return b"files %d %d %d" % (inode, *others)
 
-    def _has_log(self) -> bool:
+    def _has_wal(self) -> bool:
         try:
             return os.stat(f"{self._path}-wal").st_size > _HEADER
         except FileNotFoundError:
@@ -95,7 +95,7 @@ class CopyCheck:
         """The first problem of the copy; "" if it is consistent."""
         logger.info("%s was copied while it was in use: it is verified once.", self._path)
         try:
-            if self._last_entry_without_log() > self._last_entry(files.open_without_checkpoint):
+            if self._last_entry_without_wal() > self._last_entry(files.open_without_checkpoint):
                 return "its log is older than its file"
             with closing(files.open_without_checkpoint(self._path, self._keys)) as connection:
                 reader = Reader(self._path, read_only=False, connection=connection)
@@ -104,7 +104,7 @@ class CopyCheck:
             return str(error)
         return "" if result.ok else result.problems[0].what
 
-    def _last_entry_without_log(self) -> int:
+    def _last_entry_without_wal(self) -> int:
         """The last entry without the WAL; 0 if unreadable, as when a power cut tore a page."""
         try:
             return self._last_entry(files.open_without_wal)

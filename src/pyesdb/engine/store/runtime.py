@@ -654,7 +654,7 @@ class StoreRuntime:
         if self.readers.close_if_idle():
             self.configured = self._must_close = False
             if self.applier.open and (self._shares_log or self.sizes is SMALL):
-                self._empty_log()
+                self._empty_wal()
             self.applier.close()
             if self._lock is not None:
                 self._lock.close_if_unused()
@@ -674,7 +674,7 @@ class StoreRuntime:
             else:
                 self.has_max_age = self.readers.read_nowait(answers.has_retention, 1 << 20)
 
-    def _empty_log(self) -> None:
+    def _empty_wal(self) -> None:
         """As the leader: do the syncs of a close first, without holding the interpreter lock.
 
         Only replicas and small stores do this. Others leave the checkpoint to the close, which

@@ -114,7 +114,7 @@ class Shared:
         replication = self.database.node.replication
         if replication is None or call.kind != "query" or not self.is_halted(call):
             return False
-        return not replication.keeps_alone(call.incarnation or 0)
+        return not replication.hosts_only_replica(call.incarnation or 0)
 
     def needs_halted_catalog(self, call: Call) -> bool:
         """Whether the catalog is halted, and a call may need it to find its store's period.
@@ -124,7 +124,7 @@ class Shared:
         node = self.database.node
         if not node.system.is_halted or call.kind not in ("command", "query"):
             return False
-        return not (node.replication and node.replication.keeps_alone(call.incarnation or 0))
+        return not (node.replication and node.replication.hosts_only_replica(call.incarnation or 0))
 
     def find(
         self, store_id: str, timeout_s: float | None = None, *, copying: bool = True

@@ -61,12 +61,12 @@ def backup_store(context: RequestContext, request: BackUpStore) -> BackupInfo:
     """
     node, store_id = context.node, check_store_id(request.store_id)
     check_progress(on_progress := context.on_progress)
-    target = _new_path(node, request.path)
+    target = _check_target(node, request.path)
     part = target.with_name(f"{target.name}.{uuid4().hex}.part")
     try:
         try:
-            info = _newer_backup(node, store_id, part)
-            info = info or _own_backup(node, store_id, part, on_progress)
+            info = _fetch_if_newer(node, store_id, part)
+            info = info or _back_up_here(node, store_id, part, on_progress)
         except StoreElsewhere as error:
             info = _fetch_backup(node, store_id, error.incarnation, part)
         reconcile.hook("backup written")
@@ -80,7 +80,9 @@ def backup_store(context: RequestContext, request: BackUpStore) -> BackupInfo:
     return replace(info, path=str(target))
 
 
-def _own_backup(node: Node, store_id: str, part: Path, on_progress: Progress | None) -> BackupInfo:
+def _back_up_here(
+    node: Node, store_id: str, part: Path, on_progress: Progress | None
+) -> BackupInfo:
     """Back up this node's replica, even if it is stale, because it may be the last one left."""
     if node.replication is None:
         return replace(write_backup(node, store_id, part, on_progress), stale=node.is_stopped_node)
@@ -151,7 +153,7 @@ def _fetch_backup(node: Node, store_id: str, incarnation: int, part: Path) -> Ba
     return BackupInfo(*identity, digest.bytes, digest.sha256, is_stale)
 
 
-def _newer_backup(node: Node, store_id: str, part: Path) -> BackupInfo | None:
+def _fetch_if_newer(node: Node, store_id: str, part: Path) -> BackupInfo | None:
     """Fetch another node's backup if this node's replica is halted and lacks the last events."""
     replica = node.running(store_id)
     if replica is None or not replica.is_halted:
@@ -237,7 +239,7 @@ def check_identity(identity: Mapping[str, object], runtime: StoreRuntime) -> Non
         )
 
 
-def _new_path(node: Node, path: object) -> Path:
+def _check_target(node: Node, path: object) -> Path:
     """Check that a backup may be written to a path; raises RequestError."""
     target = new_file.check_path(path)
     new_file.check_new(target)

@@ -98,7 +98,7 @@ def _split(
     runtime = node.runtime(source)
     key = node.keys.for_new(target)
     if key is None and cipher.read_check(runtime.path) is not None:
-        raise drafts.without_key(target)
+        raise drafts.missing_key_error(target)
     identity = {"database": node.database, "store": source, "incarnation": 0}
     files.create(draft.file, identity, key)
     # checks the WAL too, or commits after damage would be left out

@@ -165,10 +165,8 @@ def template_stream(name: str) -> str:
 def with_texts(data: dict[str, Any]) -> list[dict[str, Any]]:
     """The settings in an event's data that have a description or tags."""
     holders: list[dict[str, Any]] = [data, data.get("record") or {}]
-    candidates: list[dict[str, Any]] = [holder.get("settings") or {} for holder in holders]
-    return [
-        settings for settings in candidates if any(settings.get(name) for name in TEXT_SETTINGS)
-    ]
+    layers: list[dict[str, Any]] = [holder.get("settings") or {} for holder in holders]
+    return [settings for settings in layers if any(settings.get(name) for name in TEXT_SETTINGS)]
 
 
 class Fold:
@@ -435,9 +433,7 @@ def append_change(
 
 
 def append_together(
-    system: StoreRuntime,
-    changes: Sequence[Change],
-    condition: Condition | None = None,
+    system: StoreRuntime, changes: Sequence[Change], condition: Condition | None = None
 ) -> int:
     """Append events to one stream or several, all or nothing.
 
@@ -525,9 +521,7 @@ class Catalog:
         """The ids that a store had before it was erased or recovered under another id."""
         with self._mutex:
             self._update()
-            ids = {
-                id_ for id_, incarnation in self._fold.departed if incarnation == record.incarnation
-            }
+            ids = {id_ for id_, number in self._fold.departed if number == record.incarnation}
         if record.trashed_as:  # a rebuilt catalog has only this
             ids.add(record.trashed_as)
         return sorted(ids)
@@ -601,11 +595,7 @@ class Catalog:
         with self._mutex:
             self._update()
             fold = self._fold
-            positions = [
-                position
-                for position, incarnation in fold.texts.items()
-                if incarnation in fold.erased
-            ]
+            positions = [position for position, owner in fold.texts.items() if owner in fold.erased]
         if not positions:
             return []
         return self._system.ask(partial(events_at, source=self._system, positions=positions))
@@ -622,9 +612,7 @@ class Catalog:
 
     def templates(self) -> list[Template]:
         """The existing templates."""
-        return self._read(
-            lambda fold: [template for template in fold.templates.values() if not template.removed]
-        )
+        return self._read(lambda fold: [t for t in fold.templates.values() if not t.removed])
 
     def token(self, name: str) -> TokenRecord | None:
         """An access token, removed or not; None if there never was one."""
@@ -632,9 +620,7 @@ class Catalog:
 
     def tokens(self) -> list[TokenRecord]:
         """The existing access tokens."""
-        return self._read(
-            lambda fold: [token for token in fold.tokens.values() if not token.removed]
-        )
+        return self._read(lambda fold: [t for t in fold.tokens.values() if not t.removed])
 
     def is_guarded(self) -> bool:
         """True if the database has ever had an access token."""

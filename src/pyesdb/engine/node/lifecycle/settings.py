@@ -44,10 +44,8 @@ def update_store(context: RequestContext, request: a.UpdateStore) -> StoreConfig
 
     def change(record: c.Record) -> tuple[str, dict[str, Any]] | None:
         changed = {k: v for k, v in settings.items() if record.settings.get(k) != v}
-        new_template = {k: v for k, v in template_update.items() if record.template != v}
-        return (
-            (c.UPDATED, {"settings": changed, **new_template}) if changed or new_template else None
-        )
+        template = {k: v for k, v in template_update.items() if record.template != v}
+        return (c.UPDATED, {"settings": changed, **template}) if changed or template else None
 
     return node.config_of(_change(node, request.store_id, change))
 
@@ -78,9 +76,7 @@ def _resume_update(node: Node, request: a.UpdateStore, event: RequestEvent) -> S
 
 
 def _change(
-    node: Node,
-    store_id: str,
-    change: Callable[[c.Record], tuple[str, dict[str, Any]] | None],
+    node: Node, store_id: str, change: Callable[[c.Record], tuple[str, dict[str, Any]] | None]
 ) -> c.Record:
     """Append the event that `change` returns for the record, and apply it to the store."""
     if store_id == SYSTEM:
@@ -147,18 +143,14 @@ def check_cluster_settings(
     inherited = template_record.settings if template_record else {}
     for name, version in table.SINCE.items():
         if (value := settings.get(name) or inherited.get(name, settings.get(name))) is not None:
-            is_node_default = name in table.CLUSTER_SINCE
-            if is_node_default:
+            per_node = name in table.CLUSTER_SINCE
+            if per_node:
                 check_cluster_setting(node.replication, name, value)
             if name in unsupported_settings(node):
                 raise InvalidConfig(
                     f"The {name} setting needs machine version {version}, and this cluster has "
                     f"{node.machine()}. Nothing was changed. Run `pyesdb cluster upgrade` first"
-                    + (
-                        f", or set {name} in the settings file of every node"
-                        if is_node_default
-                        else ""
-                    )
+                    + (f", or set {name} in the settings file of every node" if per_node else "")
                 )
     if node.replication is not None and settings.get("durability") == "os":
         raise InvalidConfig(
@@ -205,9 +197,7 @@ def check_template(node: Node, name: str | None) -> None:
 
 
 def _change_template(
-    node: Node,
-    name: str,
-    change: Callable[[c.Template | None], tuple[str, dict[str, Any]] | None],
+    node: Node, name: str, change: Callable[[c.Template | None], tuple[str, dict[str, Any]] | None]
 ) -> None:
     """Append the event that `change` returns for the template."""
     stream = c.template_stream(name)

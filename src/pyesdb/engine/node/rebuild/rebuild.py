@@ -133,13 +133,9 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
     old = salvage.read(layout.file(SYSTEM), keyring.of(SYSTEM), marker.database)
     _refuse_intact_catalog(layout, identity, keyring, scan, old)
     _refuse_empty_rebuild(layout, marker, scan, old)
-    stores = [_as_removed(store, old) for store in scan.stores]
+    stores = [_mark_if_erased(store, old) for store in scan.stores]
     highest = max(
-        [
-            old.position,
-            *(max(store_file.incarnation, store_file.revision) for store_file in stores),
-        ],
-        default=0,
+        [old.position, *(max(file.incarnation, file.revision) for file in stores)], default=0
     )
     draft = layout.stores / f".{SYSTEM}.0.new"  # after a crash the next open deletes it
     shutil.rmtree(draft, ignore_errors=True)
@@ -156,21 +152,15 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
         old_catalog_path = _install(layout, draft)
     finally:
         shutil.rmtree(draft, ignore_errors=True)
-    in_trash = [
-        store_file
-        for store_file in stores
-        if store_file.removed and store_file.incarnation not in old.erased
-    ]
+    in_trash = [file for file in stores if file.removed and file.incarnation not in old.erased]
     return Rebuilt(
-        tuple(store_file.store_id for store_file in stores if not store_file.removed),
-        tuple(f"{store_file.store_id}.{store_file.incarnation}" for store_file in in_trash),
+        tuple(file.store_id for file in stores if not file.removed),
+        tuple(f"{file.store_id}.{file.incarnation}" for file in in_trash),
         tuple(sorted(old.templates)),
         tuple(scan.skipped),
         old_catalog_path,
         tuple(
-            store_file.store_id
-            for store_file in stores
-            if not store_file.removed and _has_newer_settings(store_file, old)
+            file.store_id for file in stores if not file.removed and _has_newer_settings(file, old)
         ),
         old.guarded,
     )
@@ -201,7 +191,7 @@ def _install(layout: Layout, draft: Path) -> str:
 # -- events of the new catalog
 
 
-def _as_removed(store: StoreFile, old: OldCatalog) -> StoreFile:
+def _mark_if_erased(store: StoreFile, old: OldCatalog) -> StoreFile:
     """An erased store counts as removed, even if the erasure had not moved its files yet."""
     return (
         msgspec.structs.replace(store, removed=True) if store.incarnation in old.erased else store

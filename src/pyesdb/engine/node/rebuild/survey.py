@@ -62,10 +62,8 @@ class Survey:
     def add(self, path: Path, store_id: str, keys: Keyring, *, trashed: bool) -> None:
         """Examine one directory; raises AccessDenied, NewerFormat, Unavailable."""
         try:
-            candidate = self._examine(
-                path / "store.db", check_store_id(store_id), keys, trashed=trashed
-            )
-            if any(candidate.incarnation == store.incarnation for store in self.stores):
+            file = self._examine(path / "store.db", check_store_id(store_id), keys, trashed=trashed)
+            if any(file.incarnation == store.incarnation for store in self.stores):
                 raise RequestError("It is a copy of another store in this directory.")
         except TEMPORARY as error:
             add_advice(error, path)
@@ -73,7 +71,7 @@ class Survey:
         except (Fault, RequestError, msgspec.MsgspecError, KeyError) as error:
             self.skipped.append((str(path), str(error)))
         else:
-            self.stores.append(candidate)
+            self.stores.append(file)
 
     def _examine(self, path: Path, store_id: str, keyring: Keyring, *, trashed: bool) -> StoreFile:
         with typed_errors(path):

@@ -72,13 +72,13 @@ def encrypt(node: Context, draft: Draft, store_id: str, key: Key | None) -> dict
     if new_key is None and key is None:
         return {}
     if new_key is None:
-        raise without_key(store_id)
+        raise missing_key_error(store_id)
     if key not in node.keys.keys_for(store_id):
         rekeying.rekey_staging(draft.file, lambda: [key] if key else [], new_key)
     return {"encrypted": True}
 
 
-def without_key(store_id: str) -> AccessDenied:
+def missing_key_error(store_id: str) -> AccessDenied:
     """The error for encrypted content whose new store has no key."""
     return AccessDenied(
         f"The content of store {store_id!r} is encrypted, and no key was given for {store_id!r}: "

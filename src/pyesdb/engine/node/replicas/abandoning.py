@@ -84,9 +84,7 @@ def _last_state(node: Context, record: Record) -> CopyState | None:
         state = idle_state(node, record, durable=True)
     else:
         in_trash = list_copies(node, request)
-        state = next(
-            (replica for replica in in_trash if replica.incarnation == record.incarnation), None
-        )
+        state = next((copy for copy in in_trash if copy.incarnation == record.incarnation), None)
         if state is None and not _has_replica(node, record):
             return None
     if state is not None and state.chain:

@@ -304,10 +304,8 @@ def list_copies(node: Context, request: ListCopies) -> list[CopyState]:
     ids = request.store_ids if request.store_id is None else (request.store_id,)
     states = [running_state(node, node.system, request)] if ids is None or SYSTEM in ids else []
     records = node.catalog.records().values() if ids is None else map(node.catalog.get, ids)
-    local_states = [
-        _replica_state(node, record, request) for record in records if record and record.ready
-    ]
-    states += [_check_chain(node, copy) for copy in local_states if copy is not None]
+    local = [_replica_state(node, record, request) for record in records if record and record.ready]
+    states += [_check_chain(node, copy) for copy in local if copy is not None]
     if request.removed:
         for id_ in [None] if request.store_ids is None else request.store_ids:
             states += _trashed_replicas(node, id_, durable=request.durable)

@@ -140,7 +140,7 @@ class Reconciler:
         A failed attempt is left to its retry. Otherwise two nodes that lack the same store would
         trigger each other without a pause, because each attempt lists the other node's replicas.
         """
-        if record.store_id in self._reconciled and self._keeps(record):
+        if record.store_id in self._reconciled and self._hosts(record):
             self.recheck(record.store_id)
 
     def _on_logs_changed(self, incarnations: set[int]) -> None:
@@ -226,7 +226,7 @@ class Reconciler:
         """Delete the replicas that this node should not host, if the other nodes have them."""
         for store_id in list(self._unsettled):
             record = self._reconciled.get(store_id)
-            if record is None or self._stopped or self._keeps(record):
+            if record is None or self._stopped or self._hosts(record):
                 continue
             try:
                 if replica_files.release(
@@ -245,7 +245,7 @@ class Reconciler:
         period = self._records.of(incarnation).current
         if period and not (is_shared(period.stream) and self._periods.fits(incarnation, period)):
             return False
-        entry = self._intact_entry(record) if self._keeps(record) else None
+        entry = self._intact_entry(record) if self._hosts(record) else None
         if entry is None or not self._is_current(incarnation, entry):
             return False
         self._drop_runtime(record.store_id)
@@ -288,14 +288,14 @@ class Reconciler:
             return False
         return not runtime.path.exists() and not replace_directory.wait(runtime.path)
 
-    def _keeps(self, record: c.Record) -> bool:
+    def _hosts(self, record: c.Record) -> bool:
         return self._replication.keeps(record.incarnation)
 
     def _reconcile(self, record: c.Record) -> None:
         node = self._node
         if record.exists:
             is_in_place = reconcile.matches(node, record)  # else it is in the trash here
-            if is_in_place and not self._keeps(record) and not replica_files.is_here(node, record):
+            if is_in_place and not self._hosts(record) and not replica_files.is_here(node, record):
                 if node.layout.folder(record.store_id).exists():  # of a previous store
                     deadline = time.monotonic() + replica_files.STEP_S
                     run_locked(

@@ -97,9 +97,7 @@ class FileStates:
                 return
             self._has_changed = False
             states = self._states.copy()
-            synced = {
-                incarnation: state for incarnation, state in states.items() if not state.has_log
-            }
+            synced = {key: state for key, state in states.items() if not state.has_log}
             encoded = msgspec.msgpack.encode(synced)
             try:
                 self._path.touch(0o600)

@@ -114,11 +114,7 @@ class Poller:
 
     def _sweep(self) -> None:
         """Forget the stores that no call has waited for at two consecutive sweeps."""
-        unwatched = {
-            store
-            for store in list(self._watched)
-            if store.end_error or not store.changes.is_watched
-        }
+        unwatched = {s for s in list(self._watched) if s.end_error or not s.changes.is_watched}
         for runtime in unwatched & self._without_waiters:
             self._detector.discard(runtime)
             with self._mutex:

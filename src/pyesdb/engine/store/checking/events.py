@@ -291,10 +291,8 @@ class EventCheck:
                 f"the event is not found by its tag {tag!r}", COPY,
             )  # fmt: skip
         if payloads:
-            index_rows = {
-                key for row in payloads for key in self._query("verify_payload_row", *row)
-            }
-            for path, _, position in sorted(set(payloads) - index_rows):
+            indexed = {key for row in payloads for key in self._query("verify_payload_row", *row)}
+            for path, _, position in sorted(set(payloads) - indexed):
                 self.findings.add(
                     "index event_payload", f"position {position}, index event_payload",
                     f"the event is not found by its {path!r}", REINDEX,

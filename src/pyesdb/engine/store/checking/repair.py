@@ -93,7 +93,7 @@ def _stamp(path: Path) -> Stamp:
     return stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns
 
 
-def _exclude_pages_in_log(path: Path, mismatches: dict[int, Mismatch]) -> dict[int, Mismatch]:
+def _exclude_pages_in_wal(path: Path, mismatches: dict[int, Mismatch]) -> dict[int, Mismatch]:
     """The pages that SQLite does not read from the WAL.
 
     A power cut in a checkpoint leaves torn pages in the file. The WAL has them intact, and the next
@@ -128,7 +128,7 @@ def _repair(path: Path, *, read_only: bool) -> Pages:
             f"{path} has pages without valid checksums, which another SQLite program or a power "
             "cut can cause. To repair them, open the database once without read_only=True."
         )
-    mismatches = _exclude_pages_in_log(path, mismatches)
+    mismatches = _exclude_pages_in_wal(path, mismatches)
     if not mismatches:
         return Pages.FIT
     problem, evidence = _examine(path, mismatches)
@@ -148,7 +148,7 @@ def _repair(path: Path, *, read_only: bool) -> Pages:
     )
     return (
         Pages.DAMAGED
-        if _exclude_pages_in_log(path, other_programs.find_mismatches(path))
+        if _exclude_pages_in_wal(path, other_programs.find_mismatches(path))
         else Pages.REPAIRED
     )
 
@@ -249,10 +249,8 @@ class _PageVerifier:
             ("recent_tag", tables.tags),
             ("event_payload", tables.payloads),
         ):
-            index_prefixes = f"{table}_", f"sqlite_autoindex_{table}_"
-            if any(
-                name == table or name.startswith(index_prefixes) for name in self._owners.values()
-            ):
+            prefixes = f"{table}_", f"sqlite_autoindex_{table}_"
+            if any(name == table or name.startswith(prefixes) for name in self._owners.values()):
                 check()
         problems = self._findings.problems()
         return f"{problems[0].where}: {problems[0].what}" if problems else ""

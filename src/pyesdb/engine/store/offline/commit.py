@@ -69,9 +69,7 @@ def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
             if newest.seq < last.seq:
                 return False
             states = [decode_state(row[0]) for row in reader.all("state_at", last.position)]
-            return newest.position < last.position or any(
-                state.chain != last.chain for state in states
-            )
+            return newest.position < last.position or any(s.chain != last.chain for s in states)
     except PyesdbError:
         return False
 

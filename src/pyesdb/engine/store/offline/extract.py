@@ -65,7 +65,7 @@ def copy_selected(
             first_versions.update(source.reader.find("first_visible", new_streams))  # type: ignore[arg-type]
             builder.add([event for event in page if event.version >= first_versions[event.stream]])
             page = read.next_page()
-        builder.describe(source.reader)
+        builder.copy_stream_metadata(source.reader)
         builder.commit()
     _forget_commands(target, keys)
 
@@ -92,7 +92,7 @@ class _Builder:
         self._time: int = 0
         self._entries: list[Entry] = []
         self._size = 0
-        self._pending_records: list[Record] = []
+        self._records: list[Record] = []
         self._pending_bytes = 0
         self._stream: str = ""
         self._last_versions: dict[str, int] = {}
@@ -101,23 +101,21 @@ class _Builder:
         """Add the next events, in order."""
         for event in events:
             created = event._created  # pyright: ignore[reportPrivateUsage]
-            full = (
-                len(self._pending_records) >= _APPEND_EVENTS or self._pending_bytes >= _APPEND_BYTES
-            )
+            full = len(self._records) >= _APPEND_EVENTS or self._pending_bytes >= _APPEND_BYTES
             if event.stream != self._stream or created != self._time or full:
                 self._end_append()
                 self._stream, self._time = event.stream, created
-            self._pending_records.append(_to_record(event))
+            self._records.append(_to_record(event))
             self._pending_bytes += len(event.data)
 
     def _end_append(self) -> None:
-        if not self._pending_records:
+        if not self._records:
             return
         last = self._last_versions.get(self._stream, -1)
-        self._last_versions[self._stream] = last + len(self._pending_records)
-        part = stream_append(self._stream, last, self._pending_records)
+        self._last_versions[self._stream] = last + len(self._records)
+        part = stream_append(self._stream, last, self._records)
         self._propose(append_events(uuid7_bytes(), [part]), part.size)
-        self._pending_records, self._pending_bytes = [], 0
+        self._records, self._pending_bytes = [], 0
 
     def _propose(self, command: Command, size: int) -> None:
         self._seq += 1
@@ -134,7 +132,7 @@ class _Builder:
             if isinstance(outcome, Refused):
                 raise Internal(f"An event could not be copied: {error_of(outcome)}")
 
-    def describe(self, reader: Reader) -> None:
+    def copy_stream_metadata(self, reader: Reader) -> None:
         """Copy the retention and the custom metadata of the streams."""
         self._end_append()
         for name, max_age, max_count, custom in reader.all("described_streams"):

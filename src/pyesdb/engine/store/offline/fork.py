@@ -76,7 +76,7 @@ def _cut(tx: Tx, position: int) -> None:
         tx.run("set_pruned", position, stream, first, last, new_digest or digest, new_digest)
         size += array_bytes(len(split_events)) if split_events else 0
         size -= array_bytes(last - first + 1)
-    removed = _cut_streams(tx)
+    removed = _truncate_streams(tx)
     if tx.meta["machine"] >= ERASING_PAST_DEFERRED_SINCE:
         tx.run("cut_revivals")
         tx.run("cut_revival_positions", position)
@@ -131,7 +131,7 @@ def _digest(append: list[Row]) -> bytes:
     return stored_digest(content, stream, version, position, created, len(append))
 
 
-def _cut_streams(tx: Tx) -> int:
+def _truncate_streams(tx: Tx) -> int:
     """Remove the streams that began after the cut, and return their number. Shorten the others."""
     after = removed = 0
     states = [decode_state(row[0]).streams for row in tx.all("cut_state")]

@@ -224,11 +224,9 @@ class _Names:
         if clause.streams is None:
             return None
         matching = [
-            name
-            for name in clause.streams
-            if all(glob(pattern).match(name) for pattern in clause.stream_patterns)
+            n for n in clause.streams if all(glob(p).match(n) for p in clause.stream_patterns)
         ]
-        return sorted(self.streams[name] for name in matching if name in self.streams)
+        return sorted(self.streams[n] for n in matching if n in self.streams)
 
     def types_of(self, clause: Clause) -> list[int] | None:
         """The ids of a clause's types, its patterns resolved; None for any type."""

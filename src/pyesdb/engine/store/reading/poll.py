@@ -98,10 +98,8 @@ def _read_after(position: int, query: q.Poll) -> q.ReadAll:
 def _can_claim_any(rows: list[Row], query: q.Poll, rules: Kept, in_flight: list[Row]) -> bool:
     if not rules.in_order:
         return bool(rows)
-    leased_to_others = {
-        stream for _, stream, consumer, _ in in_flight if consumer != query.consumer
-    }
-    return any(row[1] not in leased_to_others for row in rows)
+    blocked = {stream for _, stream, consumer, _ in in_flight if consumer != query.consumer}
+    return any(row[1] not in blocked for row in rows)
 
 
 def events_at(

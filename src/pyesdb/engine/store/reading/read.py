@@ -692,10 +692,8 @@ def examine(reader: Reader, source: Source, query: q.Examine) -> q.Examined:
     """Return a follower's next events, and the position up to which the store was examined."""
     before = None if query.select is None else query.after + EXAMINED_MAX + 1
     same_connection = OneConnection(reader, source.origin, source.names)
-    read_query = q.ReadAll(
-        query.after, before, query.select, system=query.system, hidden=query.hidden
-    )
-    read = AllRead(same_connection, read_query, page=query.page)
+    request = q.ReadAll(query.after, before, query.select, system=query.system, hidden=query.hidden)
+    read = AllRead(same_connection, request, page=query.page)
     events = read.begin()
     scanned = max(query.after, read.scanned_to)
     is_selective = query.select is not None or query.hidden is False

@@ -259,7 +259,7 @@ class Applier:
             connection.execute("BEGIN IMMEDIATE")
             tx = self._tx
             if tx is None:
-                tx = self._tx = self._first_tx(connection)
+                tx = self._tx = self._load_tx(connection)
                 self.external_entries.notify()
             elif connection.data_version() != self._data_version:
                 tx.reload()
@@ -274,7 +274,7 @@ class Applier:
         self.machine = max(self.machine, tx.meta["machine"])
         return tx.state.seq, tx.state.clock
 
-    def _first_tx(self, connection: files.Connection) -> Tx:
+    def _load_tx(self, connection: files.Connection) -> Tx:
         """Load the machine of a newly opened file. Raises MovedError if it is another store's."""
         tx = Tx(connection)
         tx.parameters_max = self.sizes.parameters
@@ -300,24 +300,24 @@ class Applier:
         except (MovedError, PyesdbError):
             return False
 
-    def _stat_log_inode(self) -> int:
+    def _stat_wal_inode(self) -> int:
         """The inode of the write-ahead log beside the file; 0 if there is none."""
         try:
             return os.stat(self._log_name).st_ino
         except OSError:
             return 0
 
-    def _check_log(self, connection: files.Connection) -> None:
+    def _check_wal(self, connection: files.Connection) -> None:
         """Check that a COMMIT went to the write-ahead log that other processes see.
 
         Runs before the calls are answered. To check after each COMMIT would cost 5 % of an append
         that is not synced; `descriptor_locks` make that unnecessary.
         """
-        if self._stat_log_inode() != self._log_inode:
-            self._save_log(connection)
+        if self._stat_wal_inode() != self._log_inode:
+            self._save_deleted_wal(connection)
         self._next_log_check = time.monotonic() + self._log_check_s
 
-    def _save_log(self, connection: files.Connection) -> None:
+    def _save_deleted_wal(self, connection: files.Connection) -> None:
         """Save a write-ahead log that was deleted while this connection still has it open.
 
         A checkpoint moves its content into the file. Locks keep SQLite programs from deleting the
@@ -325,7 +325,7 @@ class Applier:
         process has already begun another log.
         """
         busy = 1
-        if not self._stat_log_inode():
+        if not self._stat_wal_inode():
             with suppress(*FAILURES):
                 busy = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()[0][0]
         if busy:
@@ -361,7 +361,7 @@ class Applier:
                 tail.rewrite_frames(self._connection, self._path)
             # these locks stop SQLite programs; a WAL deleted with `rm` is still open here
             self._log_check_s = LOG_CHECK_S if self._connection.hold() else 0.0
-            self._log_inode, self.must_reopen = self._stat_log_inode(), False
+            self._log_inode, self.must_reopen = self._stat_wal_inode(), False
             self._log_grows, self._zeros_end = self._durability_in_effect == "fsync", 0
             self._sizes_in_effect, self.must_resize = LARGE, True
         except BaseException:
@@ -548,7 +548,7 @@ class Applier:
         if connection is None or tx is None:
             raise Internal("The store's file was closed during a commit.")
         if self._log_inode and time.monotonic() >= self._next_log_check:
-            self._check_log(connection)
+            self._check_wal(connection)
         tx.publish()
         self.newest = entry.seq
         self.commits += 1
@@ -693,7 +693,7 @@ class Applier:
         A WAL that was deleted or replaced must not be moved into the file.
         """
         connection = self._intact_connection()
-        if connection is not None and self._stat_log_inode() == self._log_inode:
+        if connection is not None and self._stat_wal_inode() == self._log_inode:
             with suppress(*FAILURES):  # `close` tries again
                 connection.empty_wal()
 

@@ -173,7 +173,7 @@ class WriteBatch:
             for call in list(self.calls):
                 self.fail(outcome_unknown(call, f"{cause}; {error}"), call)
             return
-        self._answer(_first_answers(outcomes))
+        self._answer(_as_originals(outcomes))
         self.fail(cause.error)
 
     def recover(self) -> None:
@@ -183,14 +183,14 @@ class WriteBatch:
             waiting = [call for call in self.calls if call.state is not DONE]
             wake_all([call for call in self.calls if call.state is DONE])
             if waiting:
-                self._answer(_first_answers(self._applier.look_up([s.command for s in waiting])))
+                self._answer(_as_originals(self._applier.look_up([s.command for s in waiting])))
         except Exception as error:  # noqa: BLE001  (every call must get an answer)
             for call in list(self.calls):  # the interrupt may have come after COMMIT
                 self.fail(outcome_unknown(call, str(error)), call)
         self._lock.release(self._applier)
 
 
-def _first_answers(outcomes: dict[bytes, Outcome | None]) -> dict[bytes, Outcome]:
+def _as_originals(outcomes: dict[bytes, Outcome | None]) -> dict[bytes, Outcome]:
     """Clear the duplicate flag of recorded outcomes, because their calls had no answer yet."""
     return {
         id_: Appended(outcome.results, outcome.many) if isinstance(outcome, Appended) else outcome

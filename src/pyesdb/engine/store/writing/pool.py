@@ -99,7 +99,7 @@ class _Sweep:
                 self._finish_committed()
         self._deliver()
 
-    def release(self) -> None:
+    def unblock(self) -> None:
         """On another thread: continue without the store that delays the sweep."""
         self._deliver()
         if not self._start_threads(len(self._prepared) + len(self._committed)):
@@ -115,7 +115,7 @@ class _Sweep:
         return False
 
     def _commit_prepared(self) -> None:
-        """Run COMMITs until none is left. After `release`, also finish their stores at once."""
+        """Run COMMITs until none is left. After `unblock`, also finish their stores at once."""
         while True:
             if not self._holds_answers:
                 self._finish_committed()
@@ -222,7 +222,7 @@ class WritePool:
         """Leave the interpreter lock to a sweep, unless the sweep takes too long."""
         if not sweep.ended.wait(PATIENCE_S):
             self._forget(sweep)
-            sweep.release()
+            sweep.unblock()
 
     def _forget(self, sweep: _Sweep) -> None:
         with self._mutex:
