@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import os
 from datetime import timedelta
+from itertools import product
 from pathlib import Path
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations, select
+from pyesdb.engine.machine.state import State
 from pyesdb.engine.shipping import bases
 from pyesdb.engine.shipping.bucket import DirectoryBucket
 from pyesdb.engine.store.writing import journal
+from pyesdb.model.commands import Entry
 from pyesdb.model.continuous_backup import parse_bucket_url
 from tests.support.shipping import Site, journal_content, texts_in
 from tests.support.waiting import until
@@ -180,3 +183,15 @@ def test_a_wrong_url_is_refused_without_quoting_it(url: str) -> None:
     with pytest.raises(pyesdb.InvalidConfig) as raised:
         parse_bucket_url(url)
     assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize("spare", [0, 2])
+def test_quiet_journals_hold_only_the_spare_descriptors(tmp_path: Path, spare: int) -> None:
+    switch = journal.Switch(is_on=True, spare_descriptors=spare)
+    journals = [journal.Journal(tmp_path / "store.db", None, switch) for _ in range(3)]
+    for order in journals, journals[::-1]:
+        for seq, writer in product((1, 2), order):
+            writer.add(Entry(seq, 0, []), b"", State(), keep_open=False)
+        assert [writer for writer in order if writer._descriptor >= 0] == order[:spare]
+        for writer in order:
+            writer.close()

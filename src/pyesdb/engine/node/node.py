@@ -136,6 +136,7 @@ class Node(Context):
             catalog_lost = renew_catalog(self, _COPY_S)
             self.system = self._open_system()
             self.catalog = Catalog(self.system, replication.place_by if replication else None)
+            self.catalog.shipping.journals.spare_descriptors = self.open_stores.budget.journals
             if replication:
                 self._follow_catalog(replication)
             if catalog_lost:  # this node's stores are newer than the catalog's first entries

@@ -4,6 +4,7 @@ Invariant: a store stays active until the bucket has its committed state, and ea
 makes it active again.
 """
 
+import os
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -26,6 +27,7 @@ from pyesdb.engine.store.writing import journal
 from pyesdb.model.errors import StoreRemoved, Unavailable
 
 _LOCK_S = 1.0
+_FIRST_READ_BYTES = 64 << 10
 
 
 @dataclass(slots=True, eq=False)
@@ -100,11 +102,7 @@ class LocalStore:
     def _records(self, after: int, start: int) -> Iterator[tuple[journal.Record, int]]:
         closed = [file.path for file in journal.closed_files(self.folder) if file.seq > after]
         for path in (*closed, f"{self.folder}/{journal.NAME}"):
-            data = b""
-            with suppress(FileNotFoundError), open(path, "rb", buffering=0) as file:
-                file.seek(start)
-                data = file.readall()
-            for record, offset in journal.records_in(data):
+            for record, offset in journal.records_in(_read_from(path, start)):
                 yield record, start + offset
             start = 0
 
@@ -121,6 +119,21 @@ class LocalStore:
             journal.clear(self.folder)
             self.cursor = end.seq, 0
         self.stamp = self.read_stamp()
+
+
+def _read_from(path: Path | str, start: int) -> bytes:
+    """The rest of a file, with few system calls: after each, a round waits for the GIL."""
+    try:
+        descriptor = os.open(path, os.O_RDONLY)
+    except FileNotFoundError:
+        return b""
+    try:
+        data = os.pread(descriptor, _FIRST_READ_BYTES, start)
+        if len(data) == _FIRST_READ_BYTES:
+            data = os.pread(descriptor, max(0, os.fstat(descriptor).st_size - start), start)
+        return data
+    finally:
+        os.close(descriptor)
 
 
 class LocalStores:

@@ -3,6 +3,7 @@
 import re
 import sys
 from collections.abc import Iterable, Iterator
+from functools import cache
 from importlib import import_module
 from struct import Struct as Layout
 from typing import Any, NamedTuple, TypeVar
@@ -118,6 +119,7 @@ def store_objects(names: Iterable[str]) -> Iterator[StoreObject]:
         yield StoreObject(match[0], *owner, is_base, first, last, time, not match[8])
 
 
+@cache
 def load_zstd() -> Any:
     """The module for Zstandard. Raises InvalidConfig."""
     try:

@@ -67,9 +67,9 @@ class Cursor(AdaptingCursor):
             return super().executemany(*args, **named)
 
     def fetchall(self) -> list[tuple[apsw.SQLiteValue, ...]]:
-        """See apsw."""
+        """See apsw, whose own method would take the lock again for each row."""
         with in_sqlite():
-            return super().fetchall()
+            return list(iter(super().__next__, None))
 
     def __next__(self) -> Any:
         with in_sqlite():

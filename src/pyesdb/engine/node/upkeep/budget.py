@@ -35,6 +35,8 @@ class Budget:
         self.stores = STORES_MAX
         self.descriptors = descriptor_limit() * 2 // 3
         """The rest is for connections, and for the program's own files."""
+        self.journals = max(0, descriptor_limit() - 1024) // 8
+        """The part of that rest which the journals of quiet stores may use."""
         self.memory = default_memory()
         self.used = Usage()
         self.evictions: dict[Limit, int] = {"stores": 0, "descriptors": 0, "memory": 0}

@@ -142,8 +142,10 @@ class EventCheck:
                 self._check_gap(previous, group[0][POSITION], scavenged)
             previous, partial = group[-1][POSITION], False
             for row in group:
-                self._check_order(row)
-                payloads += self._payloads(row)
+                if row[ENTRY] is not None or row[CREATED] != self._last_created:
+                    self._check_order(row)
+                if self.paths:
+                    payloads += self._payloads(row)
         self.tally.events += len(rows)
         self._check_versions(first, last)
         self._check_indexes(first, last, payloads)
@@ -299,7 +301,7 @@ class EventCheck:
                 )  # fmt: skip
 
     def _payloads(self, row: Row) -> list[tuple[str, str, int]]:
-        if not self.paths or not (row[CONTENT] is None or is_json(row[CONTENT])):
+        if not (row[CONTENT] is None or is_json(row[CONTENT])):
             return []
         return payload_rows(self.paths, row[DATA], row[POSITION])
 

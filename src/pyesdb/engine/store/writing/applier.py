@@ -515,7 +515,7 @@ class Applier:
         before = tx.state.chain
         outcomes = apply(tx, entry)
         if self._journal is None:
-            self._journal = Journal(self._path, self._keys)
+            self._journal = Journal(self._path, self._keys, self.journals)
         self._journal.add(entry, before, tx.state, keep_open=self.sizes is LARGE)
         return outcomes
 

@@ -15,7 +15,7 @@ import re
 import shutil
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import blake2b
 from pathlib import Path
 from struct import Struct as Layout
@@ -61,6 +61,10 @@ class Switch:
     """Whether the stores of a directory keep journals. The catalog sets it."""
 
     is_on: bool = False
+    spare_descriptors: int = 0
+    """How many journals of quiet stores may stay open, which saves two system calls a commit."""
+    holders: set[object] = field(default_factory=set[object])
+    """The journals that use a spare descriptor."""
 
 
 class EntryCipher:
@@ -94,8 +98,8 @@ class EntryCipher:
 class Journal:
     """Appends to the journal of one store. Only the holder of the write lock uses it."""
 
-    def __init__(self, path: Path, keys: cipher.Keys | None) -> None:
-        self._path, self._keys = path, keys
+    def __init__(self, path: Path, keys: cipher.Keys | None, switch: Switch) -> None:
+        self._path, self._keys, self._switch = path, keys, switch
         self._name = f"{path.parent}/{NAME}"
         self._cipher: EntryCipher | None = None
         self._knows_cipher = self._has_warned = False
@@ -121,8 +125,14 @@ class Journal:
                 self._has_warned = True
                 logger.warning("%s lacks an entry, so the backup has a gap: %s", self._name, error)
         finally:
-            if not keep_open:
-                self.close()
+            if not (keep_open or self in self._switch.holders):
+                self._hold_or_close()
+
+    def _hold_or_close(self) -> None:
+        if len(self._switch.holders) < self._switch.spare_descriptors:
+            self._switch.holders.add(self)
+        else:
+            self.close()
 
     def _load_cipher(self) -> None:
         if check := cipher.read_check(self._path):
@@ -154,6 +164,7 @@ class Journal:
 
     def close(self) -> None:
         """Release the descriptor. The next `add` opens the file again."""
+        self._switch.holders.discard(self)
         descriptor, self._descriptor = self._descriptor, -1
         if descriptor >= 0:
             try:
