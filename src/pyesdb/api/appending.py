@@ -115,7 +115,7 @@ def append_many(
 def _with_ids(part: c.StreamAppend, place: Place, events: Any, *, keep_ids: bool) -> c.StreamAppend:
     """Return `part` with its final event ids. An event that was appended before gets a new id.
 
-    If `same` is true, the call detects duplicates in another way, so all events keep their ids.
+    With `keep_ids`, the call detects duplicates in another way, so all events keep their ids.
     """
     records = assign_ids(_to_list(events), part.events, place, same=keep_ids)
     if records is part.events:
@@ -196,7 +196,6 @@ def to_result(command: c.AppendEvents, outcome: Outcome, token: Token) -> Any:
 
 
 def _stream_result(stream: str, outcome: Appended, token: Token, index: int = 0) -> AppendResult:
-    """Build the result for one stream of an append."""
     _, count, version, position = outcome.results[index]
     return AppendResult(  # positional arguments halve this cost, which every append pays
         stream,

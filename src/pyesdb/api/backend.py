@@ -55,10 +55,7 @@ class Read(ReadPosition, Protocol):
     """A read in progress. `open` determines where the read ends."""
 
     def open(self) -> list[RecordedEvent]:
-        """Determine where the read ends, and return the first page.
-
-        The page is empty only if the read is finished.
-        """
+        """Determine the read's end. Return the first page, which is empty only if it is done."""
         ...
 
     def next_page(self) -> list[RecordedEvent]:
@@ -112,10 +109,7 @@ class RunningStore(Protocol):
         ...
 
     def token(self, applied: int = 0) -> Token:
-        """Return a consistency token for the last log entry that this process has seen.
-
-        If `applied` is later, the token refers to that entry.
-        """
+        """Return a token for the last log entry seen by this process, or `applied` if later."""
         ...
 
     def post(self, command: Command, on_answer: OnAnswer) -> None:

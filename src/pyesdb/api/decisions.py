@@ -214,8 +214,7 @@ def _renew_ids(
 def _with_guard(item: Append, stream: str | None, version: Any) -> Append:
     """Make an Append to the target stream expect the version that the decision was based on.
 
-    That version replaces ANY. It also replaces EXISTS if the stream exists. Other expectations are
-    kept.
+    That version replaces ANY, and EXISTS if the stream exists. Other expectations are kept.
     """
     if stream is None or item.stream != stream:
         return item
@@ -241,10 +240,7 @@ def part_of(result: Result, stream: str) -> AppendResult | None:
 
 
 def stored_span(order: DecideCall[Any], result: Result) -> dict[str, Any] | None:
-    """Return the `read_all` arguments that reread the events just appended to the target.
-
-    Return None if no events were appended to it.
-    """
+    """Return `read_all` arguments for the events just appended to the target, if there are any."""
     target = order.target
     if isinstance(target, Selector):
         parts = result.results if isinstance(result, AppendManyResult) else (result,)

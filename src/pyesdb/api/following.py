@@ -30,18 +30,12 @@ def has_expired(end: float | None) -> bool:
 
 
 def is_past(after: object, head: int) -> bool:
-    """Return True if `after` is a cursor past the head.
-
-    A plain position past the head is allowed.
-    """
+    """True if `after` is a cursor past the head. A plain position past the head is allowed."""
     return isinstance(after, Cursor) and after.position > head
 
 
 def check_not_past(after: object, head: int, store_id: str) -> None:
-    """Raise HistoryChanged if a cursor is past `head`.
-
-    `head` must come from an up-to-date replica.
-    """
+    """Raise HistoryChanged if a cursor is past `head`, which must come from a current replica."""
     if is_past(after, head):
         raise HistoryChanged(
             f"Cursor {after} is past the end of store {store_id!r}, which is at position {head}. "
@@ -111,10 +105,7 @@ class FollowState:
         return query, self.store.changes.failures
 
     def put(self, part: q.Examined, failures: int) -> None:
-        """Record a query's result.
-
-        The result may be empty although later parts of the store have events (see `is_behind`).
-        """
+        """Record a query's result, which may be empty even if more events follow (`is_behind`)."""
         self.store.changes.head.on_read(part.position)
         self.outage.on_answer()
         # nothing is called from here on, so no signal handler can interrupt these assignments

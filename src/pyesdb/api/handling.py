@@ -1,4 +1,4 @@
-"""One decision from its load to its append, as one coroutine for the sync and the async API.
+"""Runs a decision from load to append. The sync and the async API share this coroutine.
 
 Invariant: a decision about one state is never appended to another. So a retry starts with a new
 load, and each append is guarded by the version or position of that load. A refusal has no append to
@@ -33,7 +33,7 @@ _LOADS = 20
 
 
 class DecisionCall(ABC, Generic[S]):
-    """One call of `handle` or `state`. A subclass for each API defines how the call waits."""
+    """Runs one call of `handle` or `state`. A subclass for each API defines how to wait."""
 
     def __init__(self, store: Any, order: DecideCall[S], timeout_s: float) -> None:
         self._store, self._order, self._deadline = store, order, Deadline(timeout_s)

@@ -12,10 +12,7 @@ from pyesdb.runtime.telemetry.log import logger
 
 
 class Outage:
-    """Tracks a server outage for one follower or consumer.
-
-    If a connected server does not answer, this is logged once. Its recovery is also logged.
-    """
+    """Logs once that a follower's or consumer's server does not answer, and when it recovers."""
 
     def __init__(self, store: RunningStore, who: str) -> None:
         self._store = store

@@ -17,10 +17,7 @@ PORT = 2115
 LOOPBACK = ("localhost", "127.0.0.1", "::1")
 _OPTIONS = ("tls", "tls_ca", "consistency", "spread", "path")
 _SECRET_AS_HOST = re.compile(r"pyesdb_[\w-]{30}|[\w+=-]{64}")
-"""Matches a token (even a truncated one) or a cluster secret in place of a host name.
-
-A DNS label has at most 63 characters.
-"""
+"""Matches a token, even truncated, or a cluster secret. A DNS label has at most 63 characters."""
 
 
 class Address(NamedTuple):
@@ -144,10 +141,7 @@ def _parse_host(entry: str) -> tuple[str, int]:
 
 
 def _find_token(in_address: str) -> tuple[Secret, str | None]:
-    """Return the token, and the path of its file if it has one.
-
-    The token comes from the address, PYESDB_TOKEN or PYESDB_TOKEN_FILE.
-    """
+    """Return the token (from the address, PYESDB_TOKEN or PYESDB_TOKEN_FILE) and its file."""
     if token := check_token(unquote(in_address.removeprefix(":")), "the address"):
         return token, None
     if os.environ.get("PYESDB_TOKEN"):

@@ -40,10 +40,7 @@ OPEN_AFTER = 50
 _OPEN_S, _RETRY_S = 2.0, 60.0
 """The timeout for opening the connection, and the pause before a retry after a failure."""
 _OPEN_SHARE = 0.25
-"""The fraction of a call's timeout that may be spent on opening this connection.
-
-If opening fails, the link needs the remaining time to send the call.
-"""
+"""Opening may use this fraction of a call's timeout. If it fails, the link needs the rest."""
 _IDLE_S = 15.0
 """A connection that was idle for longer is not reused. The server starts to ping after 20 seconds,
 and closes a connection that does not answer."""
@@ -52,10 +49,7 @@ _CHECK_S = 1.0
 _STALLED_S = 2.0
 """Past its deadline, a follower's or consumer's query fails only if it stalls for this long."""
 _PONG_S = 5.0
-"""How often a pong is sent while a long message arrives.
-
-The server's pings are queued after that message.
-"""
+"""The pong interval while a long message arrives, because it delays the pings of the server."""
 _BINARY, _PING, _PONG = 0x82, 0x89, 0x8A
 
 
@@ -176,10 +170,7 @@ class BlockingConnection:
     # -- the connection
 
     def _open(self, now: float, timeout_s: float) -> bool:
-        """Connect once enough consecutive calls could have used this connection.
-
-        Return True if connected.
-        """
+        """Connect after `OPEN_AFTER` eligible calls in a row. Return True if connected."""
         self._eligible_calls += 1
         if self._eligible_calls <= OPEN_AFTER or now < self._not_before or self._closed:
             return False

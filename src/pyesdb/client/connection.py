@@ -36,10 +36,7 @@ OnDone = Callable[[bytes, int, PyesdbError | None], None]
 _encode = msgspec.msgpack.encode
 _WATCH_S = 120.0
 SEEN_MAX = 100_000
-"""The maximum number of stores for which a client remembers the last seen log entry.
-
-The limit matters only for stores without handles, because a handle keeps its own reference.
-"""
+"""A client caches the last seen entry of at most this many stores. Handles keep their own."""
 
 
 @dataclass(slots=True)
@@ -82,10 +79,7 @@ class StoreHistory:
         return tuple(self.changes.groups.numbers())
 
     def record_event(self, position: int, event_id: bytes) -> None:
-        """Record the newest event seen.
-
-        A race between two threads is harmless, because both events belong to this history.
-        """
+        """Record the newest event seen. A race is harmless: both events belong to this history."""
         if position > self._newest[0]:
             self._newest = position, event_id
 
@@ -145,10 +139,7 @@ class RemoteConnection:
         self.blocking: dict[Link, BlockingConnection] = {}
         """The blocking connection of each link. Empty for an asynchronous client."""
         self.check_thread: Callable[[], None] | None = None
-        """Called before a thread waits for an answer.
-
-        Set only if the links' event loop can be blocked.
-        """
+        """Called before a thread waits for an answer, if the links' event loop can be blocked."""
 
         def link_to(hosts: Address) -> Link:
             callbacks = self._on_changed, self._on_connected, self._on_ended
@@ -164,10 +155,7 @@ class RemoteConnection:
         _open[id(self)] = self
         self._histories: WeakValueDictionary[tuple[str, int], StoreHistory] = WeakValueDictionary()
         self._seen: OrderedDict[tuple[str, int], LastEntry] = OrderedDict()
-        """The last seen log entry of each store.
-
-        Entries are kept after the handles are gone, because many programs create a handle per call.
-        """
+        """Each store's last seen entry. It outlives handles, which often serve only one call."""
 
     def call(
         self,

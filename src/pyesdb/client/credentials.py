@@ -42,10 +42,7 @@ def read_token(path: str) -> Secret:
 
 
 def tls_context(authority: str | None) -> ssl.SSLContext:
-    """Return a TLS context that trusts the CA file `authority`, or the system's CAs if it is None.
-
-    Raises InvalidTarget.
-    """
+    """Return a context that trusts a CA file (None: the system's CAs). Raises InvalidTarget."""
     try:
         state = _system_state() if authority is None else Path(authority).read_bytes()
         return _context(authority, state)

@@ -61,10 +61,7 @@ class RemoteDatabase:
     def __init__(
         self, connection: RemoteConnection, timeout_s: float | None, *, read_only: bool
     ) -> None:
-        """If `timeout_s` is None, calls on a store use that store's timeout.
-
-        Other calls then use the default timeout.
-        """
+        """If `timeout_s` is None, store calls use the store's timeout, and others the default."""
         self.connection = connection
         welcome = connection.link.welcome
         if welcome is None:
@@ -281,10 +278,7 @@ class AsyncRemoteDatabase(RemoteDatabase):
     _closed = False
 
     def check(self) -> None:
-        """Raise DatabaseClosed or Forked if the database cannot be used.
-
-        An ended event loop is not reported here; calls then raise WrongEventLoop.
-        """
+        """Raise DatabaseClosed or Forked. If only the loop ended, calls raise WrongEventLoop."""
         link = self.connection.link
         if link.end_error is not None and (
             self._closed or link.is_forked or not link.loop.is_closed()

@@ -124,10 +124,7 @@ class Dialer:
     async def _handshake(
         self, url: str, token: Secret, host: str, port: int, connect_s: float
     ) -> WebSocket | PyesdbError:
-        """Try the handshake once.
-
-        Errors are returned instead of raised, so that they are not chained to the library's error.
-        """
+        """Try the handshake once. Errors are returned, to avoid chaining the `websockets` error."""
         from websockets.asyncio.client import connect
         from websockets.exceptions import InvalidMessage, InvalidProxy, InvalidStatus
 
@@ -149,7 +146,7 @@ class Dialer:
                 create_connection=WebSocket,
                 open_timeout=connect_s,
                 close_timeout=_CLOSE_S,
-                ping_interval=None,  # the library's ping would time out after a long message
+                ping_interval=None,  # a `websockets` ping would time out after a long message
             )
         except InvalidTarget as error:  # the CA file may reappear in a moment
             return ConnectionLost(str(error))

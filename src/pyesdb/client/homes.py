@@ -26,10 +26,7 @@ if TYPE_CHECKING:
 STORES_MAX = 100_000
 """The maximum number of cached homes. At this limit, stores without handles are evicted."""
 ASK_AGAIN_S = 60.0
-"""How often the home of a store without handles is looked up again.
-
-The nodes may have changed in the meantime.
-"""
+"""How often the home of a store without handles is looked up again, because nodes may change."""
 
 
 @dataclass(slots=True)
@@ -73,10 +70,7 @@ class Homes:
         return incarnation is None or incarnation <= home.incarnation
 
     def is_due(self, store_id: str) -> bool:
-        """Return True if the store's home should be looked up again.
-
-        This happens at most once per `ASK_AGAIN_S`.
-        """
+        """True if the store's home should be looked up again, at most once per `ASK_AGAIN_S`."""
         home = self._by_store.get(store_id)
         if home is None or (now := time.monotonic()) < home.due:
             return False

@@ -110,10 +110,7 @@ class OutgoingCall(msgspec.Struct, frozen=True):
 
 
 class PendingCall:
-    """A call that has not been answered yet.
-
-    `on_done(value, applied, error)` is called once, on the link's event loop.
-    """
+    """An unanswered call. `on_done(value, applied, error)` is called once, on the link's loop."""
 
     __slots__ = (
         "doubtful", "end", "is_cancelled", "n", "on_done", "on_progress", "parts", "paused", "sent",

@@ -144,10 +144,7 @@ class _GreenLoop(asyncio.SelectorEventLoop):
 
 
 class _OutsideSelector(selectors.BaseSelector):
-    """A selector that stops its loop instead of blocking.
-
-    `wait` then blocks outside the loop, for the timeout that the loop requested.
-    """
+    """Stops its loop instead of blocking. `wait` then blocks for the timeout, outside the loop."""
 
     def __init__(self, stop_loop: Callable[[], None]) -> None:
         self._real = selectors.DefaultSelector()

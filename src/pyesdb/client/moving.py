@@ -131,10 +131,7 @@ class LinkMover:
 
     @contextmanager
     def postpone(self) -> Generator[None]:
-        """Postpone moves during a transfer, because the current node holds the file.
-
-        Thread-safe.
-        """
+        """Postpone moves during a transfer, because this node holds the file. Thread-safe."""
         self._transfers.append(None)
         try:
             yield

@@ -25,8 +25,7 @@ if TYPE_CHECKING:
     from pyesdb.client.websocket import BytesLike, WebSocket
 
 _RETRY_S, _RETRY_MAX_S = 0.05, 2.0
-"""The pause before reconnecting. It doubles, and jitter keeps clients from reconnecting
-together."""
+"""The pause before reconnecting. It doubles, and jitter spreads out the clients' attempts."""
 _CONNECT_S, FIRST_CONNECT_S = 10.0, 2.0
 """The connect timeouts. With several hosts, each host is first tried with the shorter timeout."""
 _WARN_EVERY_S = 5.0
@@ -134,8 +133,7 @@ class Reconnector:
     def switch_to(self, place: HostPort, cause: PyesdbError | None = None) -> bool:
         """Drop the connection and try `place` next. Return False if there is no connection.
 
-        If a cause is given, the switch counts as a lost connection: it is logged, and a pause
-        follows.
+        With a `cause`, the switch counts as a lost connection: it is logged, and a pause follows.
         """
         if self.socket is None:
             return False

@@ -68,10 +68,7 @@ class RemoteStore:
         return welcome is None or welcome.shared
 
     def token(self, applied: int = 0) -> Token:
-        """Return a consistency token for the last log entry that this client has seen.
-
-        If `applied` is later, the token refers to that entry.
-        """
+        """Return a token for the last log entry seen by this client, or `applied` if later."""
         return Token(self.incarnation, max(applied, self.history.seen.entry))
 
     def is_unreachable(self, error: BaseException) -> bool:
@@ -143,10 +140,7 @@ class RemoteStore:
         )
 
     def _barrier_call(self, timeout_s: float) -> OutgoingCall | None:
-        """Build a call that a node answers once it has applied every earlier commit.
-
-        Return None for a single server, which is always up to date.
-        """
+        """Build a call that makes a node catch up. None for a single server, which never lags."""
         welcome = self.connection.link.welcome
         if welcome is None or not welcome.shared:
             return None
@@ -272,10 +266,7 @@ class PagedRead(_Position[SyncRemoteStore]):
     """A synchronous read."""
 
     def open(self) -> list[RecordedEvent]:
-        """Determine where the read ends, and return the first page.
-
-        The page is empty only if the read is finished.
-        """
+        """Determine the read's end. Return the first page, which is empty only if it is done."""
         events = self._take(self._store.ask(self._next()))
         return events if events or self.is_done else self.next_page()
 

@@ -1,6 +1,6 @@
 """The WebSocket of a link, which sends and receives without a task for each direction.
 
-The library's tasks and queues would cost more per call than the rest of the client.
+The tasks and queues of `websockets` would cost more per call than the rest of the client.
 """
 
 import asyncio
@@ -18,11 +18,7 @@ from pyesdb.wire.frames import CONTROL_BYTES_MAX, Frames, binary
 
 BytesLike = bytes | bytearray | memoryview
 TICK_S = 0.5
-"""The length of a tick.
-
-Silence is counted in ticks instead of clock time, because a program receives nothing while it
-blocks its event loop.
-"""
+"""Silence is counted in ticks, not clock time, because a blocked event loop receives nothing."""
 KEEPALIVE_TICKS, DEAD_TICKS = 10, 30
 """The ticks between pings, and the silent ticks after which the client abandons a server.
 
@@ -76,7 +72,7 @@ class WebSocket(ClientConnection):
                 super().process_event(Frame(Opcode.BINARY, part))
 
     def process_event(self, event: Event) -> None:
-        """Handle a frame. Called by the library."""
+        """Handle a frame. Called by `websockets`."""
         if (
             self.on_message is None
             or not isinstance(event, Frame)

@@ -25,7 +25,7 @@ _SOURCES = ("key_file", "key_env", "key")
 
 
 class KeySource:
-    """The keys of the stores of a database. `look(store_id)` returns the raw keys, or None."""
+    """Supplies the keys of a database's stores. `lookup(store_id)` returns raw keys, or None."""
 
     def __init__(
         self,

@@ -37,7 +37,7 @@ _LIKELY = "(?i)" + "|".join(
 _LIKELY_AS_URL = (
     rf"(?i){_RELATIVE}(?:[^/]*@|(?:{_HOST}:{_PORT}|{_THIS_OR_IP}|(?:[\w-]+\.){{2,}}[a-z]+){_END})"
 )
-"""Ordinary names of directories elsewhere, but most likely hosts in the variable PYESDB_URL."""
+"""Names that are valid for a directory, but most likely mean a host in PYESDB_URL."""
 _SCHEME = r"(?i)([a-z][a-z0-9+.:-]{1,30}):/"
 
 

@@ -237,7 +237,7 @@ CLUSTER_SINCE = {"replicas": 0, "raft_group": 4}
 """The settings of a store that only a cluster has, with the machine version that each needs."""
 
 SINCE = CLUSTER_SINCE | {"allow_redaction": 4, "record_traceparent": 4}
-"""The settings that a cluster accepts only from a machine version on."""
+"""The minimum machine version at which a cluster accepts each of these settings."""
 
 PROCESS = (
     Setting(
@@ -400,7 +400,7 @@ _MICROSECONDS = ("max_age", "dedup_window")
 
 
 def from_machine(found: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert the settings in a store's own file into settings of the store."""
+    """Convert the machine's settings, as stored in a store's file, into user settings."""
     values = {
         name: value / 1e6 if name in _MICROSECONDS and value is not None else value
         for name, value in found.items()

@@ -107,10 +107,7 @@ def choices(name: str) -> tuple[str, ...]:
 
 
 def parse(name: str, text: str) -> Any:
-    """Parse the text of a setting. Raises InvalidConfig.
-
-    A list is JSON, or words separated by commas.
-    """
+    """Parse a setting's text. A list is JSON or comma-separated. Raises InvalidConfig."""
     match KINDS[name]:
         case "duration":
             return duration(text, name)

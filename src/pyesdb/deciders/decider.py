@@ -73,10 +73,7 @@ def _is_deferred(function: Any) -> bool:
 
 
 def codec_of(decider: Decider[S], types: "Shapes | None") -> "SnapshotCodec[S]":
-    """Return the codec that stores the decider's states as snapshots, for these event types.
-
-    Raises RequestError if the states cannot be stored.
-    """
+    """Return a decider's snapshot codec. Raises RequestError if its states cannot be stored."""
     keepings = decider._codecs  # pyright: ignore[reportPrivateUsage]
     codec = keepings.get(types)
     if codec is None:

@@ -109,8 +109,7 @@ class Fold(Generic[S]):
     def extent(self) -> tuple[int | None, ...]:
         """Identifies the folded events.
 
-        A version would not: a deletion keeps a stream's version, and any append moves a selector's
-        head.
+        A version would not: deletion keeps a stream's version; any append moves a selector's head.
         """
         return self.base, self._first, self._next, self._count, self._position
 

@@ -74,7 +74,6 @@ def _layer_parts(evolve: Any, function: Any) -> Iterator[bytes]:
 
 
 def _attribute_parts(owner: Any) -> Iterator[bytes]:
-    """Yield the instance attributes of an object."""
     attributes: dict[str, Any] = getattr(owner, "__dict__", {})
     yield from _values(sorted((k, v) for k, v in attributes.items() if k[:2] != "__"))
 
@@ -119,7 +118,6 @@ def _values(values: Iterable[Any]) -> Iterator[bytes]:
 
 
 def _shape(kind: Any, schema_of: _SchemaOf) -> str:
-    """Return the schema of a kind of state."""
     schema = getattr(kind, "model_json_schema", None)
     try:
         document: Any = schema() if callable(schema) else schema_of(kind)

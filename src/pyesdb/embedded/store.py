@@ -44,7 +44,7 @@ class TypedSource:
 
     @property
     def names(self) -> NameCache:
-        """The store's names of streams and types. The store replaces them when it was idle."""
+        """The store's cache of stream and type names, which is replaced after an idle period."""
         return self._runtime.names
 
     def ask_short(self, question: Callable[[Reader], Any]) -> Any:
@@ -142,7 +142,7 @@ class EmbeddedStore(LocalStore):
         ask = runtime.ask_short if query.__class__ in BRIEF else runtime.ask
         result = ask(partial(answer, self._source, runtime.clock, query))
         if query.__class__ is Poll and result is not None:
-            # The file may still have an older machine version. The claim will raise it.
+            # The file may still have an older machine version. The claim will upgrade it.
             result = replace(result, defers=runtime.applier.defers)
         return cast(T, result)
 
@@ -152,7 +152,7 @@ class EmbeddedStore(LocalStore):
         timeout_s: float | None,
         check_cancelled: Callable[[], None] = lambda: None,
     ) -> SqlResult:
-        """Run a user's statement. `going` is called regularly, and may raise an error to end it."""
+        """Run a user's statement. `check_cancelled` is called regularly, and raises to end it."""
         from pyesdb.engine.store.reading.sql import run_sql  # imports `subprocess`
 
         limit = self.timeout_s if timeout_s is None else timeout_s
@@ -174,7 +174,7 @@ class EmbeddedStore(LocalStore):
         on_progress: "OnProgress | None",
         check_cancelled: Callable[[], None] = lambda: None,
     ) -> T:
-        """Run a long job. `going` is called between steps, and may raise an error to cancel it."""
+        """Run a long job. `check_cancelled` is called between steps, and raises to cancel it."""
         typed_job = cast(Verify | Scavenge | Redaction, job)
         if isinstance(typed_job, Redaction):
             return cast(T, self._redact(typed_job, on_progress, check_cancelled))
@@ -206,8 +206,7 @@ class EmbeddedStore(LocalStore):
     ) -> VerifyResult:
         """Verify the file. If the database or the store ends, verification stops between pages."""
         runtime = self.runtime
-        # The id is not compared, because a recovery under another id leaves the old one in the
-        # file.
+        # The id is not compared: after a recovery under a new id, the file still has the old one.
         identity = {"database": self.node.database, "incarnation": runtime.incarnation}
 
         def report_progress(done: int, total: int) -> None:

@@ -69,7 +69,7 @@ def new_secret() -> Secret:
 
 
 def has_token(text: str) -> bool:
-    """Whether a text contains something that `new_secret` may have made."""
+    """True if a text contains something in the format of a token."""
     return _TOKEN.search(text) is not None
 
 

@@ -162,10 +162,7 @@ class ListStores(Request[dict[str, StoreInfo]], frozen=True):
 
 
 class ChangedStores(Request[StoreReport], frozen=True):
-    """The stores that were created, removed, changed or written since the report with `cursor`.
-
-    An empty or unknown cursor gets all stores.
-    """
+    """The stores created, removed, changed or written since `cursor`; all if it is unknown."""
 
     CHANGES = False
     RIGHT = None
@@ -240,7 +237,7 @@ class BackUpStore(Request[BackupInfo], frozen=True):
 
 
 class CompareBackup(Request[bool], frozen=True):
-    """Whether a new backup of a store would have the same content as the one with this manifest."""
+    """Whether a new backup of a store would match the backup that `manifest` describes."""
 
     CHANGES = False
     LONG = True  # like a backup, it checks the pages of the store's file
@@ -309,7 +306,7 @@ class EraseBackups(Request[None], frozen=True):
 
 
 class FinishBackupErasure(Request[bool], frozen=True):
-    """Wait briefly until the bucket has no purged or erased data of an id. True if it has none."""
+    """Wait briefly until the bucket has dropped an id's purged and erased data. True if it has."""
 
     CHANGES = False
     LONG = True
@@ -521,7 +518,7 @@ class AbandonSharedStream(Request[dict[int, CopyState | None]], frozen=True):
 
 
 class FinishErasure(Request[bool], frozen=True):
-    """Wait briefly until no node has data of the purged stores of an id. True if none has."""
+    """Wait briefly until all nodes have erased the purged stores with this id. True if so."""
 
     CHANGES = False
     LONG = True

@@ -91,7 +91,7 @@ def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
 
 
 def _check_common_fields(command: c.Command) -> None:
-    """Check the fields of every command, and compute its digest again."""
+    """Check the fields that all commands share, including the digest."""
     if len(command.id) != 16:
         raise RequestError("The id of a command must have 16 bytes.")
     _check_int(command.expires, "expires")
@@ -181,7 +181,7 @@ def _check_part(part: c.StreamAppend) -> None:
 
 
 def _check_events(events: list[Record]) -> None:
-    """Check events. One loop without calls, because a batch has many."""
+    """Check a batch of events. The checks are inlined, because a batch can be large."""
     for kind in {event[0] for event in events}:
         check_type(kind)
     for event in events:

@@ -93,10 +93,7 @@ def _differ(new_parts: Iterable[Any], old_parts: Iterable[Any]) -> bool:
 
 @lru_cache(maxsize=4096)
 def fields_of(cls: Any) -> tuple[tuple[str, ...], frozenset[str]]:
-    """The fields of a class, and those of them that msgspec leaves out.
-
-    Both are empty for a class that is not encoded field by field.
-    """
+    """Return a class's fields, if it is encoded by field, and the subset that msgspec omits."""
     match kind_of(cls):
         case "struct":
             return cls.__struct_fields__, frozenset()

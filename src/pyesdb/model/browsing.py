@@ -18,13 +18,13 @@ from pyesdb.model.subscriptions import SubscriptionInfo
 ROWS_MAX = 1000
 """The largest `limit` of a page."""
 TIMES_MAX = 100
-"""The most times in one `PositionsAt`. Each needs a binary search."""
+"""The maximum number of times in one `PositionsAt`. Each needs a binary search."""
 PREVIEW_BYTES, PREVIEW_BYTES_MAX = 512, 64 << 10
 """The default and the largest `data_bytes`."""
 BLOCKED_MAX = 10_000
 """Counts of blocked events stop here."""
 WORDS_MAX = 20
-"""The most words in one `TextSearch`."""
+"""The maximum number of words in one `TextSearch`."""
 
 
 # -- events
@@ -275,10 +275,7 @@ class SubscriptionPage(msgspec.Struct, frozen=True):
 
 
 class SubscriptionStates(Query[SubscriptionPage], frozen=True):
-    """The subscriptions after a name, or only the one called `name`.
-
-    Raises SubscriptionNotFound for a `name`.
-    """
+    """The subscriptions after a name, or only `name`, which may raise SubscriptionNotFound."""
 
     name: str | None = None
     after: str = ""

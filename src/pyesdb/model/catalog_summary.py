@@ -1,4 +1,4 @@
-"""The facts of a catalog that the backups of its stores lack. A round of backups records them."""
+"""The catalog data that store backups omit. Each backup round records it separately."""
 
 from typing import Any
 

@@ -136,7 +136,7 @@ def data_member(data: bytes, content_type: str | None) -> dict[str, Any]:
 
 
 def comparable(data: bytes, content_type: str) -> bytes:
-    """The data without what a broker may change in JSON: spaces, escapes and the order of keys."""
+    """Normalize JSON data, because a broker may change its spaces, escapes and key order."""
     if encoding.is_json(content_type):
         with suppress(InvalidEvent, RecursionError):
             return msgspec.json.encode(encoding.decode_exactly(data, "data"), order="sorted")
@@ -210,7 +210,6 @@ def _to_utf8(text: str, name: str) -> bytes:
 
 
 def _default_form(data: bytes, content_type: str) -> Form:
-    """The form of data in an event by default."""
     if encoding.is_json(content_type):
         return "json" if _is_json(data) else "base64"  # declared as JSON, but it is not
     if content_type.startswith("text/") or content_type.endswith(("/xml", "+xml")):
@@ -223,7 +222,6 @@ def _default_form(data: bytes, content_type: str) -> Form:
 
 
 def _fits_form(form: object, data: bytes) -> bool:
-    """Whether data can have this form."""
     if form == "json":
         return _is_json(data)
     return form in ("none", "base64") or (

@@ -37,7 +37,7 @@ AT_END = -1
 
 
 def digest_of(value: Any) -> bytes:
-    """16 bytes over the msgpack form of a value (BLAKE2b, RFC 7693)."""
+    """Return the 16-byte BLAKE2b digest (RFC 7693) of a value's msgpack encoding."""
     return blake2b(_encode(value), digest_size=16).digest()
 
 
@@ -70,7 +70,7 @@ class EventKeys(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     """Identifies each event of an append, so that it is stored once. Since machine version 4."""
 
     rules: Literal["cloudevents", "kurrent"]
-    """The protocol, which decides about an append of which only some events are stored."""
+    """The protocol whose rules apply if only some of the events are already stored."""
     digests: list[tuple[bytes, bytes]]
     """The result of `event_key` for each event, in the order of the parts."""
     request: bytes = b""
@@ -441,7 +441,7 @@ def defers(command: Command) -> bool:
 
 
 def needs_version_3(command: Command) -> str:
-    """Say what a command does that machine version 2 cannot do. Return "" if there is nothing."""
+    """Return the feature that makes a command need machine version 3, or ""."""
     match command:
         case AppendEvents(appends=parts):
             if len(parts) > 1 and len({part.stream for part in parts}) < len(parts):
@@ -455,7 +455,7 @@ def needs_version_3(command: Command) -> str:
 
 
 def needs_version_4(command: Command) -> str:
-    """Say what a command does that machine version 3 cannot do. Return "" if there is nothing."""
+    """Return the feature that makes a command need machine version 4, or ""."""
     if isinstance(command, RecordLog):
         shares = command.listed is not UNSET or command.incarnation == SHARED_LIST
         return "share streams" if shares else ""
@@ -535,7 +535,7 @@ def with_keys(command: AppendEvents, keys: EventKeys) -> AppendEvents:
 
 
 def _check_names(size: int, condition: Condition | None) -> None:
-    """Raise LimitExceeded for an append whose condition or names of streams are too large."""
+    """Raise LimitExceeded if an append's condition or stream names are too large."""
     for setting, limit, value in (
         ("selector_bytes", limits.SELECTOR_BYTES_MAX, encoded_size(condition)),
         ("command_bytes", limits.COMMAND_BYTES_MAX, size),
@@ -588,7 +588,7 @@ def condition_of(selector: Selector, after: int | None) -> Condition:
 
 
 def encoded_size(value: Any) -> int:
-    """How many bytes a command or a part of it has in an entry."""
+    """Return the encoded size of a command, or a part of one, in bytes."""
     return len(_encode(value))
 
 

@@ -9,7 +9,7 @@ RECORDS_SINCE = 4
 """The machine version from which the catalog gets these streams."""
 LOGGED_OUT = "LoggedOut"
 LOGOUTS_MAX = 1000
-"""The most unexpired logouts of one token, so that a reader cannot fill the memory or the disk."""
+"""Caps a token's unexpired logouts, so that a reader cannot fill the memory or the disk."""
 
 
 class Logouts:

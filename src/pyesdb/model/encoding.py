@@ -221,7 +221,7 @@ def decode_exactly(data: bytes, what: str) -> Any:
 
 
 def original_if_lossy(data: bytes, decoded: Any) -> bytes:
-    """JSON text if its decoded value would be encoded differently (1.10 as 1.1), else b""."""
+    """Return `data` if encoding `decoded` would change it (1.10 to 1.1), else b""."""
     return b"" if not data or _encoder.encode(decoded) == data else data
 
 
@@ -235,10 +235,7 @@ def decode_hook(cls: Any, value: Any) -> Any:
 
 
 def decode_as(data: bytes, type_: type[Any], what: str, of: object = None) -> Any:
-    """Decode `data` as `type_` (a pydantic model or anything msgspec decodes).
-
-    `what` and `of` as in `decode_json`.
-    """
+    """Decode `data` as a pydantic or msgspec type. For `what` and `of`, see `decode_json`."""
     try:
         if is_model(type_):
             return reader(type_)(data)

@@ -19,7 +19,7 @@ from pyesdb.model.ids import derived_id, uuid7_bytes
 from pyesdb.model.mutexes import new_rlock
 
 _PLACES_MAX = 1000
-"""Streams recorded for each event. Beyond that, the event has a new id in every other stream."""
+"""An event remembers at most this many streams. After that, any other stream gets a new id."""
 
 _lock = new_rlock()  # reentrant: a signal handler may append the very same event
 
@@ -108,7 +108,7 @@ def _next_id(event: NewEvent, place: Place, *, same: bool) -> bytes | None:
 
 
 def is_id_used(event: NewEvent, place: Place) -> bool:
-    """Whether an earlier append to this stream used the event's own id."""
+    """Whether an earlier append to this stream used the event's original id."""
     reuse = event._reuse
     if reuse is None or isinstance(reuse, UUID):
         return False

@@ -34,7 +34,7 @@ _IGNORED_FIELDS = {
     "ctx", "kind", "type_comment", "type_params", "type_ignores", "annotation", "returns",
     "decorator_list",
 }  # fmt: skip
-"""Parts of a syntax tree that do not change behaviour, or differ between versions of Python."""
+"""AST fields that do not affect behaviour, or that differ between Python versions."""
 _DISPATCHING_METHOD: type[Any] = type(singledispatchmethod(repr).__get__(None))
 """The class of a bound singledispatchmethod. Before Python 3.14 it is a plain function."""
 
@@ -205,7 +205,7 @@ _Node = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
 
 @lru_cache(maxsize=64)
 def _nodes(filename: str, lines: str) -> dict[CodeType, _Node]:
-    """The functions of a file: their bytecode in this interpreter, and their syntax."""
+    """Map the code object of each function in a file to its AST node."""
     try:
         tree = ast.parse(lines, filename)
         module = compile(lines, filename, "exec", dont_inherit=True)
@@ -235,7 +235,7 @@ def _codes(code: CodeType) -> Iterator[CodeType]:
 
 
 def _is_in(code: CodeType, node: Any) -> bool:
-    """Whether the code of a lambda is in this body: other lambdas may start in the same line."""
+    """True if `code` belongs to this lambda's AST node. Several lambdas may share a line."""
     body = node.body
     begin, end = (body.lineno, body.col_offset), (body.end_lineno, body.end_col_offset)
     spans = [

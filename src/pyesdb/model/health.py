@@ -1,4 +1,4 @@
-"""The health of a cluster node, from which all protocols decide whether to keep their clients."""
+"""A cluster node's health. Every protocol uses it to decide whether clients must leave."""
 
 from __future__ import annotations
 

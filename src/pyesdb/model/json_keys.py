@@ -46,4 +46,4 @@ def _unmerged_hook(value: object) -> object:
 _encode_with_string_keys = msgspec.msgpack.Encoder(enc_hook=_members, order="deterministic").encode
 """Raises TypeError for a key that is not a string, because it sorts them. Faster than JSON."""
 _encode_unmerged = msgspec.json.Encoder(enc_hook=_unmerged_hook).encode
-"""Writes every pair of a mapping, also where pydantic's `model_dump` keeps only the last."""
+"""Writes every pair of a mapping, even where pydantic's `model_dump` keeps only the last."""

@@ -39,7 +39,7 @@ def find_values(text: bytes, paths: Sequence[str]) -> list[Span]:
 
 
 def _find(text: bytes, offset: int, paths: set[tuple[str, str]]) -> Iterator[Span]:
-    """`paths` has each whole path with its part that is not matched yet."""
+    """Each item of `paths` pairs a full path with its unmatched remainder."""
     if not paths or not text.startswith((b"{", b"["), offset):
         return
     for key, start, end in _members(text, offset):

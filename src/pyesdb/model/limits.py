@@ -52,7 +52,7 @@ ACK_TIMEOUT_MAX_US = 86_400_000_000
 """A day. More is a mistake in the unit, and a lost consumer would hold its events for that long."""
 
 REASON_CHARACTERS_MAX = 2_000
-"""The reason of a nack. Longer text is cut off, as it is stored with each unacknowledged event."""
+"""A nack's reason. Longer text is truncated, as it is stored with each unacknowledged event."""
 
 SELECTOR_BYTES_MAX = 1 << 20
 """The selector of one condition or subscription as encoded, 1 MiB: it travels with the command."""
@@ -68,12 +68,11 @@ to BATCH_BYTES_MAX or a single larger one, and those that the catalog requires.
 BATCH_COMMANDS_MAX = 1_000
 BATCH_EVENTS_MAX = 10_000
 BATCH_BYTES_MAX = 4 << 20
-"""Contents of one log entry at most. A larger single command is refused earlier."""
+"""The limits of one log entry. A larger single command is refused earlier."""
 
 QUEUE_CALLS_MAX = 10_000
 QUEUE_BYTES_MAX = 32 << 20
-"""Calls and bytes that may wait for one store. Further callers wait for room until their
-deadline."""
+"""The limits of one store's write queue. Further callers wait for space until their deadline."""
 
 TIMEOUT_MAX_S = 120.0
 """Seconds. More is a mistake in the unit."""
@@ -96,8 +95,7 @@ TOKEN_BYTES_MAX = 128 << 20
 """Beyond it, only clients without a call in flight may send one."""
 
 CLIENT_UNREAD_BYTES_MAX = 16 << 20
-"""One query can return megabytes, so the server stops answering and receiving until the client
-reads."""
+"""An answer can have megabytes, so the server pauses a connection until its client reads."""
 
 TOKEN_UNREAD_BYTES_MAX = 64 << 20
 """Beyond it, only clients that have read everything get another large answer."""
@@ -120,7 +118,7 @@ SQL_TEXT_BYTES_MAX = 64 << 10
 """A statement with its parameters. It stays in the server's memory while it waits for its turn."""
 
 SQL_CPU_MAX_S = 2.0
-"""A running statement keeps other statements waiting, and the store's log from being reset."""
+"""A running statement delays other statements, and prevents a reset of the store's WAL."""
 
 SQL_MEMORY_BYTES_MAX = 256 << 20
 """Rows are sorted and grouped in memory, so that a statement writes no file."""

@@ -1,4 +1,4 @@
-"""Locks for `with`, which release the lock also when a signal handler raises (Ctrl-C).
+"""Locks that `with` releases even when a signal handler raises an exception (Ctrl-C).
 
 Before Python 3.14, the locks of `threading` do that. Python 3.14 runs signal handlers between the
 return of an `__enter__` written in C and the start of the block, and then never calls `__exit__`.

@@ -14,7 +14,7 @@ _WIPE_ON_FORK = 18
 
 
 class _Pid:
-    """The same check by process id."""
+    """The fallback for `fork_mark`, which compares process ids."""
 
     def __init__(self) -> None:
         self._pid = os.getpid()

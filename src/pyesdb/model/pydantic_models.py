@@ -27,7 +27,7 @@ def dump(model: Any) -> Any:
 
 
 def dump_json(model: Any) -> str:
-    """The JSON text of a model. Unlike `dump`, it has both of two keys with the same text."""
+    """Return a model's JSON text. Unlike `dump`, this keeps keys that collide in JSON."""
     return model.model_dump_json() if hasattr(model, "model_dump_json") else "null"
 
 
@@ -117,9 +117,7 @@ def _read_aliases(field: Mapping[str, Any]) -> set[str]:
 
 @lru_cache(maxsize=1024)
 def shows_classes(cls: Any) -> bool:
-    """Whether JSON determines the class of each nested model. It does not if a field accepts
-    several classes without a discriminator.
-    """
+    """False if a field accepts several models without a discriminator, so JSON is ambiguous."""
     for node in _nodes(cls):
         if node.get("type") == "union":
             choices: list[Any] = node["choices"]  # each may have a label

@@ -98,10 +98,7 @@ class Page(msgspec.Struct, frozen=True):
 
 
 class ReadStream(Query[Page], frozen=True):
-    """Events of one stream, by version.
-
-    Raises StreamNotFound, StreamDeleted, StreamTombstoned.
-    """
+    """A stream's events by version. Raises StreamNotFound, StreamDeleted, StreamTombstoned."""
 
     stream: str
     first: int | None = None

@@ -106,7 +106,7 @@ class ScavengeResult(msgspec.Struct, frozen=True):
 
     `held_by`: persistent subscriptions that still need hidden events, which are kept for them.
     `erased`: whether the store's files have no trace of hidden events. It is False while `held_by`
-    names a subscription, while a backup or a long read needs the store's log, and for a large file
+    names a subscription, while a backup or a long read needs the store's WAL, and for a large file
     that was not rewritten: use `scavenge(rewrite=True)`. In a cluster it covers the copies and the
     logs of all nodes. `kept_by_cluster` is True if the scavenge is complete, but a node has not
     confirmed that the data is gone, for example because it is down: scavenge again later.
@@ -205,7 +205,7 @@ class StoreStatus(StrEnum):
 
 
 class SubscriptionFigures(msgspec.Struct, frozen=True):
-    """How far a persistent subscription is; see `SubscriptionInfo`."""
+    """The progress of a persistent subscription; see `SubscriptionInfo`."""
 
     name: str
     lag: int
@@ -231,7 +231,7 @@ class StoreFigures(msgspec.Struct, frozen=True):
 
 
 class CopyState(msgspec.Struct, frozen=True):
-    """How far a node's copy of a store is."""
+    """The progress of a store's replica on one node."""
 
     store_id: str
     incarnation: int
@@ -244,8 +244,7 @@ class CopyState(msgspec.Struct, frozen=True):
     marks: Mapping[int, bytes] = {}
     """If asked for: the chain after some of the last entries, by their numbers."""
     kept: bool = True
-    """Whether the replica is assigned to this node. If not, it is deleted once all assigned nodes
-    have the store."""
+    """Whether it is assigned to this node. If not, it is deleted once all hosts have the store."""
     cause: str = ""
     """The kind of the problem: the code of its error, MISFIT or AHEAD."""
     closed: int = 0
@@ -277,7 +276,7 @@ class NewLog(msgspec.Struct, frozen=True):
 
 
 class LogRecovery(msgspec.Struct, frozen=True):
-    """What can be done for a cluster whose logs are lost."""
+    """The recovery plan for a cluster whose logs are lost."""
 
     logs: tuple[NewLog, ...]
     """Empty if no log is lost."""

@@ -85,10 +85,7 @@ def _check_parameter(value: object) -> SqlValue:
 
 
 def json_rows(result: SqlResult) -> list[list[Any]]:
-    """Return the rows with values that JSON can express.
-
-    Bytes become `{"base64": ...}`, and an infinite number "Infinity" or "-Infinity".
-    """
+    """Return the rows for JSON: bytes as `{"base64": ...}`, and infinite numbers as text."""
     return [
         [
             {"base64": as_text(value)} if isinstance(value, bytes) else _finite(value)

@@ -20,7 +20,7 @@ from pyesdb.model.selectors import Selector
 GENERATION = 1 << 40
 """Consumers know a subscription by a number: its row's id, plus this for each replacement."""
 REPLACES_MAX = 16
-"""How many previous names one call can retire. Every reader of the store loads them."""
+"""One call can retire at most this many names, because every reader of the store loads them."""
 
 
 class SubscriptionSettings(TypedDict, total=False):
@@ -72,7 +72,7 @@ class Kept(Rules, frozen=True):
     custom: bytes | msgspec.UnsetType = msgspec.UNSET
     """The user's JSON object. Consumers do not get it, because older ones would refuse it."""
     generation: int | msgspec.UnsetType = msgspec.UNSET
-    """How often the row has got a new name and selector. Consumers do not get it either."""
+    """How often the subscription was replaced. Consumers do not get this field either."""
 
     def number(self, row_id: int) -> int:
         """The number that consumers of the current name and selector use."""

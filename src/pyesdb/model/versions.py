@@ -70,7 +70,7 @@ class _Mark(msgspec.Struct, frozen=True, gc=False):
 
 @total_ordering
 class Token(_Mark, frozen=True, gc=False):
-    """The result of a write: a history and the applied position. Comparable within a history."""
+    """Identifies a write by its history and log entry. Comparable within a history."""
 
     applied: int
 

@@ -14,8 +14,7 @@ class FrozenClock:
     """The clock that every database of this process uses inside `frozen_clock`.
 
     A store's `created` never decreases: if the clock is set back, new events repeat the last time.
-    When the clock then advances, the store's time advances at half speed until the clock has caught
-    up.
+    The store's time then advances at half the clock's speed until the clock has caught up.
     """
 
     def __init__(self, start: datetime) -> None:

@@ -135,7 +135,6 @@ async def _await_decision(answer: Any) -> Any:
 
 
 def _to_comparable(event: Any) -> Any:
-    """Return the values by which an event is compared."""
     if isinstance(event, NewEvent):
         data = to_recorded(event, Origin("test", 1), "test", 0, 1, 0)
         content = data.json() if is_json(event.content_type) else event.data

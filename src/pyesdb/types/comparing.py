@@ -139,8 +139,7 @@ def _format_path(path: Path) -> str:
 def _is_same_scalar(decoded: Any, original: Any) -> bool:
     """Return True if two scalars that are unequal in Python are the same as text, number or time.
 
-    Bytes match only their own text (pydantic). Otherwise they would be stored as base64, which no
-    user expects.
+    Bytes match only their own text (pydantic), because no user expects them to become base64.
     """
     if decoded != decoded and original != original:  # NaN
         return True
@@ -220,7 +219,6 @@ def _compared_fields(cls: Any) -> tuple[str, ...]:
 
 
 def _json_key(key: Any) -> str:
-    """Return the form of a key in JSON."""
     try:
         return str(msgspec.to_builtins(key))
     except (TypeError, ValueError):

@@ -107,7 +107,7 @@ def check_for_nodes(
 
 
 def has_expired(expires: datetime) -> bool:
-    """Whether the last moment of a certificate has passed."""
+    """True if a certificate's expiry time has passed."""
     return to_datetime(now_us()) > expires
 
 

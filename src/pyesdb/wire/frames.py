@@ -48,12 +48,12 @@ class Frames:
         self._handshake_tail = b""
         """The end of the handshake so far."""
         self._missing_bytes = 0
-        """The number of missing bytes of a frame whose beginning was passed to the library."""
+        """The bytes still missing from a frame whose beginning was passed to `websockets`."""
         self._use_fast_path = True
-        """False after the first fragmented message. From then on the library handles all data."""
+        """False after the first fragmented message. From then on `websockets` handles all data."""
 
     def split(self, data: bytes) -> Iterator[tuple[bool, bytes]]:
-        """Divide received data, in order: (True, a message) or (False, data for the library)."""
+        """Divide received data, in order: (True, a message) or (False, data for `websockets`)."""
         if self._partial_header is None or not self._use_fast_path:
             self._scan_handshake(data)
             yield False, data

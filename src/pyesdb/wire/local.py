@@ -48,10 +48,7 @@ def local_token(host: str, port: int) -> Generator[Secret]:
 
 
 def find_local_token(host: str, port: int) -> tuple[str, Secret]:
-    """Return the address that has a local token of this user, and the token.
-
-    If there is no token, return `host` and an empty secret.
-    """
+    """Return the address that has this user's local token, and the token; else `host` and ""."""
     for address in _NAMES.get(host, (host,)):
         try:
             if secret := _read(_path(address, port)):

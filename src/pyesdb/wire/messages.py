@@ -30,7 +30,7 @@ ANSWER_BYTES_MAX = 4 << 20
 lists are sent in parts."""
 
 MESSAGES_MAX = 4096
-"""How many messages of a client one WebSocket message may have."""
+"""A client may pack at most this many messages into one WebSocket message."""
 
 Kind = Literal["command", "query", "request", "job", "find", "watch"]
 
@@ -57,7 +57,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
 
 
 LATEST = 1 << 62
-"""A number greater than that of any entry."""
+"""A number greater than any entry number."""
 
 
 class Mark(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -115,7 +115,7 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
     default: str
     """The id of the default store."""
     calls_max: int
-    """How many calls may be unanswered at once."""
+    """At most this many calls may be unanswered at once."""
     bytes_max: int
     """The maximum total size of the unanswered calls."""
     shared: bool = False
@@ -176,8 +176,7 @@ class Failed(msgspec.Struct, frozen=True, array_like=True, tag="failed"):
     """
 
     n: int
-    """If 0, the error ends the connection. With `retry_after`, calls in flight are answered
-    first."""
+    """If 0, the connection ends. With `retry_after`, calls in flight are answered first."""
     code: str
     message: str
     fields: dict[str, Any] = {}

@@ -42,11 +42,11 @@ class X509(NamedTuple):
 
     @property
     def is_self_issued(self) -> bool:
-        """Whether it is the last one of its chain."""
+        """True if the certificate is its own issuer, and so ends its chain."""
         return self.issuer == self.subject
 
     def is_issued_by(self, other: "X509") -> bool:
-        """Whether it names the other one as its issuer. The signature is not checked."""
+        """True if this certificate names `other` as its issuer. The signature is not checked."""
         has_key = not self.authority_key_id or other.key_id in self.authority_key_id
         return self.issuer == other.subject and has_key
 

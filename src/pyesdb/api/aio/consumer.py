@@ -25,11 +25,7 @@ if TYPE_CHECKING:
 
 
 def has_task_ended(owner: Owner) -> bool:
-    """Return True if the task is done.
-
-    A finished task is assumed to have passed its event to another task, as the task created by
-    `wait_for` does.
-    """
+    """True if the task is done. It presumably passed its event on, as a `wait_for` task does."""
     return not isinstance(owner, asyncio.Task) or owner.done()
 
 
@@ -63,10 +59,7 @@ class AsyncHandling:
 
 
 class AsyncConsumer(AsyncIterator[DeliveredEvent]):
-    """See `Consumer`; tasks of one event loop may share it.
-
-    The consumer starts when it is entered, or when the first event is requested.
-    """
+    """See `Consumer`. It starts when entered or first read. Tasks of one loop may share it."""
 
     def __init__(
         self,

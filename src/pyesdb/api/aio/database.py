@@ -151,8 +151,7 @@ class AsyncDatabase:
     ) -> AsyncStore:
         """See `Database.restore_backup`; `on_progress` is called on another thread.
 
-        Cancelling aborts the restore, unless the restore is too far along; the store is then still
-        created.
+        Cancelling aborts the restore. If it comes too late, the store is still created.
         """
         return self.store(await self._administer(a.RestoreBackup(path, as_), on_progress))
 

@@ -20,11 +20,7 @@ Started = tuple["AsyncStoreBackend", FollowState]
 
 
 class AsyncFollower(AsyncIterator[RecordedEvent]):
-    """See `Follower`.
-
-    It starts when it is entered or first read. `after="end"` refers to the end of the store at that
-    moment.
-    """
+    """See `Follower`. It starts, and resolves `after="end"`, when it is entered or first read."""
 
     def __init__(
         self,
@@ -125,10 +121,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         return None
 
     async def _fill(self, store: AsyncStoreBackend, follow: FollowState, end: float | None) -> None:
-        """Fetch the next range of events.
-
-        If the caller is cancelled, the next call awaits the same fetch.
-        """
+        """Fetch the next range of events. If cancelled, the next call awaits the same fetch."""
         fetch = self._pending_fetch
         if fetch is None:
             fetch = self._pending_fetch = asyncio.ensure_future(_fetch(store, follow, end))

@@ -208,10 +208,7 @@ class AsyncSubscriptionCalls(AsyncStoreCalls):
     def consume(
         self, name: str, *, window: int | None = None, hidden: bool = True
     ) -> AsyncConsumer:
-        """See `Store.consume`.
-
-        Call it without `await`; the consumer starts when it is entered or first read.
-        """
+        """See `Store.consume`. Do not await it; the consumer starts when entered or first read."""
         name, share = requests.check_subscription(name), check_share(window)
         hidden_flag = requests.check_hidden(hidden)
         self._database.check_writable()
@@ -335,10 +332,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         at_least: Token | int | None = None,
         timeout: Duration | None = None,
     ) -> AsyncEvents:
-        """See `Store.read`.
-
-        Call it without `await`; the read starts when it is entered or iterated.
-        """
+        """See `Store.read`. Do not await it; the read starts when entered or iterated."""
         return AsyncEvents(
             lambda: self._read(
                 (consistency, at_least, timeout),
@@ -369,10 +363,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         at_least: Token | int | None = None,
         timeout: Duration | None = None,
     ) -> AsyncEvents:
-        """See `Store.read_all`.
-
-        Call it without `await`; the read starts when it is entered or iterated.
-        """
+        """See `Store.read_all`. Do not await it; the read starts when entered or iterated."""
         return AsyncEvents(
             lambda: self._read(
                 (consistency, at_least, timeout),
@@ -605,10 +596,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         system: bool = False,
         hidden: bool = True,
     ) -> AsyncFollower:
-        """See `Store.follow`.
-
-        Call it without `await`; the follower starts when it is entered or first read.
-        """
+        """See `Store.follow`. Do not await it; the follower starts when entered or first read."""
 
         async def start() -> "tuple[AsyncStoreBackend, FollowState]":
             selector, all_streams = requests.check_select(select), check_bool(system, "system")

@@ -30,17 +30,11 @@ RETRY_S, RETRY_MAX_S = 1.0, 10.0
 _POLL_S = 0.01
 
 TIMER_MAX_S = 5.0
-"""The timer is never set further ahead than this.
-
-If the work has become unnecessary by then, the timer's thread can exit early.
-"""
+"""The timer's longest delay, so that its thread can exit soon if the work becomes unnecessary."""
 
 
 class BackgroundSender:
-    """Sends one consumer's acks and nacks from a timer.
-
-    `on_answer(error)` is called after every attempt to send a batch, successful or not.
-    """
+    """Sends a consumer's acks and nacks from a timer. Calls `on_answer` after each attempt."""
 
     def __init__(
         self,

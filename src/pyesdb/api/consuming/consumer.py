@@ -70,10 +70,7 @@ _CURSOR_LAG = 1000
 """After this many positions without a matching event, the cursor is stored immediately."""
 
 _QUIET_S = 0.5
-"""With fewer than `_CURSOR_LAG` unmatched positions, the cursor is stored after this idle time.
-
-The delay avoids one write for each event.
-"""
+"""Below `_CURSOR_LAG`, the cursor is stored after this idle time, to avoid a write per event."""
 
 
 class ConsumerSteps(Claims):
@@ -106,10 +103,7 @@ class ConsumerSteps(Claims):
         self.handled_at = -inf
         """When an event was last handled successfully (monotonic)."""
         self._error: PyesdbError | None = None
-        """The error that ended the subscription.
-
-        Errors that ended the database or the store are kept there instead.
-        """
+        """The error that ended the subscription. The store and the database record their own."""
         self._waiters: list[Waiter] = []
         self._waiting_owners: list[Owner] = []
         """The owners (threads or tasks) that are waiting for more events."""
@@ -205,10 +199,7 @@ class ConsumerSteps(Claims):
             signal.add(waiter)
 
     def _check_full(self) -> None:
-        """Raise WindowFull if the waiting callers themselves hold every event in the window.
-
-        No further event could then arrive.
-        """
+        """Raise WindowFull if the waiting callers hold the whole window, which would deadlock."""
         in_flight = self.in_flight
         if self._capacity() <= 0:
             in_flight.check_leases()  # events with an expired lease do not count

@@ -31,10 +31,7 @@ Owner = object
 _NO_EPOCH = -1
 _LATE_MAX = 20_000
 REASONS_MAX = 500_000
-"""The maximum total length of the nack reasons in one batch.
-
-The batch must fit into a log entry together with other commands.
-"""
+"""Caps the total length of a batch's nack reasons, as other commands share its log entry."""
 
 
 class Settlements(NamedTuple):
@@ -81,8 +78,7 @@ class InFlight:
         self._postponed_acks: set[int] = set()
         """Events that were acked late, while another owner is handling their redelivery.
 
-        The ack is sent only when that owner finishes, so that later events of the stream keep
-        waiting.
+        The ack is postponed until that owner finishes, so later events of the stream keep waiting.
         """
         self.slow_s = 0.0
         """The longest duration of a handler that outlasted its lease."""
@@ -201,7 +197,7 @@ class InFlight:
                 self._mark_unsent()
 
     def _defer_ack(self, event: DeliveredEvent) -> bool:
-        """Defer the ack and return True if another owner is handling a redelivery of the event."""
+        """Postpone the ack and return True if another owner is handling the event's redelivery."""
         held, previous = self.held.get(event.position), self._previous.get(event.position)
         is_redelivered = held is not None and event.attempt < held.attempt
         self._record_duration(
@@ -258,11 +254,7 @@ class InFlight:
             self._mark_unsent()
 
     def nack(self, event: object, action: str, reason: str, delay_us: int) -> None:
-        """Reject an event.
-
-        If the event now blocks its stream, also return the stream's `ready` events to the
-        subscription.
-        """
+        """Reject an event. If it now blocks its stream, release that stream's `ready` events."""
         delivery = self.check_delivered(event)
         with self._mutex:
             if self._is_redelivered(delivery):
@@ -325,10 +317,7 @@ class InFlight:
         return event
 
     def _settle(self, event: DeliveredEvent) -> bool:
-        """Release an event.
-
-        Return False if it was already settled, or was delivered before the subscription was reset.
-        """
+        """Release an event. Return False if it was already settled or delivered before a reset."""
         return self._is_current(event) and self._release(event.position)
 
     def _is_current(self, event: DeliveredEvent) -> bool:
@@ -419,10 +408,7 @@ class InFlight:
             self._mark_unsent()
 
     def mark_stored(self, batch: Settlements, counted: int) -> None:
-        """Mark a batch as stored.
-
-        If some of its leases had expired, also return the `ready` events to the subscription.
-        """
+        """Mark a batch as stored. If any of its leases had expired, release the `ready` events."""
         with self._mutex:
             self._sent.pop(batch.number, None)
             if counted != len(batch):

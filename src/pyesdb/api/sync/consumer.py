@@ -147,8 +147,7 @@ def retry_after_s(attempt: int) -> float:
 _OUTAGE_ATTEMPT = 10
 """From this attempt on, failures caused by an outage do not count as attempts.
 
-An event reaches this attempt after nearly a minute. By default, it is parked if the next attempt
-fails.
+It is reached after nearly a minute. By default, an event is parked if the next attempt fails.
 """
 _NO_SUCCESS_S = 20.0
 """A failure counts as an outage only if no event was handled successfully for this long. Otherwise

@@ -108,10 +108,7 @@ class Follower(Iterator[RecordedEvent]):
         return None
 
     def _fetch(self, end: float | None) -> bool:
-        """Fetch the next range of events.
-
-        Return False if the server is unreachable and the deadline has not passed.
-        """
+        """Fetch more events. Return False if the server is unreachable and time remains."""
         query, failures = self._follow.next_part()
         try:
             part = self._store.ask(query, self._follow.query_timeout_s(end))

@@ -83,8 +83,7 @@ class StoreCalls:
     def _store(self, timeout: object = None) -> "StoreBackend":
         """Return the store's backend. Raises StoreNotFound, StoreRemoved or StoreStarting.
 
-        `timeout` limits the wait for a store that is being created. None uses the configured
-        timeout.
+        `timeout`, by default the configured one, limits the wait for a store that is being created.
         """
         binding = self._binding
         store = binding.store
@@ -263,10 +262,7 @@ class SubscriptionCalls(StoreCalls):
             remaining = None if remaining is None else remaining - len(page)
 
     def replay_parked(self, name: str, positions: Iterable[int] | None = None) -> int:
-        """Redeliver parked events in order, starting at attempt 1, and return their count.
-
-        If `positions` is None, all parked events are replayed.
-        """
+        """Redeliver parked events (None: all) in order, from attempt 1. Return their count."""
         return self._unpark(UnparkSteps(name, positions, replay=True))
 
     def discard_parked(self, name: str, positions: Iterable[int] | None = None) -> int:
@@ -419,8 +415,7 @@ class Store(SubscriptionCalls):
     ) -> Events:
         """Read the store's events in order of position, where `after` < position < `before`.
 
-        Deleted, truncated and expired events are included until a scavenge, unless `hidden` is
-        False.
+        Deleted, truncated and expired events are included until a scavenge, unless `hidden=False`.
         """
         if consistency != "local" or at_least is not None or timeout is not None:
             self._wait(consistency, at_least, timeout)
@@ -478,10 +473,7 @@ class Store(SubscriptionCalls):
         expected: ExpectedVersion = StreamState.ANY,
         timeout: Duration | None = None,
     ) -> StreamInfo:
-        """Hide all events of a stream.
-
-        A later append revives the stream, and continues its version numbers.
-        """
+        """Hide a stream's events. A later append revives it, and continues its version numbers."""
         self._submit(requests.delete(stream, expected, tombstone=False), timeout)
         return self.stream_info(stream)
 
