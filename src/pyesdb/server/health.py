@@ -57,7 +57,7 @@ class Health:
                     loop.call_soon_threadsafe(self._notify, listener)
         if record.problem != previous.problem:
             log = logger.warning if record.outage else logger.info
-            log("The node is %s", f"Not ready: {record.problem}" if record.problem else "ready")
+            log("The node is %s", f"not ready: {record.problem}" if record.problem else "ready")
 
     def _notify(self, listener: Callable[[], None]) -> None:
         if listener in self._listeners:
@@ -119,7 +119,7 @@ class Health:
         problem = done.pop().result() if done else f"no query was answered for {PATIENCE_S:.0f} s"
         if problem != self._logged_problem:
             logger.warning(
-                "The server is %s", f"not ready: {problem}" if problem else "Ready again."
+                "The server is %s", f"not ready: {problem}" if problem else "ready again"
             )
             self._logged_problem = problem
         return problem
