@@ -87,16 +87,14 @@ def append_many(
     counts: dict[str | None, int] = {}
     begins: list[str] = []
     effect_id = command_id if is_effect_id(command_id) else None
-    for append in appends:
-        offset = counts.get(append.stream, 0)
-        parts.append(append.part(types, command_id, offset))
+    for item in appends:
+        offset = counts.get(item.stream, 0)
+        parts.append(item.part(types, command_id, offset))
         if effect_id:
-            parts[-1] = _with_derived_ids(
-                parts[-1], append.events, effect_id, append.stream, offset
-            )
-        if append.first_version is not None and append.stream not in counts:
+            parts[-1] = _with_derived_ids(parts[-1], item.events, effect_id, item.stream, offset)
+        if item.first_version is not None and item.stream not in counts:
             begins.append(parts[-1].stream)
-        counts[append.stream] = offset + len(append.events)
+        counts[item.stream] = offset + len(item.events)
     _check_many(parts)
     id_ = uuid7_bytes() if command_id is None else check_uuid(command_id, "command_id").bytes
     guard = None if condition is None else _check_condition(condition)
@@ -104,10 +102,8 @@ def append_many(
     keep_ids = command_id is not None or source is not None
     keep_ids = keep_ids or any(part.expected >= NO_STREAM for part in parts)
     parts = [
-        part
-        if effect_id
-        else _with_ids(part, (store, part.stream), append.events, keep_ids=keep_ids)
-        for part, append in zip(parts, appends, strict=True)
+        part if effect_id else _with_ids(part, (store, part.stream), item.events, keep_ids=keep_ids)
+        for part, item in zip(parts, appends, strict=True)
     ]
     return c.append_events(id_, parts, guard, source, many=True, begins=tuple(begins) or UNSET)
 

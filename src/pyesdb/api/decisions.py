@@ -170,7 +170,7 @@ def build_append(
         stream, expected = None, StreamState.ANY
     if not appends:
         return "append", [stream, plain], {**options, "expected": expected}
-    guarded = [_with_guard(item, stream, expected) for item in appends]
+    guarded = [_with_expected_version(item, stream, expected) for item in appends]
     if plain or (stream is not None and all(item.stream != stream for item in guarded)):
         guarded.insert(0, Append(stream, plain, expected=expected))
     if sum(item.stream == stream for item in guarded) > 1:  # its parts would lose their order
@@ -211,7 +211,7 @@ def _renew_ids(
     ]
 
 
-def _with_guard(item: Append, stream: str | None, version: Any) -> Append:
+def _with_expected_version(item: Append, stream: str | None, version: Any) -> Append:
     """Make an Append to the target stream expect the version that the decision was based on.
 
     That version replaces ANY, and EXISTS if the stream exists. Other expectations are kept.

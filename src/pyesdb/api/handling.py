@@ -32,7 +32,7 @@ _LOADS = 20
 """The maximum number of attempts to load. A gap that outlasts them is not caused by a scavenge."""
 
 
-class DecisionCall(ABC, Generic[S]):
+class DecisionRunner(ABC, Generic[S]):
     """Runs one call of `handle` or `state`. A subclass for each API defines how to wait."""
 
     def __init__(self, store: Any, order: DecideCall[S], timeout_s: float) -> None:

@@ -11,12 +11,7 @@ from pyesdb.model import commands as c
 from pyesdb.model import encoding, limits
 from pyesdb.model import queries as q
 from pyesdb.model.appends import limit_error
-from pyesdb.model.checks import (
-    check_bool,
-    check_int,
-    check_one_of,
-    check_optional_int,
-)
+from pyesdb.model.checks import check_bool, check_int, check_one_of, check_optional_int
 from pyesdb.model.durations import seconds, to_datetime, to_us
 from pyesdb.model.error_text import AN_INT
 from pyesdb.model.errors import DeadlineExceeded, HistoryChanged, InvalidConfig, RequestError
@@ -169,9 +164,7 @@ def snapshots(source: object, stream: object) -> q.Snapshots:
 def snapshot_at(source: object, stream: object, version: object) -> q.SnapshotAt:
     """Build the query for `read_snapshot`."""
     return q.SnapshotAt(
-        check_label(source, "source"),
-        check_stream(stream),
-        check_optional_int(version, "version"),
+        check_label(source, "source"), check_stream(stream), check_optional_int(version, "version")
     )
 
 
@@ -324,7 +317,7 @@ def check_subscription(name: object) -> str:
     return check_label(name, "The name of a subscription")
 
 
-def _after(after: object) -> int:
+def _parse_start_position(after: object) -> int:
     if after == "end":
         return c.AT_END
     if isinstance(after, str):
@@ -351,7 +344,7 @@ def save_subscription(
         uuid7_bytes(),
         check_subscription(name),
         check_selector(select).clauses,
-        _after(after),
+        _parse_start_position(after),
         check_settings(settings),
         check_bool(exist_ok, "exist_ok"),
         _optional_flag(exclusive, "exclusive"),
@@ -386,7 +379,7 @@ def remove_subscription(name: object) -> c.RemoveSubscription:
 def reset_subscription(name: object, after: object) -> c.ResetSubscription:
     """Build the command that restarts a subscription after a position."""
     return c.with_digest(
-        c.ResetSubscription, uuid7_bytes(), check_subscription(name), _after(after)
+        c.ResetSubscription, uuid7_bytes(), check_subscription(name), _parse_start_position(after)
     )
 
 
@@ -396,7 +389,7 @@ class UnparkSteps:
     def __init__(self, name: object, positions: object, *, replay: bool) -> None:
         self._name = check_subscription(name)
         self._replay = replay
-        self._parts = None if positions is None else _parts(positions)
+        self._parts = None if positions is None else _split_positions(positions)
         self._after: int | None = 0
         self.count = 0
 
@@ -418,7 +411,7 @@ class UnparkSteps:
         self.count += count
 
 
-def _parts(positions: object) -> list[tuple[int, ...]]:
+def _split_positions(positions: object) -> list[tuple[int, ...]]:
     if isinstance(positions, (str, bytes, Mapping)) or not isinstance(positions, Iterable):
         name = type(positions).__name__  # pyright: ignore[reportUnknownArgumentType]
         raise RequestError(f"positions must be an iterable of positions, not {name}.")

@@ -212,9 +212,7 @@ class RemoteConnection:
     def histories_of(self, store_id: str) -> list[StoreHistory]:
         """Return this client's state for each history of a store id that still has handles."""
         with self._mutex:
-            return [
-                history for history in live_values(self._histories) if history.store_id == store_id
-            ]
+            return [h for h in live_values(self._histories) if h.store_id == store_id]
 
     def _store_ids(self) -> list[str]:
         with self._mutex:
@@ -304,9 +302,7 @@ class RemoteConnection:
 
     def close_members(self) -> None:
         """Make this client's consumers release their events, and wait briefly for them."""
-        close_members(
-            [history.changes.groups for history in live_values(self._histories)], of_all=True
-        )
+        close_members([h.changes.groups for h in live_values(self._histories)], of_all=True)
 
 
 def _on_exit() -> None:

@@ -165,9 +165,7 @@ class Reconnector:
             raise decode_error(first)
         if not isinstance(first, m.Welcome):
             raise ConnectionLost(f"{name} is not a PyESDB server. Check the address.")
-        return next(
-            (message for message in reversed(later) if isinstance(message, m.Welcome)), first
-        )
+        return next((msg for msg in reversed(later) if isinstance(msg, m.Welcome)), first)
 
     def _begin(self) -> asyncio.Task[None]:
         self.task = asyncio.create_task(self._run())

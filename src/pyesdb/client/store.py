@@ -228,7 +228,7 @@ class SyncRemoteStore(RemoteStore):
 R = TypeVar("R", SyncRemoteStore, "AsyncRemoteStore")
 
 
-class _Position(Generic[R]):
+class _ReadPosition(Generic[R]):
     """A read's position. Each page is a separate query, so a read survives a lost connection."""
 
     def __init__(self, store: R, query: q.ReadStream | q.ReadAll) -> None:
@@ -262,7 +262,7 @@ class _Position(Generic[R]):
         return page.events
 
 
-class PagedRead(_Position[SyncRemoteStore]):
+class PagedRead(_ReadPosition[SyncRemoteStore]):
     """A synchronous read."""
 
     def open(self) -> list[RecordedEvent]:
@@ -278,7 +278,7 @@ class PagedRead(_Position[SyncRemoteStore]):
         return events
 
 
-class AsyncPagedRead(_Position["AsyncRemoteStore"]):
+class AsyncPagedRead(_ReadPosition["AsyncRemoteStore"]):
     """An asynchronous read."""
 
     async def begin(self) -> list[RecordedEvent]:

@@ -165,13 +165,11 @@ def unknown_variables(environ: Mapping[str, str]) -> dict[str, str]:
 
     `open` ignores them, because other programs may use the prefix.
     """
-    valid_names = [
-        name.removeprefix(PREFIX) for name in (*OTHER_VARIABLES, *map(variable, SETTINGS))
-    ]
+    known = [name.removeprefix(PREFIX) for name in (*OTHER_VARIABLES, *map(variable, SETTINGS))]
     suggestions: dict[str, str] = {}
     for name in sorted(environ):
         suffix = name.removeprefix(PREFIX)
-        if name.startswith(PREFIX) and suffix not in valid_names:
-            similar = get_close_matches(suffix, valid_names, 1, 0.75)
+        if name.startswith(PREFIX) and suffix not in known:
+            similar = get_close_matches(suffix, known, 1, 0.75)
             suggestions[name] = PREFIX + similar[0] if similar else ""
     return suggestions

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from pyesdb.deciders.snapshots import Shapes, SnapshotCodec
 
 S = TypeVar("S")
-_KEEPINGS = 16
+_CODECS_MAX = 16
 """The maximum number of snapshot codecs that a decider caches, one per set of event types."""
 
 
@@ -40,16 +40,12 @@ class Decider(Generic[S]):
     _codecs: "dict[Shapes | None, SnapshotCodec[S]]"
 
     def __init__(
-        self,
-        *,
-        initial: Callable[[], S],
-        evolve: Callable[[S, Any], S],
-        version: int | None = None,
+        self, *, initial: Callable[[], S], evolve: Callable[[S, Any], S], version: int | None = None
     ) -> None:
         for name, function in (("initial", initial), ("evolve", evolve)):
             if not callable(function):
                 raise RequestError(f"{name} must be a function, not {function!r:.60}.")
-            if _is_deferred(function):
+            if _is_async_or_generator(function):
                 raise RequestError(
                     f"{name} must be an ordinary function that returns the state, not a coroutine "
                     "function or a generator: only `decide` of AsyncStore.handle may await."
@@ -63,7 +59,7 @@ class Decider(Generic[S]):
         return f"Decider(initial={self.initial!r}, evolve={self.evolve!r})"
 
 
-def _is_deferred(function: Any) -> bool:
+def _is_async_or_generator(function: Any) -> bool:
     """Return True if a call returns a coroutine or a generator instead of a state."""
     while isinstance(function, partial):
         function = cast("partial[Any]", function).func
@@ -74,15 +70,15 @@ def _is_deferred(function: Any) -> bool:
 
 def codec_of(decider: Decider[S], types: "Shapes | None") -> "SnapshotCodec[S]":
     """Return a decider's snapshot codec. Raises RequestError if its states cannot be stored."""
-    keepings = decider._codecs  # pyright: ignore[reportPrivateUsage]
-    codec = keepings.get(types)
+    codecs = decider._codecs  # pyright: ignore[reportPrivateUsage]
+    codec = codecs.get(types)
     if codec is None:
         from pyesdb.deciders.snapshots import SnapshotCodec
 
         codec = SnapshotCodec(decider.initial, decider.evolve, decider.version, types)
-        if len(keepings) >= _KEEPINGS:  # the program creates new types for every call
-            keepings.clear()
-        keepings[types] = codec
+        if len(codecs) >= _CODECS_MAX:  # the program creates new types for every call
+            codecs.clear()
+        codecs[types] = codec
     return codec
 
 

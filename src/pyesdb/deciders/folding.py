@@ -5,9 +5,7 @@ from typing import Generic, TypeVar
 
 from pyesdb.deciders.decider import Decider
 from pyesdb.deciders.snapshots import SnapshotCodec
-from pyesdb.model.errors import (
-    RequestError,
-)
+from pyesdb.model.errors import RequestError
 from pyesdb.model.events import RecordedEvent, body_or_event
 from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamVersion

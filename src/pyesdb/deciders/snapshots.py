@@ -67,10 +67,8 @@ class SnapshotCodec(Generic[S]):
 
     def _initial_text(self, first: S, second: S) -> str:
         """Return the initial state as text, or "" if it differs from call to call."""
-        text, second_text = (
-            encoding.encode([state], "the initial state") for state in (first, second)
-        )
-        return text.decode() if text == second_text else ""
+        text, other = (encoding.encode([state], "the initial state") for state in (first, second))
+        return text.decode() if text == other else ""
 
     def _digest_for(self, types: Iterable[str]) -> str:
         """Return a digest of everything that determines a state folded from these event types."""
@@ -134,10 +132,8 @@ class SnapshotCodec(Generic[S]):
 
     def _decode_state(self, data: bytes) -> S:
         try:
-            envelope = msgspec.json.decode(data, type=SnapshotData)
-            return encoding.decode_as(
-                bytes(envelope.state), self._kinds[envelope.kind], "the state"
-            )
+            stored = msgspec.json.decode(data, type=SnapshotData)
+            return encoding.decode_as(bytes(stored.state), self._kinds[stored.kind], "the state")
         except (msgspec.MsgspecError, KeyError) as error:
             raise RequestError(
                 f"The snapshot does not contain a state of this decider: {error}"

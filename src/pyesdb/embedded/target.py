@@ -81,7 +81,7 @@ def open_target(
         raise RequestError("read_only and exclusive cannot be combined.")
     loaded = load(config, os.environ)
     keys = None if loaded.encryption is None else KeySource.from_config(loaded.encryption)
-    server = {**loaded.server(), **_arguments(durability, timeout)}
+    server = {**loaded.server(), **_settings_from_arguments(durability, timeout)}
     if taking_over or read_only:  # no store is made with the setting
         server.pop("replicas", None)
     else:
@@ -96,7 +96,7 @@ def open_target(
         exists = is_database(base)
         if not exists:
             _refuse_variable(location)
-        file_systems.check(base, exists=exists, allowed=_any_file_system(loaded))
+        file_systems.check(base, exists=exists, allowed=_allows_any_file_system(loaded))
         if exists and keys is not None and (fault := keys.fault()):
             warnings.warn(f"{fault}: encrypted stores cannot be opened.", UserWarning, stacklevel=4)
         node = open_node(
@@ -129,7 +129,7 @@ def closed_target(
     loaded = load(config, os.environ)
     keys = None if loaded.encryption is None else KeySource.from_config(loaded.encryption)
     base = directory(location, depth=2)
-    file_systems.check(base, exists=True, allowed=_any_file_system(loaded))
+    file_systems.check(base, exists=True, allowed=_allows_any_file_system(loaded))
     return base, keys
 
 
@@ -171,11 +171,11 @@ def _refuse_variable(target: str) -> None:
         )
 
 
-def _any_file_system(loaded: LoadedConfig) -> bool:
+def _allows_any_file_system(loaded: LoadedConfig) -> bool:
     return loaded.process("file_system") == "any"
 
 
-def _arguments(durability: object, timeout: object) -> dict[str, Any]:
+def _settings_from_arguments(durability: object, timeout: object) -> dict[str, Any]:
     """Return the arguments of `open` that differ from their defaults, as settings."""
     settings = check_settings({"durability": durability, "timeout": timeout})
     return {name: value for name, value in settings.items() if value != BY_NAME[name].default}

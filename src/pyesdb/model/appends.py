@@ -6,10 +6,7 @@ from pyesdb.model import commands as c
 from pyesdb.model import limits
 from pyesdb.model.checks import check_int
 from pyesdb.model.error_text import THE_CALL, named
-from pyesdb.model.errors import (
-    LimitExceeded,
-    RequestError,
-)
+from pyesdb.model.errors import LimitExceeded, RequestError
 from pyesdb.model.event_classes import kind_of, to_event_list
 from pyesdb.model.events import NewEvent, new_events
 from pyesdb.model.names import EVENTS, check_target

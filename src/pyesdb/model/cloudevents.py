@@ -43,7 +43,7 @@ def parse(source: Mapping[str, Any] | bytes) -> dict[str, Any]:
     if isinstance(source, bytes):
         document = encoding.decode_exactly(source, "The CloudEvent")
         if isinstance(document, dict):
-            raw_data = bytes(encoding.decode_as(source, _Exact, "The CloudEvent").data)
+            raw_data = bytes(encoding.decode_as(source, _RawData, "The CloudEvent").data)
     if not isinstance(document, Mapping):
         raise InvalidEvent(
             "A CloudEvent must be " + named("object", "a mapping, or its JSON as bytes") + "."
@@ -122,7 +122,7 @@ def render(
     if form == "json" and not exact:
         event["data"] = encoding.decode_json(data, "data")
     elif form != "none":
-        event |= _member(data, form)
+        event |= _to_data_member(data, form)
     if tags:
         event[_TAGS] = encoding.encode(tags, "tags").decode()
     if metadata:
@@ -132,7 +132,7 @@ def render(
 
 def data_member(data: bytes, content_type: str | None) -> dict[str, Any]:
     """The member `data` or `data_base64` of a CloudEvent with this data. JSON is `msgspec.Raw`."""
-    return _member(data, _default_form(data, content_type or encoding.JSON))
+    return _to_data_member(data, _default_form(data, content_type or encoding.JSON))
 
 
 def comparable(data: bytes, content_type: str) -> bytes:
@@ -143,7 +143,7 @@ def comparable(data: bytes, content_type: str) -> bytes:
     return data
 
 
-def _member(data: bytes, form: Form) -> dict[str, Any]:
+def _to_data_member(data: bytes, form: Form) -> dict[str, Any]:
     if form == "base64":
         return {"data_base64": b64encode(data).decode()}
     return {"data": data.decode() if form == "text" else msgspec.Raw(data)}
@@ -174,7 +174,7 @@ def _derive_id(source: str, name: str) -> UUID:
     return uuid5(NAMESPACE_URL, f"{source}\n{name}")
 
 
-class _Exact(msgspec.Struct):
+class _RawData(msgspec.Struct):
     data: msgspec.Raw = msgspec.Raw(b"")
 
 

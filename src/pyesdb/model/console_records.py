@@ -28,8 +28,4 @@ class Logouts:
         return session in sessions or len(sessions) >= LOGOUTS_MAX
 
     def _unexpired(self, token: str, now: int) -> dict[str, int]:
-        return {
-            session: until
-            for session, until in self._expiries.get(token, {}).items()
-            if until > now
-        }
+        return {id_: until for id_, until in self._expiries.get(token, {}).items() if until > now}

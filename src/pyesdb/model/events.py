@@ -37,13 +37,13 @@ def record_bytes(record: Record) -> int:
     return len(record[4]) + len(record[5]) + len(record[0]) + sum(map(len, record[6])) + 32
 
 
-def _event_id(value: object) -> bytes:
+def _check_id(value: object) -> bytes:
     if not isinstance(value, UUID):
         raise InvalidEvent(f"id must be a uuid.UUID, not {type(value).__name__}.")
     return value.bytes
 
 
-def _event_time(value: object) -> int:
+def _check_time(value: object) -> int:
     try:
         return to_us(value)
     except RequestError as error:
@@ -99,8 +99,8 @@ class NewEvent:
         meta = encoding.encode_metadata(metadata) if metadata is not None else b""
         record = (
             check_type(type),
-            uuid7_bytes() if id is None else _event_id(id),
-            None if time is None else _event_time(time),
+            uuid7_bytes() if id is None else _check_id(id),
+            None if time is None else _check_time(time),
             None if kind == JSON else kind,
             encoded,
             meta,

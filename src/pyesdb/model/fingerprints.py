@@ -52,10 +52,10 @@ def of_value(value: object, *, code: bool) -> str:
 
     `code`: also its code, with the functions and constants of its module that it uses.
     """
-    return _Text(code=code).of(value)
+    return _Describer(code=code).of(value)
 
 
-class _Text:
+class _Describer:
     """Describes a value and everything that it refers to; each function once."""
 
     def __init__(self, *, code: bool) -> None:
@@ -144,11 +144,9 @@ class _Text:
         """Functions and constants of its module that a function uses."""
         for name in sorted(set(names)):
             value = function.__globals__.get(name)
-            is_own_function = (
-                isinstance(value, FunctionType) and value.__module__ == function.__module__
-            )
+            is_local = isinstance(value, FunctionType) and value.__module__ == function.__module__
             is_constant = isinstance(value, (*_SCALARS, *_CONTAINERS, Enum))
-            if (is_own_function or is_constant) and name[:2] != "__":
+            if (is_local or is_constant) and name[:2] != "__":
                 yield f"{name}: {self.of(value)}"
 
 
@@ -221,7 +219,7 @@ def _nodes(filename: str, lines: str) -> dict[CodeType, _Node]:
     nodes_by_code: dict[CodeType, _Node] = {}
     for code in _codes(module):
         nodes = starts.get((code.co_name, code.co_firstlineno), [])
-        candidates = nodes if len(nodes) == 1 else [node for node in nodes if _is_in(code, node)]
+        candidates = nodes if len(nodes) == 1 else [n for n in nodes if _is_code_of(code, n)]
         if candidates:
             nodes_by_code[code] = candidates[-1]  # the innermost
     return nodes_by_code
@@ -234,7 +232,7 @@ def _codes(code: CodeType) -> Iterator[CodeType]:
             yield from _codes(const)
 
 
-def _is_in(code: CodeType, node: Any) -> bool:
+def _is_code_of(code: CodeType, node: Any) -> bool:
     """True if `code` belongs to this lambda's AST node. Several lambdas may share a line."""
     body = node.body
     begin, end = (body.lineno, body.col_offset), (body.end_lineno, body.end_col_offset)
@@ -258,10 +256,8 @@ def _format_tree(node: object) -> str:
             for name in node._fields
             if name not in _IGNORED_FIELDS
         ]
-        descriptions = [
-            f"{name}={_format_tree(part)}" for name, part in parts if part not in (None, [])
-        ]
-        return f"{type(node).__name__}({', '.join(descriptions)})"
+        fields = [f"{name}={_format_tree(part)}" for name, part in parts if part not in (None, [])]
+        return f"{type(node).__name__}({', '.join(fields)})"
     if isinstance(node, list):
         return f"[{', '.join(map(_format_tree, cast('list[object]', node)))}]"
     return repr(node)

@@ -145,7 +145,7 @@ def _check_names(
     return unique
 
 
-def _tags(tags: object) -> tuple[str, ...]:
+def _check_tags(tags: object) -> tuple[str, ...]:
     try:
         return tuple(sorted(check_tags(tags)))
     except InvalidEvent as error:
@@ -185,7 +185,7 @@ class select:  # noqa: N801  (binding name: a namespace)
         """Events that carry all of these tags."""
         if not tags:
             raise InvalidSelector("Specify at least one tag, or use select.everything.")
-        return Selector((Clause(tags=_tags(tags)),))
+        return Selector((Clause(tags=_check_tags(tags)),))
 
     @staticmethod
     def pattern(*, stream: str | None = None, type: str | None = None) -> Selector:  # noqa: A002
@@ -238,7 +238,7 @@ def QueryItem(*, types: Iterable[str] = (), tags: Iterable[str] = ()) -> Selecto
         (
             Clause(
                 types=_check_names(names, check_type, "Event type") if names else None,
-                tags=_tags(tags),
+                tags=_check_tags(tags),
             ),
         )
     )

@@ -87,10 +87,7 @@ def _check_parameter(value: object) -> SqlValue:
 def json_rows(result: SqlResult) -> list[list[Any]]:
     """Return the rows for JSON: bytes as `{"base64": ...}`, and infinite numbers as text."""
     return [
-        [
-            {"base64": as_text(value)} if isinstance(value, bytes) else _finite(value)
-            for value in row
-        ]
+        [{"base64": as_text(cell)} if isinstance(cell, bytes) else _finite(cell) for cell in row]
         for row in result.rows
     ]
 

@@ -59,7 +59,7 @@ class Given(Generic[S]):
         try:
             answer = decide(self.state)
             if isawaitable(answer) or isasyncgen(answer):
-                answer = _run(_await_decision(answer))
+                answer = _run_coroutine(_await_decision(answer))
             return When(to_events(answer, NewEvent, Append), None)
         except Exception as error:  # noqa: BLE001  (`raises` and `then` handle it)
             return When([], error)
@@ -124,7 +124,7 @@ def _fail(text: str) -> NoReturn:
     raise AssertionError(text)
 
 
-def _run(answer: Coroutine[Any, Any, Any]) -> Any:
+def _run_coroutine(answer: Coroutine[Any, Any, Any]) -> Any:
     """Run a coroutine, even if the caller is inside a running event loop."""
     with ThreadPoolExecutor(1) as pool:
         return pool.submit(asyncio.run, answer).result()

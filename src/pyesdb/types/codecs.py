@@ -148,10 +148,8 @@ class Codec:
         for upcaster in self._chain[stored_version - 1 :]:
             document = upcaster(document)  # pyright: ignore[reportUnknownArgumentType]
             if not isinstance(document, dict):
-                type_name = type(document).__name__
-                raise TypeError(
-                    f"upcaster {function_name(upcaster)} returned a {type_name}, not a dict"
-                )
+                kind = type(document).__name__
+                raise TypeError(f"upcaster {function_name(upcaster)} returned a {kind}, not a dict")
         return numbers.encode(document, "the result of the upcasters")
 
     def _read_error(
@@ -211,7 +209,7 @@ def _pydantic_decoder(cls: Any) -> Callable[[bytes], Any]:
 
 def _msgspec_decoder(cls: type) -> Callable[[bytes], Any]:
     try:
-        msgspec.json.schema(cls, schema_hook=_schema_of_foreign)
+        msgspec.json.schema(cls, schema_hook=_schema_hook)
         return msgspec.json.Decoder(cls, dec_hook=encoding.decode_hook).decode
     except Exception as error:  # annotations and default factories may raise anything
         reason = str(error).partition("\n")[0] or type(error).__name__
@@ -226,7 +224,7 @@ def _msgspec_decoder(cls: type) -> Callable[[bytes], Any]:
         ) from error
 
 
-def _schema_of_foreign(cls: type) -> dict[str, Any]:
+def _schema_hook(cls: type) -> dict[str, Any]:
     if kind_of(cls) != "pydantic":
         raise TypeError(f"it has a field of type {name_of(cls)}, which has no JSON representation")
     return {"type": "object"}

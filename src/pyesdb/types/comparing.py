@@ -45,20 +45,18 @@ def _equal(decoded: Any, original: Any) -> bool:
         return False
 
 
-def _has_same_encoding(decoded: Any, original: Any) -> bool:
+def _has_same_encoding(new: Any, old: Any) -> bool:
     """Return True if both are encoded alike. This is the fast path and decides most cases."""
-    cls = cast("Any", type(decoded))
+    cls = cast("Any", type(new))
     try:
         if _kind(cls) == "pydantic":  # a field that its serializers omit is omitted on purpose
-            if not shows_classes(cls) or dump_with_subclasses(decoded) != dump_with_subclasses(
-                original
-            ):
+            if not shows_classes(cls) or dump_with_subclasses(new) != dump_with_subclasses(old):
                 return False
-            return not has_dataclasses(cls) or _class_counts(decoded) == _class_counts(original)
+            return not has_dataclasses(cls) or _class_counts(new) == _class_counts(old)
         # unlike JSON, msgpack distinguishes bytes from text
         left, right = (
-            _packer.encode(with_omitted_fields(decoded)),
-            _packer.encode(with_omitted_fields(original)),
+            _packer.encode(with_omitted_fields(new)),
+            _packer.encode(with_omitted_fields(old)),
         )
     except (TypeError, ValueError, OverflowError, RecursionError):
         return False
@@ -136,34 +134,25 @@ def _format_path(path: Path) -> str:
     return "".join(parts).lstrip(".") or "it"
 
 
-def _is_same_scalar(decoded: Any, original: Any) -> bool:
+def _is_same_scalar(new: Any, old: Any) -> bool:
     """Return True if two scalars that are unequal in Python are the same as text, number or time.
 
     Bytes match only their own text (pydantic), because no user expects them to become base64.
     """
-    if decoded != decoded and original != original:  # NaN
+    if new != new and old != old:  # NaN
         return True
-    if (
-        isinstance(decoded, datetime)
-        and isinstance(original, datetime)
-        and decoded.tzinfo
-        and original.tzinfo
-    ):
+    if isinstance(new, datetime) and isinstance(old, datetime) and new.tzinfo and old.tzinfo:
         # in the repeated hour of a clock change, Python calls equal times unequal across zones
-        return decoded.astimezone(UTC) == original.astimezone(UTC)
-    if type(decoded) is type(original):
+        return new.astimezone(UTC) == old.astimezone(UTC)
+    if type(new) is type(old):
         return False
-    if isinstance(decoded, bytes) or isinstance(original, (bytes, bytearray)):
-        left, right = (v.encode() if isinstance(v, str) else v for v in (decoded, original))
+    if isinstance(new, bytes) or isinstance(old, (bytes, bytearray)):
+        left, right = (v.encode() if isinstance(v, str) else v for v in (new, old))
         return _equal(left, right)
-    for left, right in ((decoded, original), (original, decoded)):
+    for left, right in ((new, old), (old, new)):
         if type(left) is date and isinstance(right, datetime):
             return datetime.combine(left, time.min) == right.replace(tzinfo=None)
-    return (
-        str(decoded) == str(original)
-        or _converts_to(original, decoded)
-        or _converts_to(decoded, original)
-    )
+    return str(new) == str(old) or _converts_to(old, new) or _converts_to(new, old)
 
 
 def _converts_to(value: Any, other: Any) -> bool:
@@ -189,10 +178,8 @@ def _parts(value: Any, unordered: bool) -> Mapping[Any, Any] | None:  # noqa: FB
         by_name = {_json_key(key): part for key, part in items.items()}
         return by_name if len(by_name) == len(items) else items  # keys can collide in JSON
     if isinstance(value, (list, tuple, AbstractSet)):
-        members = cast("list[Any]", value)
-        return (
-            {_json_key(part): part for part in members} if unordered else dict(enumerate(members))
-        )
+        values = cast("list[Any]", value)
+        return {_json_key(part): part for part in values} if unordered else dict(enumerate(values))
     cls = cast("Any", type(value))
     if _kind(cls) is None:
         return None if isinstance(value, Enum) else getattr(value, "__dict__", None)

@@ -85,9 +85,7 @@ def check_for_nodes(
     _check_dates(cert, chain[0])
     server.verify_mode = ssl.CERT_REQUIRED
     client.hostname_checks_common_name = is_alone  # nats-server ignores it
-    reason = ("" if is_alone else _refusal_of_nats(chain)) or _reason(
-        _handshake(server, client, host)
-    )
+    reason = ("" if is_alone else _nats_problem(chain)) or _reason(_handshake(server, client, host))
     client.verify_flags |= ssl.VERIFY_X509_STRICT
     strict_reason = _reason(_handshake(server, client, host))
     if reason := reason or (strict_reason if IS_STRICT and not is_alone else ""):
@@ -179,7 +177,7 @@ def _missing_key_id(leaf: x509.X509) -> str:
     return "it has no authorityKeyIdentifier" if is_missing else ""
 
 
-def _refusal_of_nats(chain: list[x509.X509]) -> str:
+def _nats_problem(chain: list[x509.X509]) -> str:
     """Why nats-server would refuse a chain that OpenSSL may accept; else ""."""
     if not chain[0].has_alt_names:
         return "it has no subjectAltName, and nats-server ignores the common name"

@@ -192,10 +192,7 @@ _PACK: dict[Any, Callable[[Any], Any]] = {
     q.PollResult: lambda f: _Polled(_to_rows(f.events), replace(f, events=[])),
 }
 _UNPACK: dict[Any, tuple[Any, Callable[[Any, Origin], Any]]] = {
-    q.Page: (
-        _Page,
-        lambda f, o: q.Page(_to_events(f.events, o), f.version, f.head, f.following),
-    ),
+    q.Page: (_Page, lambda f, o: q.Page(_to_events(f.events, o), f.version, f.head, f.following)),
     q.Examined: (
         _Examined,
         lambda f, o: q.Examined(

@@ -60,11 +60,9 @@ async def claim(
             return None
         events = steps.take_batch(first)
         await consumer.flush()
-        lease_left = timedelta(seconds=steps.in_flight.next_lease_end - time.monotonic())
+        left = timedelta(seconds=steps.in_flight.next_lease_end - time.monotonic())
         steps.detach()
-        return Batch(
-            events, steps.number, steps.in_flight.lease, to_datetime(now_us()) + lease_left
-        )
+        return Batch(events, steps.number, steps.in_flight.lease, to_datetime(now_us()) + left)
 
 
 def _size(events: Sequence[DeliveredEvent]) -> int:

@@ -49,10 +49,7 @@ class AsyncHandling:
         return self._event
 
     async def __aexit__(
-        self,
-        t: type[BaseException] | None,
-        e: BaseException | None,
-        tb: TracebackType | None,
+        self, t: type[BaseException] | None, e: BaseException | None, tb: TracebackType | None
     ) -> bool:
         self._span.__exit__(t, e, tb)
         return settle_after_handler(self._steps, self._event, e)
@@ -241,10 +238,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         return self
 
     async def __aexit__(
-        self,
-        t: type[BaseException] | None,
-        e: BaseException | None,
-        tb: TracebackType | None,
+        self, t: type[BaseException] | None, e: BaseException | None, tb: TracebackType | None
     ) -> None:
         await self._close(e)
 

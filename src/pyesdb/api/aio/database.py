@@ -84,11 +84,7 @@ class AsyncDatabase:
         return await self._administer(a.ListTrash())
 
     async def list_stores(
-        self,
-        *,
-        prefix: str | None = None,
-        tags: Iterable[str] | None = None,
-        system: bool = False,
+        self, *, prefix: str | None = None, tags: Iterable[str] | None = None, system: bool = False
     ) -> dict[str, StoreInfo]:
         """See `Database.list_stores`."""
         return await self._administer(a.ListStores(prefix, tags, system))
@@ -191,10 +187,7 @@ class AsyncDatabase:
         return self
 
     async def __aexit__(
-        self,
-        t: type[BaseException] | None,
-        e: BaseException | None,
-        tb: TracebackType | None,
+        self, t: type[BaseException] | None, e: BaseException | None, tb: TracebackType | None
     ) -> None:
         await self.close()
 

@@ -114,10 +114,7 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         return self
 
     async def __aexit__(
-        self,
-        t: type[BaseException] | None,
-        e: BaseException | None,
-        tb: TracebackType | None,
+        self, t: type[BaseException] | None, e: BaseException | None, tb: TracebackType | None
     ) -> None:
         await self.close()
 

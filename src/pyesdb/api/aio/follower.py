@@ -23,10 +23,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
     """See `Follower`. It starts, and resolves `after="end"`, when it is entered or first read."""
 
     def __init__(
-        self,
-        start: Callable[[], Awaitable[Started]],
-        loop: Loop,
-        check_open: Callable[[], None],
+        self, start: Callable[[], Awaitable[Started]], loop: Loop, check_open: Callable[[], None]
     ) -> None:
         self._begin = start
         self._loop = loop
@@ -163,10 +160,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
         return self
 
     async def __aexit__(
-        self,
-        t: type[BaseException] | None,
-        e: BaseException | None,
-        tb: TracebackType | None,
+        self, t: type[BaseException] | None, e: BaseException | None, tb: TracebackType | None
     ) -> None:
         self.stop()
 

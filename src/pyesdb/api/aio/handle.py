@@ -6,13 +6,13 @@ from contextlib import suppress
 from inspect import isasyncgen
 from typing import Any
 
-from pyesdb.api.handling import DecisionCall, S
+from pyesdb.api.handling import DecisionRunner, S
 from pyesdb.deciders.queueing import Ticket
 from pyesdb.model.events import RecordedEvent
 from pyesdb.runtime.concurrency.blocking import resolve
 
 
-class AsyncCall(DecisionCall[S]):
+class AsyncRunner(DecisionRunner[S]):
     """Awaits the store, and `decide` if it is a coroutine or an asynchronous generator."""
 
     def _result(self, answer: Any) -> Awaitable[Any]:

@@ -381,9 +381,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         )
 
     async def _read(
-        self,
-        wait_options: tuple[Any, Any, Any],
-        query: Callable[[], q.ReadStream | q.ReadAll],
+        self, wait_options: tuple[Any, Any, Any], query: Callable[[], q.ReadStream | q.ReadAll]
     ) -> "tuple[AsyncRead, list[RecordedEvent]]":
         """Validate a read's arguments and start it. Return the read and its first page."""
         if wait_options != _NO_WAIT:
@@ -504,10 +502,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         return await self._run(job, on_progress)
 
     async def scavenge(
-        self,
-        *,
-        on_progress: Callable[[int, int], None] | None = None,
-        rewrite: bool | None = None,
+        self, *, on_progress: Callable[[int, int], None] | None = None, rewrite: bool | None = None
     ) -> ScavengeResult:
         """See `Store.scavenge`. `on_progress` runs on another thread. Cancelling stops the job."""
         self._database.check_writable()
@@ -572,21 +567,21 @@ class AsyncStore(AsyncSubscriptionCalls):
         `evolve` must be a plain function. It runs on the event loop, for at most one page of events
         at a time. If the call is cancelled before the append, nothing is stored.
         """
-        from pyesdb.api.aio.handle import AsyncCall
+        from pyesdb.api.aio.handle import AsyncRunner
         from pyesdb.api.decisions import check_handle
 
         order = check_handle(
             decider, target, decide, retries, snapshot_every, command_id, self._types
         )
-        return await AsyncCall(self, order, await self._timeout_s(timeout)).handle()
+        return await AsyncRunner(self, order, await self._timeout_s(timeout)).handle()
 
     async def state(self, decider: "Decider[S]", target: str | Selector) -> "CurrentState[S]":
         """See `Store.state`."""
-        from pyesdb.api.aio.handle import AsyncCall
+        from pyesdb.api.aio.handle import AsyncRunner
         from pyesdb.api.decisions import check_load
 
         order = check_load(decider, target, self._types)
-        return await AsyncCall(self, order, await self._timeout_s(None)).state()
+        return await AsyncRunner(self, order, await self._timeout_s(None)).state()
 
     def follow(
         self,

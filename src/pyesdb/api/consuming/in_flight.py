@@ -171,9 +171,7 @@ class InFlight:
     def all_held_by(self, owners: Collection[Owner]) -> bool:
         """Return True if every held event belongs to one of `owners` or to an owner that ended."""
         with self._mutex:
-            return all(
-                held.owner in owners or self._has_ended(held.owner) for held in self.held.values()
-            )
+            return all(e.owner in owners or self._has_ended(e.owner) for e in self.held.values())
 
     # -- settling
 
@@ -184,7 +182,7 @@ class InFlight:
         deliveries = [self.check_delivered(event) for event in events]  # pyright: ignore[reportUnknownVariableType]
         with self._mutex:
             for event in deliveries:
-                if self._is_current(event) and not self._defer_ack(event) and self._settle(event):
+                if self._is_current(event) and not self._delay_ack(event) and self._settle(event):
                     self._acks.append(event.position)
             self._mark_unsent()
 
@@ -196,14 +194,12 @@ class InFlight:
                 self._acks.append(event.position)
                 self._mark_unsent()
 
-    def _defer_ack(self, event: DeliveredEvent) -> bool:
+    def _delay_ack(self, event: DeliveredEvent) -> bool:
         """Postpone the ack and return True if another owner is handling the event's redelivery."""
         held, previous = self.held.get(event.position), self._previous.get(event.position)
-        is_redelivered = held is not None and event.attempt < held.attempt
-        self._record_duration(
-            previous if is_redelivered else held or self._late.get(event.position)
-        )
-        if held is None or not is_redelivered or previous is None:
+        is_outdated = held is not None and event.attempt < held.attempt
+        self._record_duration(previous if is_outdated else held or self._late.get(event.position))
+        if held is None or not is_outdated or previous is None:
             return False
         if previous.owner == held.owner or self._has_ended(held.owner):
             return False

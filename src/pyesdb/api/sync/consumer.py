@@ -171,10 +171,7 @@ class Handling:
         return self._event
 
     def __exit__(
-        self,
-        t: type[BaseException] | None,
-        e: BaseException | None,
-        tb: TracebackType | None,
+        self, t: type[BaseException] | None, e: BaseException | None, tb: TracebackType | None
     ) -> bool:
         self._span.__exit__(t, e, tb)
         return settle_after_handler(self._steps, self._event, e)
@@ -357,10 +354,7 @@ class Consumer(Iterator[DeliveredEvent]):
         return self
 
     def __exit__(
-        self,
-        t: type[BaseException] | None,
-        e: BaseException | None,
-        tb: TracebackType | None,
+        self, t: type[BaseException] | None, e: BaseException | None, tb: TracebackType | None
     ) -> None:
         waiter = SyncWaiter()
         self._drive(self._steps.close(waiter, e), waiter)

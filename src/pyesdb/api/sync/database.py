@@ -104,11 +104,7 @@ class Database:
         return self._administer(a.ListTrash())
 
     def list_stores(
-        self,
-        *,
-        prefix: str | None = None,
-        tags: Iterable[str] | None = None,
-        system: bool = False,
+        self, *, prefix: str | None = None, tags: Iterable[str] | None = None, system: bool = False
     ) -> dict[str, StoreInfo]:
         """Return the stores, sorted by id. With `tags`, a store must have all of these tags."""
         return self._administer(a.ListStores(prefix, tags, system))
@@ -244,10 +240,7 @@ class Database:
         return self
 
     def __exit__(
-        self,
-        t: type[BaseException] | None,
-        e: BaseException | None,
-        tb: TracebackType | None,
+        self, t: type[BaseException] | None, e: BaseException | None, tb: TracebackType | None
     ) -> None:
         self.close()
 

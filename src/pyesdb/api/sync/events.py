@@ -70,10 +70,7 @@ class Events(Iterator[RecordedEvent]):
         return self
 
     def __exit__(
-        self,
-        t: type[BaseException] | None,
-        e: BaseException | None,
-        tb: TracebackType | None,
+        self, t: type[BaseException] | None, e: BaseException | None, tb: TracebackType | None
     ) -> None:
         self.close()
 

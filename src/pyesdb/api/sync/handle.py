@@ -5,12 +5,12 @@ import time
 from collections.abc import Callable, Hashable
 from typing import Any
 
-from pyesdb.api.handling import DecisionCall, S
+from pyesdb.api.handling import DecisionRunner, S
 from pyesdb.deciders.queueing import Ticket
 from pyesdb.model.events import RecordedEvent
 
 
-class BlockingCall(DecisionCall[S]):
+class BlockingRunner(DecisionRunner[S]):
     """Blocks instead of suspending, so `finish` can run its coroutines."""
 
     async def _result(self, answer: Any) -> Any:

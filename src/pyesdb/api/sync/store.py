@@ -565,10 +565,7 @@ class Store(SubscriptionCalls):
         return self._run(job, on_progress)
 
     def scavenge(
-        self,
-        *,
-        on_progress: Callable[[int, int], None] | None = None,
-        rewrite: bool | None = None,
+        self, *, on_progress: Callable[[int, int], None] | None = None, rewrite: bool | None = None
     ) -> ScavengeResult:
         """Remove hidden events and free their space, while the store stays in use.
 
@@ -668,12 +665,12 @@ class Store(SubscriptionCalls):
         `decide` is called again. Raises Unavailable if no majority can confirm the state.
         """
         from pyesdb.api.decisions import check_handle
-        from pyesdb.api.sync.handle import BlockingCall
+        from pyesdb.api.sync.handle import BlockingRunner
 
         order = check_handle(
             decider, target, decide, retries, snapshot_every, command_id, self._types
         )
-        return finish(BlockingCall(self, order, self._timeout_s(timeout)).handle())
+        return finish(BlockingRunner(self, order, self._timeout_s(timeout)).handle())
 
     def state(self, decider: "Decider[S]", target: str | Selector) -> "CurrentState[S]":
         """Load a decider's state and its version, as `handle` does, but decide and store nothing.
@@ -682,10 +679,10 @@ class Store(SubscriptionCalls):
         starts from the newest usable snapshot that `handle` has stored.
         """
         from pyesdb.api.decisions import check_load
-        from pyesdb.api.sync.handle import BlockingCall
+        from pyesdb.api.sync.handle import BlockingRunner
 
         order = check_load(decider, target, self._types)
-        return finish(BlockingCall(self, order, self._timeout_s(None)).state())
+        return finish(BlockingRunner(self, order, self._timeout_s(None)).state())
 
     # -- following
 
