@@ -134,8 +134,7 @@ _LATER = {
     "Decider": "pyesdb.deciders.decider",
     "Handled": "pyesdb.deciders.decider",
 }
-"""The asynchronous half and what it needs of asyncio are loaded when first asked for (PEP 562):
-they are a third of the time of an import. So is what not every program uses."""
+"""Imported on first use (PEP 562): optional features, and async (a third of the import time)."""
 
 
 if not TYPE_CHECKING:  # else a misspelt name would be of any type

@@ -189,10 +189,7 @@ def open_async(
     timeout: Duration = _DEFAULT_TIMEOUT,
     config: Mapping[str, Any] | str | PathLike[str] | None = None,
 ) -> Opening:
-    """Open a database for asyncio: enter the result with `async with`, or await it.
-
-    It has the same parameters and errors as `open`.
-    """
+    """Like `open`, but for asyncio: enter the result with `async with`, or await it."""
     return Opening(
         {
             "target": target,

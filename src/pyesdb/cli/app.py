@@ -108,10 +108,7 @@ def _flush_stdout() -> None:
 
 
 def _prepare_standard_streams() -> None:
-    """Open /dev/null for each closed standard stream.
-
-    Otherwise the next file that is opened gets the descriptor of that stream.
-    """
+    """Open /dev/null for closed standard streams, so that no other file gets their descriptors."""
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
             descriptor = os.open(os.devnull, os.O_RDWR)

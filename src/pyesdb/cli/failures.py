@@ -39,9 +39,7 @@ NEXT: dict[str, str] = {
     "StoreFrozen": "`pyesdb store thaw` makes the store writable again",
     "OutcomeUnknown": "read the stream before you repeat the call",
 }
-"""What to type next, for errors where the command line has better advice than the error itself. The
-keys are class names, so that the errors' packages need not be imported.
-"""
+"""Command-line advice for errors. Keyed by class name, to avoid importing the errors' packages."""
 
 TERMS = {
     "update_store": ": `pyesdb store update` changes the settings of an existing store",

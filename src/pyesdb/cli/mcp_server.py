@@ -89,7 +89,7 @@ TERMS = {
 
 
 def _with_tool_errors(tool: Callable[..., str]) -> Callable[..., str]:
-    """Show the library's errors to the assistant. The SDK hides the text of other exceptions."""
+    """Show pyesdb errors to the assistant. The SDK hides the text of other exceptions."""
 
     @wraps(tool)
     def call(**arguments: Any) -> str:
@@ -245,7 +245,7 @@ class _Fitting(msgspec.Struct):
 
 
 def _fit(items: Sequence[Any], used: int = 0) -> _Fitting:
-    """Return the first items that fit in an answer. If not even one fits, cut that one."""
+    """Return the first items that fit in an answer. If none fits, truncate the first."""
     capacity = remaining = ANSWER_BYTES_MAX - _FRAME_BYTES - used
     for count, item in enumerate(items):
         encoded = escape_separators(msgspec.json.encode(item))

@@ -7,11 +7,11 @@ Each application has its own event store in that database, named after the appli
 aggregate is a stream of it. For the settings see docs/coming-from/eventsourcing.md.
 
 Invariants: a tracking record and its events are in one transaction. A notification id is always a
-position of the store. An error of the store never reaches the library as an empty result. This
-package uses only public names of pyesdb; `eventsourcing` means the library.
+position of the store. An error of the store never reaches `eventsourcing` as an empty result.
+This package uses only public names of pyesdb.
 """
 
-try:  # the library has DCB recorders since 9.5
+try:  # `eventsourcing` has DCB recorders since 9.5
     import eventsourcing.dcb.api  # noqa: F401  # pyright: ignore[reportUnusedImport]
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError(

@@ -42,7 +42,7 @@ class PyesdbDatastore:
     is not checked. If `create` is False, the store must exist. With `originator_id_type` "uuid",
     aggregate ids are UUIDs; with "text", they are any names. Other options go to `pyesdb.open`.
 
-    The library does not always call `close()`: a projection runner drops the factory of its view.
+    `eventsourcing` does not always call `close()`: a projection runner drops its view's factory.
     So the datastore also closes when it is garbage collected, or when the interpreter exits.
     """
 
@@ -58,8 +58,7 @@ class PyesdbDatastore:
         **options: Any,
     ) -> None:
         self.database = pyesdb.open(target, create=create, **options)
-        # the registry of finalizers keeps the database alive until it is closed, so there is no
-        # warning of an unclosed database if this object is garbage collected
+        # the finalizer keeps the database alive, so garbage collection does not warn that it's open
         self._finalizer = weakref.finalize(self, self.database.close)
         self._id_type: OriginatorIdType = originator_id_type
         self._create = create

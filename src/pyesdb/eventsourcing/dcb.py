@@ -20,7 +20,7 @@ from pyesdb.eventsourcing.streams import content_type
 
 
 def selector(query: DCBQuery | None) -> Selector:
-    """Convert a query of the library into a selector. Without items it selects everything."""
+    """Convert a DCBQuery into a selector. Without items it selects everything."""
     items = [] if query is None else query.items
     return Query(QueryItem(types=item.types, tags=item.tags) for item in items)
 

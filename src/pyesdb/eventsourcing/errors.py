@@ -1,4 +1,4 @@
-"""Converts pyesdb errors to library errors, so that retries and users' error handlers work.
+"""Converts pyesdb errors to `eventsourcing` errors, so that retries and error handlers work.
 
 The original error, with its typed fields, is the `__cause__` of the raised error. Invariant: every
 conflict is an IntegrityError, and every IntegrityError is a conflict, because the library's users
@@ -38,18 +38,17 @@ TABLE: tuple[
     ((pyesdb.Corrupt, pyesdb.Internal), persistence.InternalError),
     ((pyesdb.PyesdbError,), persistence.OperationalError),
 )
-"""The first matching row applies. The last row matches everything else: unavailable, unknown, ended
-or failed."""
+"""The first matching row applies. The last row matches all other errors."""
 
 
 def to_library_error(error: pyesdb.PyesdbError) -> persistence.PersistenceError:
-    """Return the library's error for an error of pyesdb."""
+    """Convert a pyesdb error into an `eventsourcing` error."""
     kind = next(kind for kinds, kind in TABLE if isinstance(error, kinds))
     return kind(str(error))
 
 
 def translate_errors(function: Callable[P, R]) -> Callable[P, R]:
-    """Decorate a function so that it raises the library's errors."""
+    """Decorate a function so that it raises `eventsourcing` errors."""
 
     @wraps(function)
     def call(*args: P.args, **kwargs: P.kwargs) -> R:

@@ -1,6 +1,6 @@
 """The factory: creates the datastore and the recorders from an application's environment.
 
-As in the rest of the library, a setting may have the application's name in front:
+As elsewhere in `eventsourcing`, a setting may be prefixed with the application's name:
 BANKACCOUNTS_PYESDB_DATA_DIR overrides PYESDB_DATA_DIR. Invariant: no setting is silently ignored.
 """
 
@@ -40,7 +40,7 @@ class InOrder(EventStore[TAggregateID]):
     """An event store whose recordings are in the order of the notification log.
 
     A store keeps the events of one aggregate in a row, even if a call alternates between several.
-    The library's runners treat recordings as a section of the log.
+    The runners in `eventsourcing` treat recordings as a section of the notification log.
     """
 
     def put(self, domain_events: Any, **kwargs: Any) -> list[Recording[TAggregateID]]:

@@ -96,7 +96,7 @@ class PyesdbSnapshotRecorder(PyesdbRecorder, AggregateRecorder):
         """Return snapshots of an aggregate with `gt` < version <= `lte`, in order of version."""
         stream = self.streams.stream(originator_id)
         if desc and limit == 1 and gt is None and lte is None:
-            snapshots = self._newest(stream)  # the library's query for the state of an aggregate
+            snapshots = self._newest(stream)  # how `eventsourcing` loads an aggregate
         else:
             snapshots = [
                 snapshot

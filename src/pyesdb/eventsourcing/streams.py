@@ -1,6 +1,6 @@
 """Aggregates as streams: names, versions, and the fields of events.
 
-An aggregate is the stream named by its id. The library counts versions from 1 (or 0, if an
+An aggregate is the stream named by its id. `eventsourcing` counts versions from 1 (or 0, if an
 aggregate class says so), a stream from 0. The difference is the *base* of the stream, and each
 event has its own `originator_version` in its metadata. An unknown base is looked up. It can change
 only if a stream was deleted and its name is reused, which is detected.
@@ -28,10 +28,10 @@ from pyesdb import (
 OriginatorIdType = Literal["uuid", "text"]
 
 VERSION = "originator_version"
-"""The metadata key for the library's version."""
+"""The metadata key for the aggregate's version."""
 
 FIRST = 1
-"""The library's version of the first event of an aggregate, unless its class sets another."""
+"""An aggregate's first version, unless its class sets another."""
 
 _BASES_MAX = 50_000
 """The maximum number of cached bases (8 MB). At this limit, the cache is cleared."""
@@ -49,7 +49,7 @@ def content_type(state: bytes) -> str | None:
 
 
 def originator_version(event: RecordedEvent) -> int:
-    """Return the library's version of an event. Without that metadata, count from `FIRST`."""
+    """Return an event's aggregate version. Without that metadata, count from `FIRST`."""
     version = event.metadata.get(VERSION)
     return version if type(version) is int else event.version + FIRST
 
@@ -201,7 +201,7 @@ class Streams:
     # -- versions
 
     def base(self, stream: str) -> int | None:
-        """Return the library's version minus the stream's version, or None without a stream."""
+        """Return the aggregate's version minus the stream's version, or None without a stream."""
         base = self._bases.get(stream)
         if base is None:
             base = self._read_base(stream)
@@ -290,7 +290,7 @@ class Streams:
         ).to_list()
 
     def notification(self, event: RecordedEvent) -> Notification:
-        """Convert an event into the library's notification. Its id is its position."""
+        """Convert an event into a Notification, whose id is the event's position."""
         return Notification(
             self.originator_id(event.stream),
             originator_version(event),
@@ -305,7 +305,7 @@ Part = tuple[int, list[int]]
 
 
 def new_event(event: StoredEvent) -> NewEvent:
-    """Convert an event of the library: its topic becomes the type, its state the data."""
+    """Convert a StoredEvent: its topic becomes the type, its state the data."""
     state = event.state
     if not isinstance(state, bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise DataError(f"The state of a stored event must be bytes, not {type(state).__name__}.")

@@ -1,5 +1,4 @@
-"""Running many stores: clean-up policies, backups of all stores with rotation, `doctor`, the
-catalog, access tokens of a server.
+"""Operating many stores: clean-up policies, backups, `doctor`, the catalog and access tokens.
 
 Built on the public interface (`import pyesdb`), like a user's program; synchronous. With asyncio
 use `await asyncio.to_thread(back_up, db, directory)`.

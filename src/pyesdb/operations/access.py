@@ -37,10 +37,7 @@ def add_token(
 
 
 def rotate_token(db: "pyesdb.Database", name: str) -> str:
-    """Replace an access token by a new one with the same rights, and return it.
-
-    Connections with the old one end. Raises NotFound.
-    """
+    """Return a new secret for a token, and end the old secret's connections. Raises NotFound."""
     check_token_name(name)
     secret = new_secret()
     _administer(db, a.RotateToken(name, digest_of(secret)))

@@ -217,10 +217,7 @@ def _older_backups(directory: Path, new: Path, store_id: str) -> list[Path]:
 
 
 def _history(path: Path) -> tuple[str, set[int]]:
-    """The history of a backup: its database, and the incarnations of the store.
-
-    A restored store continues an earlier incarnation. No incarnations: the backup is not readable.
-    """
+    """Return a backup's database and incarnations (several after a restore; none if unreadable)."""
     manifest = manifest_of(path)
     if manifest is None:
         return "", set()
@@ -234,10 +231,7 @@ def back_up_one(
     keep: int,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> tuple[BackedUp, bool]:
-    """Back up one store. Also returns whether another attempt may succeed soon.
-
-    `on_progress` is passed to `backup_store`.
-    """
+    """Back up one store. Also returns whether another attempt may succeed soon."""
     folder = directory / store_id
     name = new_name(store_id)
     try:

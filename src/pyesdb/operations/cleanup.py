@@ -166,10 +166,7 @@ def idle_stores(
     idle_for: timedelta,
     on_error: Callable[[pyesdb.PyesdbError], object],
 ) -> list[tuple[pyesdb.StoreInfo, datetime]]:
-    """The stores that no writer used for this long, each with its last write.
-
-    Stores that cannot be read are left out and reported to `on_error`; the others continue.
-    """
+    """Return the idle stores with their last write times. Unreadable stores go to `on_error`."""
     now = to_datetime(now_us())
     idle: list[tuple[pyesdb.StoreInfo, datetime]] = []
     for info in infos:

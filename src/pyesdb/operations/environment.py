@@ -1,4 +1,4 @@
-"""The system below a database: the interpreter, SQLite, process limits, the disk, permissions.
+"""Checks a database's environment: the interpreter, SQLite, process limits, disk, permissions.
 
 Invariants: no file is created or changed. A store's file or lock file is never opened with a plain
 `open()`: closing it would drop the locks that this process holds on it.

@@ -61,8 +61,7 @@ def _belongs_to(path: Path, database: str, incarnations: Collection[int]) -> boo
 def rotate(folder: Path, keep: int, *, in_use: bool, round_s: float = 0.0) -> None:
     """Count a round for the marked backups of a store id, and delete them after `keep` rounds.
 
-    `in_use`: a store has this id now. `round_s`: the minimum time between two rounds. Raises
-    OSError.
+    `in_use`: a store has this id now. `round_s`: the minimum time between rounds. Raises OSError.
     """
     marks = _marks(folder)
     if not marks:

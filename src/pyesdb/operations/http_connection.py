@@ -10,7 +10,7 @@ from typing import NamedTuple
 import h11
 
 ANSWER_BYTES_MAX = 64 << 10
-"""How much of a response's body is read. After a longer body, the connection is closed."""
+"""At most this much of a response's body is read. A longer body closes the connection."""
 ERRORS = OSError, h11.RemoteProtocolError
 """The errors of a request that gets no valid response."""
 _FINAL_STATUS = re.compile(rb"^HTTP/1\.[01] +([2-5][0-9]{2})\s", re.MULTILINE)

@@ -17,8 +17,7 @@ MARK = ".stale"
 def compare_with_newest(staged: Path) -> int:
     """Compare a new file in a store's folder with the newest backup from the same database.
 
-    The result is positive if the file is ahead, 0 if both have the same state, and otherwise
-    negative.
+    The result is positive if the file is ahead, negative if it is behind, and otherwise 0.
     """
     new = read_manifest(staged)
     for path in reversed(backups_in(staged.parent.parent, new.store_id)):

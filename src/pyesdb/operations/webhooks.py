@@ -30,7 +30,7 @@ PAUSE_MAX_S = 86_400.0
 """The longest `Retry-After` that is obeyed, so that a wrong value cannot end all deliveries."""
 _BACKOFF_FIRST_S, _BACKOFF_MAX_S = 1.0, 30.0
 _QUOTED_BYTES = 200
-"""How much of a refusal's body becomes part of the event's reason."""
+"""At most this much of an error response's body is quoted in the event's reason."""
 _DOWN = {408, 502, 503, 504}
 """Statuses that concern the endpoint as a whole, and not the event."""
 

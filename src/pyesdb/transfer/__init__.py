@@ -1,7 +1,6 @@
-"""Events in and out: export to files, import from them, copy between stores.
+"""Export, import (from files or KurrentDB) and copy the events of a local or remote `Store`.
 
-Events can also be imported from KurrentDB. The functions take a local or a remote `Store`, and are
-synchronous. With asyncio use `await asyncio.to_thread(import_events, store, path)`.
+These functions block. With asyncio use `await asyncio.to_thread(import_events, store, path)`.
 """
 
 from pyesdb.transfer.copying import copy_events

@@ -44,10 +44,7 @@ class Row(NamedTuple):
 
 
 def column_key(name: str) -> str:
-    """The key of a column in the JSON of a row.
-
-    Imported files are recognised by a digest of that JSON, so this must never change.
-    """
+    """A column's key in a row's JSON. Never change it: imports recognise files by that JSON."""
     return _WORD.sub("_", name.strip()).lower()
 
 
@@ -91,7 +88,7 @@ class Cells:
         return value
 
     def number(self, *names: str) -> int | None:
-        """A field that is an integer, also as text or with a zero fraction: 7, "7", 7.0."""
+        """Parse an integer field. 7, "7" and 7.0 are all accepted."""
         value = self.value(*names)
         if value is None or type(value) is int:
             return value
@@ -136,10 +133,7 @@ class Cells:
         return decode_metadata(raw)
 
     def content(self, *names: str) -> tuple[bytes, str | None]:
-        """A field with any content, and its content type: JSON, XML, or bytes.
-
-        Bytes are hexadecimal, as in PostgreSQL, or base64.
-        """
+        """Return a field's data and content type: JSON, XML, or bytes (in hex or base64)."""
         value = self.value(*names)
         if value is None or value == "":
             return b"{}", JSON

@@ -37,7 +37,7 @@ Read = Callable[[bytes, NewId], Row]
 
 _DELIMITERS = ",;\t|"
 _HEADER_SEARCH_LINES = 20
-"""How many lines are searched for the header, because some tables have a title above it."""
+"""At most this many lines are searched for the header, which may be below a title."""
 _REQUIRED_FIELDS = {"stream", "type"}
 _PANDAS_SPLIT_FIELDS = {"columns", "index", "data"}
 """The fields that pandas writes with orient='split'."""

@@ -173,7 +173,7 @@ def run(
 def _check_and_yield(
     store: pyesdb.Store, source: str, supply: EventSource, arrivals: Iterator[SourceEvent]
 ) -> Iterator[SourceEvent]:
-    """Yield the arrivals, after checking that the store has the last skipped event."""
+    """Yield the events, after checking that the store has the last skipped event."""
     first = next(arrivals, None)
     if supply.last_skipped is not None:
         _check_last_skipped(store, source, supply.last_skipped)

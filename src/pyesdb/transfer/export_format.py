@@ -200,10 +200,7 @@ def copy_of(event: pyesdb.RecordedEvent, id_: UUID) -> pyesdb.NewEvent:
 
 @lru_cache(maxsize=65536)
 def stream_of(name: str | None) -> str | None:
-    """The stream to append to. Events without a stream are recorded under `$events`.
-
-    Raises InvalidStreamName.
-    """
+    """Return the stream to append to, or None for `$events`. Raises InvalidStreamName."""
     stream = None if name == EVENTS else name
     pyesdb.Append(stream, ())
     return stream

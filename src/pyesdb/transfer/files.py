@@ -1,7 +1,4 @@
-"""Files of events. They have a temporary name until they are complete.
-
-Invariant: an incomplete file never has the final name.
-"""
+"""Writes files of events. A file gets its final name only when it is complete."""
 
 import errno
 import gzip

@@ -62,8 +62,7 @@ PG_COPY_HINT = (
     "; its backslashes are doubled, as by PostgreSQL's COPY in text format: write it WITH (FORMAT "
     "csv, HEADER), or with psql -At"
 )
-"""Added to the message if doubled backslashes make JSON invalid. They cannot be detected if it is
-still valid."""
+"""Explains JSON that doubled backslashes made invalid. In valid JSON they cannot be detected."""
 _TOKEN_LENGTH_MAX = 12
 """The longest JSON keyword or escape sequence. An error this near the end may be truncation."""
 
@@ -239,10 +238,7 @@ class Lines(Iterator[bytes]):
         return self._convert_errors(self._peek).lstrip().startswith(start)
 
     def objects(self, first: bytes = b"") -> Iterator[bytes]:
-        """The JSON objects of an array, or of a sequence.
-
-        `first`: a line of it that was read already.
-        """
+        """Yield the JSON objects of an array or a sequence. `first` is a line already read."""
         text = _JsonScanner(self, first)
         in_array = needs_comma = False
         while True:
@@ -297,7 +293,7 @@ class Lines(Iterator[bytes]):
 
 
 class _JsonScanner:
-    """A part of the text of a file, from which JSON objects are taken one after the other."""
+    """Buffers a file's text, and splits it into JSON objects."""
 
     def __init__(self, lines: Lines, first: bytes) -> None:
         self._lines = lines

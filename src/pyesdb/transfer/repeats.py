@@ -108,12 +108,12 @@ def whitespace_variants(raw: bytes) -> list[bytes]:
 
 
 def name_of(first: bytes) -> str:
-    """The name of a file with this first line."""
+    """Return the tracking name for a file with this first line."""
     return f"lines:{blake2b(first, digest_size=12).hexdigest()}"
 
 
 def id_of(name: str, position: int, raw: bytes) -> UUID:
-    """The id of an event that has none in its file."""
+    """Derive a repeatable id for an event that has none in its file."""
     text = b"%b%b\n%d\n%b" % (NAMESPACE_URL.bytes, name.encode(), position, raw)
     return UUID(bytes=sha1(text, usedforsecurity=False).digest()[:16], version=5)  # as uuid5 does
 
@@ -193,7 +193,7 @@ class DeduplicatedFile:
     def events(self, past: int, source: str) -> Iterator[SourceEvent]:
         """The events after a position, once all earlier ones are proven to be stored.
 
-        Raises SourceConflict, Unproven.
+        Raises SourceConflict, SealMismatch.
         """
         self._seal_name = f"import-seal:{blake2b(source.encode(), digest_size=16).hexdigest()}"
         self._seal = self._store.tracked(self._seal_name) or 0
@@ -355,7 +355,6 @@ class _LookUp:
         }
 
     def _may_have_lost_events(self, name: str) -> bool:
-        """Whether a stream may have lost events: it was truncated or deleted."""
         try:
             info = self._store.stream_info(name)
         except pyesdb.StreamNotFound:

@@ -1,7 +1,4 @@
-"""Sources of events with a history: an export, another store.
-
-A supply returns events in order, with increasing positions. The target tracks these positions.
-"""
+"""Event sources with their own increasing positions, which the target tracks: exports, stores."""
 
 from collections.abc import Iterator
 from hashlib import blake2b
@@ -20,7 +17,7 @@ _TOO_OLD = "it was written by a newer version of pyesdb: upgrade pyesdb"
 
 
 class SourceEvent(NamedTuple):
-    """An event with its stream, its position in the supply, and its minimum size in bytes."""
+    """An event with its stream, its position in the source, and its minimum size in bytes."""
 
     position: int
     stream: str | None

@@ -1,7 +1,4 @@
-"""Times in the formats of databases and spreadsheets.
-
-Invariant: a time with an uncertain meaning is an error, never a guess.
-"""
+"""Parses times from databases and spreadsheets. An ambiguous time is an error, never a guess."""
 
 import re
 from datetime import UTC, datetime, timedelta

@@ -90,7 +90,6 @@ def _print_losses(recovery: LogRecovery) -> None:
 
 
 def _describe_other_nodes(log: NewLog) -> str:
-    """Describe how the other nodes' replicas differ from the newest one."""
     differences = [f"{node} lacks {count:,}" for node, count in log.late.items()]
     differences += [
         f"{node} has another history, and keeps it in its trash" for node in log.differing

@@ -23,7 +23,7 @@ from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import ClusterState
 
 STORES_SHOWN_MAX = 20
-"""How many stores are shown without a pattern. Those with a problem come first."""
+"""Without a pattern, at most this many stores are shown. Stores with a problem come first."""
 
 
 def _pattern(value: str | None) -> str:
@@ -163,10 +163,7 @@ def _replica_state(copy: ClusterCopy) -> str:
 
 
 def _upgrade_notes(report: ClusterStatus) -> Iterable[str]:
-    """Describe an unfinished upgrade.
-
-    It does not count as a problem, because each step of an upgrade waits for a healthy status.
-    """
+    """Describe an unfinished upgrade. The status stays healthy, as each upgrade step requires."""
     nodes = [node for node in report.nodes if node.machine is not None]
     if len({(node.version, node.machine) for node in nodes}) > 1:
         descriptions = [

@@ -325,7 +325,6 @@ def _open_database(
 
 @contextmanager
 def _join_cluster(cluster: "Cluster") -> Generator["JoinedNode"]:
-    """Join the cluster for the duration of a block."""
     if len(cluster.members) == 1:
         logger.warning(
             "The cluster %s has one node: its events are lost with the disk of that node, and "

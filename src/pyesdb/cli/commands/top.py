@@ -155,7 +155,7 @@ def _round_rate(rate: float | None) -> int | None:
 
 
 def _redraw(activity: Activity) -> None:
-    """Redraw the screen, cutting off the text that does not fit."""
+    """Redraw the screen, truncating the text that does not fit."""
     width, height = shutil.get_terminal_size()
     with redirect_stdout(io.StringIO()) as output:
         _print(activity)

@@ -93,7 +93,7 @@ def read(path: Path) -> dict[str, list[Flight]]:
 
 
 def day(minute: int) -> int:
-    """The number of the demo day of a minute since 1970 (UTC)."""
+    """Convert minutes since 1970 (UTC) to the demo's day number."""
     return (minute - DAY_STARTS) // 1440
 
 

@@ -32,9 +32,7 @@ class FlightBatch(NamedTuple):
 
 
 def batches(planned: list[flights.Flight], after: int, days: int = 1) -> Iterator[FlightBatch]:
-    """The events after number `after`, in batches of a day, as if the airline reported every night.
-
-    `days`: the number of days in a batch.
+    """Yield the events after number `after`, in batches that each cover `days` days.
 
     Each stream appears once in a batch, with all its events in a row. So the store has every
     aircraft in strict order of time, and all of them in order of days.
@@ -54,7 +52,7 @@ def batches(planned: list[flights.Flight], after: int, days: int = 1) -> Iterato
 
 
 def part_of(planned: dict[str, list[flights.Flight]], part: int, parts: int) -> list[str]:
-    """The airlines of one of several loaders, each with a similar number of flights."""
+    """Return one loader's airlines. Each loader gets a similar number of flights."""
     return sorted(planned, key=lambda code: (-len(planned[code]), code))[part::parts]
 
 

@@ -44,10 +44,7 @@ def until_killed(data: Path, source: Path, half: int, report: Callable[[int], No
 
 
 def to_the_end(data: Path | str, source: Path, report: Callable[[int], None], *flags: str) -> int:
-    """Run the loaders until they are done. Returns the number of events that they stored.
-
-    `data`: a directory, or the address of a server.
-    """
+    """Run the loaders on a directory or server until done. Return how many events they stored."""
     stored = 0
     with _loaders(data, source, *flags) as processes:
         for stored, _ in _reports(processes):

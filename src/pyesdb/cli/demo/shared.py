@@ -28,7 +28,7 @@ EARLY = timedelta(minutes=DAY_STARTS)
 
 
 def start_of_day(moment: datetime) -> datetime:
-    """The start of the demo day of a moment: 05:00 UTC."""
+    """Return the latest 05:00 UTC at or before `moment`."""
     return (moment - EARLY).replace(hour=0, minute=0, second=0, microsecond=0) + EARLY
 
 

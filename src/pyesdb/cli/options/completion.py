@@ -74,10 +74,7 @@ def files(_: click.Context, __: click.Parameter, word: str) -> list[CompletionIt
 def _from_database(
     context: click.Context, names: Callable[[pyesdb.Database, str | None], list[str]]
 ) -> list[CompletionItem]:
-    """Read candidates from the database.
-
-    An error yields no candidates. Its message would appear inside the line that is being typed.
-    """
+    """Read candidates, or none after an error: a message would garble the line being typed."""
     settings = context.obj  # Settings, or None if the line has none of the common options
     target = getattr(settings, "url", None) or getattr(settings, "data", None)
     config = getattr(settings, "config", None)

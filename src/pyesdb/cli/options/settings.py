@@ -1,5 +1,4 @@
-"""The options that every command has (--data or --url, --store, --config, --json), and one per
-setting.
+"""The common options (--data or --url, --store, --config, --json), and one per store setting.
 
 They may come before or after the name of the command; the last one counts.
 """
@@ -74,7 +73,6 @@ def _keep_folder(context: click.Context, parameter: click.Parameter, value: Any)
 
 
 def _keep_url(context: click.Context, parameter: click.Parameter, value: Any) -> None:
-    """Keep the address of the server."""
     if value and not is_address(value):
         raise click.BadParameter("An address has the form pyesdb://HOST:PORT", context, parameter)
     _keep(context, parameter, value)
@@ -100,10 +98,7 @@ NO_DATABASE = "it uses no database. Omit --url"
 
 
 def refuse_url(why: str) -> Callable[[F], F]:
-    """Refuse --url, before or after the name of the command.
-
-    The option exists but is hidden, so that the error can say where to run the command.
-    """
+    """Add a hidden --url that fails with the reason `why`, before or after the command's name."""
 
     def check(context: click.Context, _: click.Parameter, value: Any) -> None:
         if value is not None or context.ensure_object(Settings).url:
@@ -214,10 +209,7 @@ _METAVAR: dict[text.Kind, str] = {
 
 
 def setting_options(command: F) -> F:
-    """Add an option for every setting of a store, and --set.
-
-    `settings_from_options` returns their values; the command gets no parameter.
-    """
+    """Add --set and an option per store setting. `settings_from_options` returns their values."""
     command = click.option(
         "--set",
         "pairs",

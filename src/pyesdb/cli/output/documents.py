@@ -23,7 +23,7 @@ class Document(msgspec.Struct, forbid_unknown_fields=True):
 
     @classmethod
     def of(cls, result: object, **fields: Any) -> Self:
-        """Take the fields that `result` has under the same names. `fields` has the others."""
+        """Build a document from `fields`, taking the other fields from `result` by name."""
         names = [name for name in cls.__struct_fields__ if name not in fields]
         return cls(
             **{name: getattr(result, name) for name in names if hasattr(result, name)}, **fields

@@ -1,4 +1,4 @@
-"""Compares the revisions that the streams show in the source and in the target, after a run."""
+"""After an import, compares each stream's visible revisions in the source and the target."""
 
 from collections.abc import Iterable
 

@@ -26,7 +26,7 @@ from pyesdb.transfer.results import ImportedGroup, ImportResult
 from pyesdb.transfer.sources import SourceEvent
 
 _CACHED_STREAMS_MAX = 262_144
-"""Streams whose states are kept in memory."""
+"""The cache of stream states is cleared above this size."""
 _TOMBSTONE_REVISION_MIN = 2**31 - 1
 """A tombstone has the highest revision, which had 32 bits in early releases."""
 _ACL_WARNING = (
@@ -102,7 +102,6 @@ class _Import:
         """Streams whose state must be copied, with revision and position of a hidden last event."""
         self._events = self._skipped = self._hidden = 0
         self._streams_by_warning: defaultdict[str, set[str]] = defaultdict(set)
-        """The streams that each warning concerns."""
         self._absent: set[str] = set()
         """Streams that had events only in the source when their state was copied."""
 

@@ -1,4 +1,4 @@
-"""The positions that imported events had in KurrentDB's `$all`. Each event has its own as a tag."""
+"""Imported events' old positions in KurrentDB's `$all`, which are stored as tags."""
 
 from collections.abc import Iterator
 

@@ -1,6 +1,6 @@
 """Reads a running KurrentDB and converts the errors of its official client.
 
-Invariant: no error has the password, neither in its text nor in its cause.
+Invariant: no error contains the password, in its text or in its cause.
 """
 
 import re
