@@ -121,7 +121,7 @@ if TYPE_CHECKING:
 
     __version__: str
 
-_LATER = {
+_LAZY_IMPORTS = {
     "AsyncStore": "pyesdb.api.aio.store",
     "AsyncDatabase": "pyesdb.api.aio.database",
     "AsyncEvents": "pyesdb.api.aio.events",
@@ -142,8 +142,8 @@ if not TYPE_CHECKING:  # else a misspelt name would be of any type
     def __getattr__(name: str) -> _Any:
         from importlib import import_module, metadata
 
-        if name in _LATER:
-            found: _Any = getattr(import_module(_LATER[name]), name)
+        if name in _LAZY_IMPORTS:
+            found: _Any = getattr(import_module(_LAZY_IMPORTS[name]), name)
         elif name == "__version__":
             try:
                 found = metadata.version("pyesdb")
@@ -159,7 +159,7 @@ del TYPE_CHECKING
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *_LATER, "__version__"})
+    return sorted({*globals(), *_LAZY_IMPORTS, "__version__"})
 
 
 __all__ = [

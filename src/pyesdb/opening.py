@@ -165,10 +165,7 @@ class Opening:
         return self._database
 
     async def __aexit__(
-        self,
-        t: type[BaseException] | None,
-        e: BaseException | None,
-        tb: TracebackType | None,
+        self, t: type[BaseException] | None, e: BaseException | None, tb: TracebackType | None
     ) -> None:
         database, self._database, self._entered = self._database, None, False
         if database is not None:

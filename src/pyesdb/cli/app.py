@@ -55,10 +55,7 @@ class ExitCodeGroup(click.Group):
     """A click group that maps errors to the exit codes of `exits.TABLE`."""
 
     def main(  # pyright: ignore[reportIncompatibleMethodOverride]  (click has overloads here)
-        self,
-        args: Sequence[str] | None = None,
-        prog_name: str | None = None,
-        **extra: Any,
+        self, args: Sequence[str] | None = None, prog_name: str | None = None, **extra: Any
     ) -> Any:
         """Run one command line and exit."""
         _prepare_standard_streams()

@@ -66,10 +66,7 @@ class PyesdbSubscription(Subscription[PyesdbApplicationRecorder]):
     """
 
     def __init__(
-        self,
-        recorder: PyesdbApplicationRecorder,
-        gt: int | None = None,
-        topics: Sequence[str] = (),
+        self, recorder: PyesdbApplicationRecorder, gt: int | None = None, topics: Sequence[str] = ()
     ) -> None:
         super().__init__(recorder=recorder, gt=gt, topics=topics)
         self._follower = recorder.store.follow(_topic_selector(topics), after=max(0, gt or 0))

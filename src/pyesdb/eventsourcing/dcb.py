@@ -54,11 +54,7 @@ class PyesdbDCBRecorder(PyesdbRecorder, DCBRecorder):
 
     @translate_errors
     def read(
-        self,
-        query: DCBQuery | None = None,
-        *,
-        after: int | None = None,
-        limit: int | None = None,
+        self, query: DCBQuery | None = None, *, after: int | None = None, limit: int | None = None
     ) -> PyesdbDCBReadResponse:
         """Read the events past `after` that match the query. The end is fixed at the call."""
         events = self.store.read_all(after=max(0, after or 0), select=selector(query), limit=limit)
@@ -101,10 +97,7 @@ class PyesdbDCBSubscription(DCBSubscription[PyesdbDCBRecorder]):
     """Follows a store. Use it from one thread at a time, except `stop()`."""
 
     def __init__(
-        self,
-        recorder: PyesdbDCBRecorder,
-        query: DCBQuery | None = None,
-        after: int | None = None,
+        self, recorder: PyesdbDCBRecorder, query: DCBQuery | None = None, after: int | None = None
     ) -> None:
         super().__init__(recorder=recorder, query=query, after=after)
         self._follower = recorder.store.follow(selector(query), after=max(0, after or 0))

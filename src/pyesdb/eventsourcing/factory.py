@@ -122,9 +122,7 @@ class PyesdbFactory(
         return PyesdbDCBRecorder(self.datastore)
 
     def event_store(
-        self,
-        mapper: Mapper[TAggregateID] | None = None,
-        recorder: AggregateRecorder | None = None,
+        self, mapper: Mapper[TAggregateID] | None = None, recorder: AggregateRecorder | None = None
     ) -> EventStore[TAggregateID]:
         """Create an event store whose recordings are in the order of the log."""
         return InOrder(

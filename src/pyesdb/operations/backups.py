@@ -240,10 +240,8 @@ def back_up_one(
         info = linked or _write(db, store_id, folder / name, on_progress)
     except (pyesdb.PyesdbError, OSError) as error:
         is_disk_full = isinstance(error, pyesdb.DiskFull)
-        is_retryable = (
-            isinstance(error, pyesdb.PyesdbError) and error.retryable and not is_disk_full
-        )
-        return BackedUp(store_id, None, error=str(error)), is_retryable
+        retryable = isinstance(error, pyesdb.PyesdbError) and error.retryable and not is_disk_full
+        return BackedUp(store_id, None, error=str(error)), retryable
     if info is None:
         return BackedUp(store_id, None, error=_NOT_ADDED), False
     deleted: list[str] = []

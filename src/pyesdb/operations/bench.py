@@ -25,7 +25,7 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.operations.environment import ForeignCpuUsage, cores, cpu, kind_of_file_system, system
 
 ROUNDS = 5
-SECONDS_MOST = 600
+SECONDS_MAX = 600
 SPACE_LEFT, SPACE_PER_S = 64 << 20, 400 << 20
 """Space that must stay free, and an upper estimate of what a fast disk writes in a second."""
 
@@ -90,9 +90,9 @@ def measure(
     directory, AccessDenied, and DiskFull if there is less space than it may need. Space is checked
     before anything is written, and again before each turn, because other programs may use it.
     """
-    if not 0 < seconds <= SECONDS_MOST:
+    if not 0 < seconds <= SECONDS_MAX:
         raise pyesdb.RequestError(
-            f"seconds must be more than 0 and at most {SECONDS_MOST}, not {seconds}."
+            f"seconds must be more than 0 and at most {SECONDS_MAX}, not {seconds}."
         )
     base = Path(os.path.realpath(os.fspath(directory)))
     if not base.is_dir():
@@ -113,9 +113,7 @@ def measure(
 
 def verdict(cases: Sequence[Case], others: float | None, cores: int) -> str:
     """What limits one caller, and many; and whether other programs disturbed the measurement."""
-    sync, alone, many = (
-        next(case for case in cases if case.case == name) for name in (SYNC, ALONE, MANY)
-    )
+    sync, alone, many = (next(c for c in cases if c.case == name) for name in (SYNC, ALONE, MANY))
 
     def limit(case: Case) -> str:
         if case.cpu_busy >= BUSY:

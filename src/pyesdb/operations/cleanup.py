@@ -88,11 +88,7 @@ def written_at(db: pyesdb.Database, info: pyesdb.StoreInfo) -> datetime:
 
 
 def clean_up(
-    db: pyesdb.Database,
-    policy: CleanUp,
-    *,
-    dry_run: bool = False,
-    now: datetime | None = None,
+    db: pyesdb.Database, policy: CleanUp, *, dry_run: bool = False, now: datetime | None = None
 ) -> list[Cleaned]:
     """Apply a policy once. With `dry_run` only return what it would do.
 
@@ -118,12 +114,7 @@ def clean_up(
 
 
 def _examine(
-    db: pyesdb.Database,
-    policy: CleanUp,
-    info: pyesdb.StoreInfo,
-    moment: datetime,
-    *,
-    dry_run: bool,
+    db: pyesdb.Database, policy: CleanUp, info: pyesdb.StoreInfo, moment: datetime, *, dry_run: bool
 ) -> Cleaned | None:
     written = info.created
     try:
@@ -131,7 +122,7 @@ def _examine(
             written = written_at(db, info)
             if moment - written < policy.idle_for:
                 return None
-        done = not dry_run and _act(db, policy, info, written)
+        done = not dry_run and _apply(db, policy, info, written)
     except pyesdb.PyesdbError as error:
         failed = Cleaned(info.store_id, policy.action, info.created, written, done=False)
         return replace(failed, error=str(error))
@@ -140,7 +131,7 @@ def _examine(
     return Cleaned(info.store_id, policy.action, info.created, written, done)
 
 
-def _act(db: pyesdb.Database, policy: CleanUp, info: pyesdb.StoreInfo, written: datetime) -> bool:
+def _apply(db: pyesdb.Database, policy: CleanUp, info: pyesdb.StoreInfo, written: datetime) -> bool:
     """Freeze, check again, then remove. No other writer can append after the second check."""
     store_id = info.store_id
     was_running = db.get_store_status(store_id) == pyesdb.StoreStatus.RUNNING  # `info` may be old

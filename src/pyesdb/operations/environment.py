@@ -24,8 +24,8 @@ from pyesdb.operations.diagnosis import Finding, name_list
 SAFE_SQLITE = (3, 51, 3)
 """The first SQLite without the defect that can lose commits when a write-ahead log restarts."""
 
-FILES_LEAST = 1024
-FREE_LEAST = 100 << 20
+FILES_MIN = 1024
+FREE_BYTES_MIN = 100 << 20
 FREE_LITTLE = 0.05
 FSYNC_SLOW_MS = 50.0
 _FSYNCS = 5
@@ -69,7 +69,7 @@ def _sqlite() -> Finding:
 
 def _open_files() -> Iterator[Finding]:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft in (-1, resource.RLIM_INFINITY) or soft >= FILES_LEAST:
+    if soft in (-1, resource.RLIM_INFINITY) or soft >= FILES_MIN:
         yield Finding("environment", "ok", f"a process may open {soft:,} files")
         return
     yield Finding(
@@ -95,7 +95,7 @@ def disk(base: Path) -> Iterator[Finding]:
     """Free space, the type of the file system, the duration of an fsync."""
     space = shutil.disk_usage(base)
     free = f"{space.free / (1 << 30):,.1f} GiB are free on the disk ({kind_of_file_system(base)})"
-    if space.free < FREE_LEAST:
+    if space.free < FREE_BYTES_MIN:
         yield Finding("disk", "problem", free, "free some space, or appends will raise DiskFull")
     elif space.free < space.total * FREE_LITTLE:
         yield Finding("disk", "hint", free, "less than 5 % is left: free some space soon")
@@ -112,19 +112,17 @@ def kind_of_file_system(base: Path) -> str:
 
 def _fsync(base: Path) -> Iterator[Finding]:
     """The median of a few fsyncs, on a file without a name if the system supports that."""
-    tmpfile_flag = getattr(os, "O_TMPFILE", None)
+    tmpfile = getattr(os, "O_TMPFILE", None)
     try:
-        if tmpfile_flag is None:
+        if tmpfile is None:
             descriptor = os.open(base, os.O_RDONLY)
         else:
-            descriptor = os.open(base, tmpfile_flag | os.O_RDWR, 0o600)
+            descriptor = os.open(base, tmpfile | os.O_RDWR, 0o600)
     except OSError as error:
         yield Finding("disk", "hint", f"fsync was not tried: {error.strerror}")
         return
     try:
-        durations_ms = [
-            _timed_fsync(descriptor, write=tmpfile_flag is not None) for _ in range(_FSYNCS)
-        ]
+        times_ms = [_timed_fsync(descriptor, write=tmpfile is not None) for _ in range(_FSYNCS)]
     except OSError as error:
         yield Finding(
             "disk", "problem", f"fsync fails: {error.strerror}",
@@ -133,7 +131,7 @@ def _fsync(base: Path) -> Iterator[Finding]:
         return
     finally:
         os.close(descriptor)
-    median_ms = sorted(durations_ms)[_FSYNCS // 2]
+    median_ms = sorted(times_ms)[_FSYNCS // 2]
     what = f"an fsync takes {median_ms:.2f} ms"
     if median_ms > FSYNC_SLOW_MS:
         yield Finding(

@@ -14,7 +14,7 @@ from pyesdb.runtime.telemetry.log import logger
 _RECONNECT_S = 1.0
 
 
-class _UnsettledError(BaseException):
+class _StopConsuming(BaseException):
     """Ends the consumer, which returns its events to the subscription."""
 
 
@@ -43,7 +43,7 @@ class Pusher:
     def run(self, workers: int = 1) -> None:
         """Post events until `stop`. With `stop_on_gone`, status 410 raises InvalidTarget."""
         while not self._is_stopped:
-            with suppress(_UnsettledError):
+            with suppress(_StopConsuming):
                 self._consumer.run(self._post, workers=workers)
             if self._gone is not None:
                 raise pyesdb.InvalidTarget(
@@ -62,18 +62,18 @@ class Pusher:
 
     def _post(self, event: pyesdb.DeliveredEvent) -> None:
         if self._pause_ends or self._gone:
-            raise _UnsettledError
+            raise _StopConsuming
         try:
             self._endpoint.post(event, str(event.effect_id(self._name)))
         except EndpointBusy as error:
             self._pause_ends.append(time.monotonic() + error.pause_s)
             logger.warning("Pausing for %g s, because %s", error.pause_s, error)
-            raise _UnsettledError from None
+            raise _StopConsuming from None
         except EndpointGone as error:
             if not self._stop_on_gone:
                 raise
             self._gone = error
-            raise _UnsettledError from None
+            raise _StopConsuming from None
 
     def _wait(self, seconds: float) -> None:
         with suppress(Empty):

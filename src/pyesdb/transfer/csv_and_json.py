@@ -30,7 +30,13 @@ from pyesdb.transfer.errors import InvalidExport
 from pyesdb.transfer.export_format import is_json_text
 from pyesdb.transfer.other_stores import FOREIGN_FORMATS, find_format
 from pyesdb.transfer.reading import PG_COPY_HINT, Lines
-from pyesdb.transfer.repeats import Item, chain_digest, id_of, name_of, whitespace_variants
+from pyesdb.transfer.repeats import (
+    Item,
+    chain_digest,
+    derive_event_id,
+    tracking_name,
+    whitespace_variants,
+)
 
 Read = Callable[[bytes, NewId], Row]
 """Reads the event of an object. An event without an id gets a new one."""
@@ -72,7 +78,7 @@ class Records:
             digest = chain_digest(first[1], b"")
             self.names = (
                 f"lines:{digest[:12].hex()}",
-                *map(name_of, whitespace_variants(first[1])),
+                *map(tracking_name, whitespace_variants(first[1])),
             )
             self.row(Item(*first, digest), "")  # nothing is stored if it is not an event
             self._last_positions.clear()
@@ -105,7 +111,7 @@ class Records:
 
     def _new_id(self) -> UUID:
         name = self.names[1] if self._source in self.names else self._source
-        return id_of(name, self._item.position, self._item.raw)
+        return derive_event_id(name, self._item.position, self._item.raw)
 
     def _to_file_error(self, error: Exception, raw: bytes) -> InvalidExport:
         if not raw.endswith(b"\n") and not self.lines.has_line_end and "truncated" in str(error):
@@ -220,9 +226,9 @@ def read_native_json(raw: bytes, new: NewId) -> Row:
         cells = Cells(raw, new)
         if cells.names - _FIELDS or not cells.names >= _REQUIRED_FIELDS:
             raise pyesdb.InvalidEvent(str(error)) from None
-        return _own_row(_from_database(cells, _json_columns(cells)), new)
+        return _to_row(_from_database(cells, _json_columns(cells)), new)
     _warn_of_text(line)
-    return _own_row(line, new)
+    return _to_row(line, new)
 
 
 def _warn_of_text(line: export_format.Line) -> None:
@@ -252,10 +258,10 @@ def read_native_csv(raw: bytes, new: NewId) -> Row:
             "data is a Python bytes literal (b'...'): decode the column first."
         )
     cells.required_text("stream")
-    return _own_row(_from_database(cells, "text"), new)
+    return _to_row(_from_database(cells, "text"), new)
 
 
-def _own_row(line: export_format.Line, new_id: NewId) -> Row:
+def _to_row(line: export_format.Line, new_id: NewId) -> Row:
     return Row(line.stream, export_format.event_of(line, line.id or new_id()), line.id is not None)
 
 

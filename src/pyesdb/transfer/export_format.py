@@ -177,12 +177,8 @@ def is_json(content_type: str) -> bool:
 
     Exports also write types such as application/json-seq that way; see `can_embed_as_json`.
     """
-    media_type = content_type.partition(";")[0].strip().lower()
-    return (
-        content_type.startswith(JSON)
-        or media_type in (JSON, "text/json")
-        or media_type.endswith("+json")
-    )
+    media = content_type.partition(";")[0].strip().lower()
+    return content_type.startswith(JSON) or media in (JSON, "text/json") or media.endswith("+json")
 
 
 def copy_of(event: pyesdb.RecordedEvent, id_: UUID) -> pyesdb.NewEvent:

@@ -81,7 +81,7 @@ def _rewind_function(source: PathOrFile) -> Callable[[], object] | None:
     return None if start is None else lambda: source.seek(start)
 
 
-def recognise(path: str | PathLike[str], encoding: str | None = None) -> None:
+def check_format(path: str | PathLike[str], encoding: str | None = None) -> None:
     """Raise InvalidExport or TruncatedExport if a file does not begin like a file of events."""
     with Lines(path, encoding) as lines:
         _detect_format(lines, allow_partial=True)

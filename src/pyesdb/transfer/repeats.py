@@ -107,12 +107,12 @@ def whitespace_variants(raw: bytes) -> list[bytes]:
     return [raw, *(text + end for text in bodies for end in (b"\n", b"\r\n", b""))]
 
 
-def name_of(first: bytes) -> str:
+def tracking_name(first: bytes) -> str:
     """Return the tracking name for a file with this first line."""
     return f"lines:{blake2b(first, digest_size=12).hexdigest()}"
 
 
-def id_of(name: str, position: int, raw: bytes) -> UUID:
+def derive_event_id(name: str, position: int, raw: bytes) -> UUID:
     """Derive a repeatable id for an event that has none in its file."""
     text = b"%b%b\n%d\n%b" % (NAMESPACE_URL.bytes, name.encode(), position, raw)
     return UUID(bytes=sha1(text, usedforsecurity=False).digest()[:16], version=5)  # as uuid5 does
@@ -283,7 +283,7 @@ class _LookUp:
         self._versions: dict[str, int] = {}
         """The version at which the search in a stream continues."""
         self._has_match = False
-        self._first_lost: _FileEvent | None = None
+        self._lost: _FileEvent | None = None
 
     def add(self, item: Item, row: Row) -> None:
         """Look up this event, now or together with later ones."""
@@ -298,10 +298,8 @@ class _LookUp:
     def finish(self) -> None:
         """Raise SourceConflict unless all added events are stored."""
         self._look_up()
-        if self._first_lost is not None and not self._has_match:
-            raise self._conflict(
-                self._first_lost, "cannot be found, and its stream was truncated since"
-            )
+        if self._lost is not None and not self._has_match:
+            raise self._conflict(self._lost, "cannot be found, and its stream was truncated since")
 
     def _look_up(self) -> None:
         missing = [record for name, records in self._pending.items()
@@ -342,13 +340,13 @@ class _LookUp:
         first = min(records[0] for records in missing.values())
         if self._strict or not self._may_have_lost_events(name):
             return first
-        self._first_lost = self._first_lost or first
+        self._lost = self._lost or first
         return None
 
     def _other_ids(self, records: list[_FileEvent]) -> dict[UUID, UUID]:
         """Map the ids that events would have with other white space to their current ids."""
         return {
-            id_of(name, record.position, raw): record.row.event.id
+            derive_event_id(name, record.position, raw): record.row.event.id
             for record in records
             if not record.row.own_id
             for name, raw in zip(self._names, whitespace_variants(record.raw), strict=True)

@@ -185,11 +185,7 @@ class StoreEvents:
     """The events of another store, with its positions."""
 
     def __init__(
-        self,
-        store: pyesdb.Store,
-        select: pyesdb.Selector | None,
-        after: int,
-        before: int | None,
+        self, store: pyesdb.Store, select: pyesdb.Selector | None, after: int, before: int | None
     ) -> None:
         self._store = store
         self._select = select

@@ -91,13 +91,11 @@ def _event_of_json(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.New
         if not isinstance(fields[name], kind):
             raise click.UsageError(f"{what}: {name} must be a JSON {word}")
     tags: list[str] = fields["tags"]
-    raw_fields = json_fields(line, what)
-    metadata = json_fields(bytes(raw_fields["metadata"]), what) if fields["metadata"] else {}
+    raw = json_fields(line, what)
+    metadata = json_fields(bytes(raw["metadata"]), what) if fields["metadata"] else {}
     try:
         encoded = fields.get("data_base64")
-        data = (
-            raw_fields.get("data") if encoded is None else base64.b64decode(encoded, validate=True)
-        )
+        data = raw.get("data") if encoded is None else base64.b64decode(encoded, validate=True)
         if isinstance(fields.get("data"), str) and not _is_json(fields.get("content_type")):
             data = fields["data"].encode()  # text in another format, not a JSON string
         id_ = UUID(fields["id"]) if fields.get("id") is not None else None
@@ -176,12 +174,10 @@ def append(
     elif result.count == 0:
         click.echo("nothing to append")
     else:
-        duplicate_note = (
-            " (already stored by an earlier, identical call)" if result.duplicate else ""
-        )
+        note = " (already stored by an earlier, identical call)" if result.duplicate else ""
         click.echo(
             text.printable(
                 f"{result.count:,} in {result.stream}: version {result.version}, "
-                f"position {result.position}{duplicate_note}"
+                f"position {result.position}{note}"
             )
         )

@@ -19,10 +19,8 @@ def _interrupt_on_signals() -> Generator[None]:
     Only the first one interrupts: a second one must not stop the removal. A signal that is ignored
     (nohup) stays ignored.
     """
-    previous_handlers = {
-        signum: signal.getsignal(signum) for signum in (signal.SIGTERM, signal.SIGHUP)
-    }
-    signals = [signum for signum, handler in previous_handlers.items() if handler is signal.SIG_DFL]
+    previous = {signum: signal.getsignal(signum) for signum in (signal.SIGTERM, signal.SIGHUP)}
+    signals = [signum for signum, handler in previous.items() if handler is signal.SIG_DFL]
 
     def interrupt(*_: object) -> None:
         for signum in signals:
@@ -35,7 +33,7 @@ def _interrupt_on_signals() -> Generator[None]:
         yield
     finally:
         for signum in signals:
-            signal.signal(signum, previous_handlers[signum])
+            signal.signal(signum, previous[signum])
 
 
 @click.command(cls=show.JsonCommand, prints="pyesdb.operations.bench:Bench")

@@ -63,24 +63,22 @@ def dev(nodes: int | None) -> int:
         )
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     signal.signal(signal.SIGHUP, signal.default_int_handler)
-    local_cluster = LocalCluster(Path(folder), nodes)
+    local = LocalCluster(Path(folder), nodes)
     try:
-        local_cluster.start()
-        for node in local_cluster.nodes:
+        local.start()
+        for node in local.nodes:
             pid = node.process.pid
             show.print_result(
                 f"node {node.name} at {node.url}, process {pid}",
                 LocalNode(url=node.url, name=node.name, pid=pid),
             )
-        show.print_result(
-            f"the cluster is at {local_cluster.url}", LocalNode(url=local_cluster.url)
-        )
-        for node in local_cluster.iter_exits():
+        show.print_result(f"the cluster is at {local.url}", LocalNode(url=local.url))
+        for node in local.iter_exits():
             report_warning(_exit_message(node), RuntimeWarning, as_json=current().json)
     except KeyboardInterrupt:
         return exits.OK  # the regular end
     finally:
-        local_cluster.stop()
+        local.stop()
     return exits.FAILED
 
 

@@ -90,11 +90,9 @@ def _print_losses(recovery: LogRecovery) -> None:
 
 
 def _describe_other_nodes(log: NewLog) -> str:
-    differences = [f"{node} lacks {count:,}" for node, count in log.late.items()]
-    differences += [
-        f"{node} has another history, and keeps it in its trash" for node in log.differing
-    ]
-    return "; ".join(differences)
+    parts = [f"{node} lacks {count:,}" for node, count in log.late.items()]
+    parts += [f"{node} has another history, and keeps it in its trash" for node in log.differing]
+    return "; ".join(parts)
 
 
 def _report(recovery: LogRecovery) -> None:

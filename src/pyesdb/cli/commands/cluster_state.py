@@ -101,23 +101,14 @@ def _print(report: ClusterStatus, limit: int) -> None:
     columns = 5 if any(node.zone for node in nodes) else 4
     show.table(
         ("node", "address", "status", "version", "zone")[:columns],
-        (
-            (member.node, member.address, _status(member), member.version, member.zone)[:columns]
-            for member in nodes
-        ),
+        ((n.node, n.address, _status(n), n.version, n.zone)[:columns] for n in nodes),
     )
     click.echo()
     names = [node.node for node in nodes]
     show.table(
         ("store", "leader", "entries", "log KiB", *[f"on {name}" for name in names]),
         (
-            (
-                store.store,
-                _leader(store),
-                store.last,
-                store.log_bytes >> 10,
-                *_cells(store, names),
-            )
+            (store.store, _leader(store), store.last, store.log_bytes >> 10, *_cells(store, names))
             for store in stores[:limit]
         ),
     )
@@ -166,12 +157,10 @@ def _upgrade_notes(report: ClusterStatus) -> Iterable[str]:
     """Describe an unfinished upgrade. The status stays healthy, as each upgrade step requires."""
     nodes = [node for node in report.nodes if node.machine is not None]
     if len({(node.version, node.machine) for node in nodes}) > 1:
-        descriptions = [
-            f"{node.node} has {node.version} and knows {node.machine}" for node in nodes
-        ]
+        versions = [f"{node.node} has {node.version} and knows {node.machine}" for node in nodes]
         yield (
             f"the nodes run different releases, with machine version {report.machine} in use: "
-            + ", ".join(descriptions)
+            + ", ".join(versions)
         )
     elif all((node.machine or 0) > report.machine for node in report.nodes):
         yield (

@@ -19,13 +19,11 @@ NUMBER = click.IntRange(min=0)
 Options = dict[str, Any]
 
 
-def _check(
-    stream: str | None, everything: bool, stream_options: Options, all_options: Options
-) -> None:
+def _check(stream: str | None, everything: bool, for_stream: Options, for_all: Options) -> None:
     """Refuse options that do not apply to this kind of read, before the database is opened."""
     if everything == (stream is not None):
         raise click.UsageError("Specify a STREAM, or --all for the whole store.")
-    inapplicable = stream_options if everything else all_options
+    inapplicable = for_stream if everything else for_all
     if used := [name for name, value in inapplicable.items() if value not in (None, ())]:
         raise click.UsageError(f"{used[0]} is for {'one stream' if everything else '--all'} only.")
 

@@ -303,11 +303,7 @@ def _access_of(cluster: "Cluster | None", *, insecure: bool) -> "Access":
         return {}
     from pyesdb.cluster.peers import peer_token
 
-    return {
-        "peer": peer_token(cluster),
-        "cluster": cluster.secret,
-        "cluster_in_clear": insecure,
-    }
+    return {"peer": peer_token(cluster), "cluster": cluster.secret, "cluster_in_clear": insecure}
 
 
 @contextmanager

@@ -34,9 +34,9 @@ def record(source: str, stream: str, version: int, payload: str, metadata: str) 
     metadata_fields = json_fields(metadata, "--metadata")
     with database() as db:
         store = db.store(current().store)
-        stored_snapshot = store.record_snapshot(source, stream, version, data, metadata_fields)
+        stored = store.record_snapshot(source, stream, version, data, metadata_fields)
     text = f"{source} of {stream} at version {version}"
-    show.print_result(text, show.snapshot(stored_snapshot))
+    show.print_result(text, show.snapshot(stored))
 
 
 @snapshot.command("show", cls=show.JsonCommand, prints=Snapshot)
@@ -52,8 +52,8 @@ def record(source: str, stream: str, version: int, payload: str, metadata: str) 
 def show_one(source: str, stream: str, version: int | None) -> None:
     """Print the snapshot of a SOURCE and STREAM."""
     with database(read_only=True) as db:
-        stored_snapshot = db.store(current().store).read_snapshot(source, stream, version)
-    document = show.snapshot(stored_snapshot)
+        stored = db.store(current().store).read_snapshot(source, stream, version)
+    document = show.snapshot(stored)
     if current().json:
         show.line(document)
     else:
@@ -69,8 +69,8 @@ def list_snapshots(source: str | None, stream: str | None) -> None:
     with database(read_only=True) as db:
         snapshots = db.store(current().store).list_snapshots(source, stream)
     if current().json:
-        for stored_snapshot in snapshots:
-            show.line(show.snapshot(stored_snapshot))
+        for stored in snapshots:
+            show.line(show.snapshot(stored))
         return
     show.table(
         ("source", "stream", "version", "created", "bytes"),

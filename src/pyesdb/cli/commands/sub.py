@@ -198,13 +198,11 @@ def watch(name: str, every: float, limit: int | None) -> None:
             return  # the regular end
 
 
-def _print_progress(
-    info: pyesdb.SubscriptionInfo, previous: pyesdb.SubscriptionInfo | None
-) -> None:
+def _print_progress(info: pyesdb.SubscriptionInfo, last: pyesdb.SubscriptionInfo | None) -> None:
     if current().json:
         show.line(_document(info))
         return
-    delta = "" if previous is None else f" ({info.position - previous.position:+,})"
+    delta = "" if last is None else f" ({info.position - last.position:+,})"
     oldest = "" if info.oldest_unacked is None else f", oldest {formats.when(info.oldest_unacked)}"
     due = "" if info.next_deferred is None else f", next due {formats.when(info.next_deferred)}"
     click.echo(

@@ -59,11 +59,7 @@ def _file_errors(file: str) -> Generator[None]:
 @click.option("--force", is_flag=True, help="Overwrite an existing file.")
 @common_options
 def export(
-    file: str,
-    form: Literal["jsonl", "cloudevents"],
-    after: int,
-    before: int | None,
-    force: bool,
+    file: str, form: Literal["jsonl", "cloudevents"], after: int, before: int | None, force: bool
 ) -> None:
     """Write the events of a store to FILE, in order.
 
@@ -143,7 +139,7 @@ def import_(
     running KurrentDB, with its revisions, deletions and stream metadata.
     """
     from pyesdb.transfer import import_events
-    from pyesdb.transfer.importing import recognise
+    from pyesdb.transfer.importing import check_format
 
     if _is_address(file):
         if allow_partial or encoding:
@@ -159,7 +155,7 @@ def import_(
         check_store_id(settings.store or "default")
         if file != STD and Path(file).is_file():
             with _file_errors(file):
-                recognise(file, encoding)
+                check_format(file, encoding)
     with database(create=create) as db, _file_errors(file), progress("importing") as bar:
         if create and settings.store is not None:
             db.create_store(settings.store, exist_ok=True)

@@ -16,15 +16,13 @@ F = TypeVar("F", bound=Callable[..., Any])
 _META_KEY = "pyesdb.cluster_options"
 
 
-def _store_option(
-    context: click.Context, parameter: click.Parameter, value: str | bool | None
-) -> None:
+def _store_option(ctx: click.Context, param: click.Parameter, value: str | bool | None) -> None:
     if value == "":  # an unset variable in a script
         raise click.BadParameter(
-            "The value is empty. Specify a value, or omit the option.", context, parameter
+            "The value is empty. Specify a value, or omit the option.", ctx, param
         )
     if value:
-        context.meta.setdefault(_META_KEY, {})[parameter.name] = value
+        ctx.meta.setdefault(_META_KEY, {})[param.name] = value
 
 
 def _option(name: str, **attributes: Any) -> Callable[[F], F]:

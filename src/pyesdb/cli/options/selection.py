@@ -39,11 +39,9 @@ OPTIONS = (
 )
 
 
-def _store_option(
-    context: click.Context, parameter: click.Parameter, value: tuple[str, ...]
-) -> None:
-    if value and parameter.name:
-        context.meta.setdefault(_META_KEY, {})[parameter.name] = value
+def _store_option(context: click.Context, param: click.Parameter, value: tuple[str, ...]) -> None:
+    if value and param.name:
+        context.meta.setdefault(_META_KEY, {})[param.name] = value
 
 
 def filter_values() -> dict[str, Sequence[str]]:

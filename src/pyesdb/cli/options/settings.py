@@ -254,16 +254,14 @@ def flag(name: str) -> str:
     return f"--{name.replace('_', '-')}"
 
 
-def _keep_setting(
-    context: click.Context, parameter: click.Parameter, values: tuple[str, ...]
-) -> None:
+def _keep_setting(context: click.Context, param: click.Parameter, values: tuple[str, ...]) -> None:
     """Keep one value. A list takes any number of options, each with one or more values."""
-    name = parameter.name or ""
-    parsed_values = [_parse_setting(name, value) for value in values]
-    if parsed_values and text.KINDS[name] == "list" and None not in parsed_values:
-        _set_once(context, name, [item for items in parsed_values for item in items])
+    name = param.name or ""
+    parsed = [_parse_setting(name, value) for value in values]
+    if parsed and text.KINDS[name] == "list" and None not in parsed:
+        _set_once(context, name, [item for items in parsed for item in items])
     else:
-        for value in parsed_values:
+        for value in parsed:
             _set_once(context, name, value)
 
 

@@ -15,7 +15,7 @@ def compare_streams(
     """Return the number of streams that differ, and the warnings that describe them."""
     count, warnings = 0, list[str]()
     for stream in streams:
-        if difference := _difference_of_stream(store, source, name, stream):
+        if difference := _compare_stream(store, source, name, stream):
             count += 1
             if count <= _WARNINGS_MAX:
                 warnings.append(f"Stream {stream!r} differs: {difference} here.")
@@ -27,9 +27,7 @@ def compare_streams(
     return count, warnings
 
 
-def _difference_of_stream(
-    store: pyesdb.Store, source: KurrentSource, name: str, stream: str
-) -> str:
+def _compare_stream(store: pyesdb.Store, source: KurrentSource, name: str, stream: str) -> str:
     revision, last = source.last_revision(stream), _end_of(store, stream, backwards=True)
     if last is None:
         return (

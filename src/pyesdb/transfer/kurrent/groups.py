@@ -78,14 +78,10 @@ def _create(store: pyesdb.Store, original: Any, start: int) -> str:
         except pyesdb.SubscriptionNotFound:
             info = None
         if info is not None:
-            existing = group_of(info)
-            if (
-                existing is None
-                or existing.generation != _GENERATION
-                or info.position > existing.after
-            ):
+            old = group_of(info)
+            if old is None or old.generation != _GENERATION or info.position > old.after:
                 return "It is already in use in the target, and was not changed"
-            if (existing.start, existing.settings) == (start, settings):
+            if (old.start, old.settings) == (start, settings):
                 return ""
             store.remove_subscription(group.name)
         options = group.subscription_settings()

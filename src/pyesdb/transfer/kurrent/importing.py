@@ -148,15 +148,10 @@ class _Import:
         imported_events = positions.imported_events(self._store, self._name, backwards=True)
         last = next((pair for pair in imported_events if pair[0].type != PLACEHOLDER), None)
         if is_same and last is not None:
-            event, old_position = last
-            source_event = self._source.event_at(old_position) if old_position <= head else None
-            if source_event is None or (source_event.id, source_event.commit_position) != (
-                event.id,
-                old_position,
-            ):
-                is_same = old_position <= head and self._is_absence_explained(
-                    event, old_position, source_event
-                )
+            event, position = last
+            original = self._source.event_at(position) if position <= head else None
+            if original is None or (original.id, original.commit_position) != (event.id, position):
+                is_same = position <= head and self._may_be_absent(event, position, original)
         if not is_same:
             raise SourceConflict(
                 f"Store {self._store.id!r} has imported another database under the source name "
@@ -166,7 +161,7 @@ class _Import:
                 position=self._recorded or 0,
             )
 
-    def _is_absence_explained(self, event: pyesdb.RecordedEvent, old: int, at_old: Any) -> bool:
+    def _may_be_absent(self, event: pyesdb.RecordedEvent, old: int, at_old: Any) -> bool:
         """True if the event was scavenged, or is part of a transaction with one position."""
         state = self._source.stream(event.stream)
         if state.hides(event.version):
@@ -248,18 +243,11 @@ class _Import:
         info = self._target.info(stream)
         next_revision = 0 if info is None else info.version + 1
         if revision < next_revision:
-            if any(
-                stored.id == event.id
-                for stored in positions.events_at(self._store, self._name, old)
-            ):
+            if any(e.id == event.id for e in positions.events_at(self._store, self._name, old)):
                 self._skipped += 1
                 return False
-            visible = self._source.event_of(stream, revision)
-            if (
-                visible is not None
-                and visible.stream_position == revision
-                and visible.id != event.id
-            ):
+            shown = self._source.event_of(stream, revision)
+            if shown is not None and shown.stream_position == revision and shown.id != event.id:
                 self._hidden += 1  # `$all` has this revision twice, and the stream shows the other
                 return False
             self._store_batch()

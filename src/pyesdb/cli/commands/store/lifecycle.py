@@ -44,10 +44,7 @@ def recover(store_id: str, as_: str | None) -> None:
     """Take a removed store out of the trash, unchanged."""
     with database() as db:
         info = db.recover_store(store_id, as_=as_).info()
-    show.print_result(
-        f"{info.store_id} is {info.status}",
-        Recovered.of(info, store=info.store_id),
-    )
+    show.print_result(f"{info.store_id} is {info.status}", Recovered.of(info, store=info.store_id))
 
 
 @click.command(cls=show.JsonCommand, prints=Removed)

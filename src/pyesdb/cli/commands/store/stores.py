@@ -59,10 +59,7 @@ def create(store_id: str, exist_ok: bool, template: str | None) -> None:
     with database(create=template is None) as db:
         new_store = db.create_store(store_id, exist_ok=exist_ok, template=template, **settings)
         info = new_store.info()
-    show.print_result(
-        f"{info.store_id} is {info.status}",
-        Store.of(info, store=info.store_id),
-    )
+    show.print_result(f"{info.store_id} is {info.status}", Store.of(info, store=info.store_id))
 
 
 @store.command(cls=show.JsonCommand, prints=Removed)
@@ -206,7 +203,4 @@ def _scavenge(db: pyesdb.Database, store_id: str, rewrite: bool | None) -> None:
         )
     if result.kept_by_backup:
         summary += f". To erase its past in the bucket, too: pyesdb backup erase {store_id}"
-    show.print_result(
-        summary,
-        Scavenged.of(result, store=store_id),
-    )
+    show.print_result(summary, Scavenged.of(result, store=store_id))
