@@ -32,4 +32,4 @@ class Outage:
         """Record that the server has answered."""
         if self._is_logged:
             self._is_logged = False
-            logger.info("%s goes on.", self._description)
+            logger.info("%s continues.", self._description)

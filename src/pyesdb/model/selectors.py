@@ -139,7 +139,7 @@ def _check_names(
     except PyesdbError as error:
         raise InvalidSelector(message_of(error)) from None
     except TypeError:
-        raise InvalidSelector(f"{what} names must be strings.") from None
+        raise InvalidSelector(f"{what.capitalize()} names must be strings.") from None
     if not unique:
         raise InvalidSelector(f"Specify at least one {what}, or use select.everything.")
     return unique
@@ -178,7 +178,7 @@ class select:  # noqa: N801  (binding name: a namespace)
     @staticmethod
     def event_type(*types: str) -> Selector:
         """Events of any of these types."""
-        return Selector((Clause(types=_check_names(types, check_type, "Event type")),))
+        return Selector((Clause(types=_check_names(types, check_type, "event type")),))
 
     @staticmethod
     def tags(*tags: str) -> Selector:
@@ -237,7 +237,7 @@ def QueryItem(*, types: Iterable[str] = (), tags: Iterable[str] = ()) -> Selecto
     return Selector(
         (
             Clause(
-                types=_check_names(names, check_type, "Event type") if names else None,
+                types=_check_names(names, check_type, "event type") if names else None,
                 tags=_check_tags(tags),
             ),
         )
