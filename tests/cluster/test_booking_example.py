@@ -27,7 +27,7 @@ def test_the_example_runs_unchanged(cluster: Cluster, tmp_path: Path) -> None:
     cluster.start()
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
         # on a busy machine, twenty commits in a row can take longer than the default timeout
-        db.create_store("hall-basel", timeout=90)
+        db.create_store("hall-basel", timeout=90, allow_redaction=True, record_traceparent=True)
     with ExitStack() as stack:
         booking = Booking(tmp_path, [{"PYESDB_URL": cluster.url(name)} for name in "abc"], stack)
         assert check_the_life_of_a_booking(booking)  # no node has the erased bytes

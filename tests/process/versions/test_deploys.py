@@ -49,5 +49,6 @@ def test_a_released_consumer_ends_when_it_is_replaced(start: Start, data_dir: Pa
             released("old.get(60)")
         with pytest.raises(Raised, match="SubscriptionAlreadyExists"):
             released("store.save_subscription('old', pyesdb.select.everything, exist_ok=True)")
-        assert released("new = store.consume('new'); new.get(60).position") == 2
-        released("old.close(); new.close(); db.close()")
+        released("new = store.consume('new')")
+        assert released("new.get(60).position") == 2
+        released("db.close()")
