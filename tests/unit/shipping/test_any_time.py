@@ -64,6 +64,7 @@ def actions(db: pyesdb.Database, store_id: str, random: Random) -> list[Callable
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "run", [0, *(pytest.param(run, marks=pytest.mark.release) for run in range(1, 8))]
 )

@@ -158,6 +158,7 @@ def flip(path: Path) -> None:
     path.write_bytes(content[:-9] + bytes([content[-9] ^ 1]) + content[-8:])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", [Path.unlink, flip, lambda path: path.write_bytes(b"")])
 def test_damage_names_the_latest_time_that_can_be_restored(
     site: Site, damage: Callable[[Path], object]

@@ -89,6 +89,7 @@ def test_a_round_writes_one_pack_and_an_idle_round_sends_nothing(
         site.write(store_id, "second", ship=False)
     site.shipper.ship()
     assert len(site.objects("*")) == count + 1
+    site.clock.move(minutes=1)
     with monkeypatch.context() as patch:
         for request in "names", "read", "create", "upload":
             patch.delattr(DirectoryBucket, request)

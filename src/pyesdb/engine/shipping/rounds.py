@@ -27,6 +27,8 @@ from pyesdb.runtime.telemetry.clock import now_us
 
 PART_BYTES = 4 << 20
 """The entries of a store are read and compressed in parts of this size."""
+IDLE_US = 60_000_000
+"""A store stays active for this long after a change, because a check costs less than settling."""
 TAKE_OVER_ROUNDS, TAKE_OVER_BASE_ROUNDS = 4, 60
 """After this many rounds, any replica ships the entries, or the base, that the home has not."""
 
@@ -109,7 +111,9 @@ class Rounds:
                 store.behind = store.behind or (store.state.seq, self.checked)
                 return True
             store.mark_shipped()
-            self.stores.settle(store)
+            span = self._view.newest_span(store.record.incarnation)
+            if span is None or abs(now_us() - span.end.time) >= IDLE_US:
+                self.stores.settle(store)
         return False
 
     def _usable_span(self, store: LocalStore) -> Span | None:
