@@ -9,6 +9,8 @@ import msgspec
 from pyesdb.model.errors import InvalidConfig
 
 ROUND_S, WINDOW_S = 10.0, 7 * 86_400.0
+_LATE_S = 300.0
+"""A shorter lag is normal in a cluster, and while a base is uploaded."""
 _OPTIONS = {"s3": ("endpoint", "region"), "az": ("endpoint", "account_name"), "gs": (), "file": ()}
 
 
@@ -25,6 +27,21 @@ class BackupStatus(msgspec.Struct, frozen=True):
     """The number of stores with changes that the last round has not shipped."""
     error: str = ""
     """Why shipping fails; "" if it works."""
+
+    @property
+    def warning(self) -> tuple[str, str] | None:
+        """What needs attention, and its cause or remedy. None if shipping works, or is off."""
+        if self.error:
+            return "Continuous backup fails.", self.error
+        if self.url and not self.running:
+            remedy = (
+                "Run `pyesdb serve --backup-to URL` or `pyesdb backup ship URL`. To turn the "
+                "backup off, run `pyesdb backup stop`."
+            )
+            return "Continuous backup has no running shipper.", remedy
+        if self.lag > _LATE_S:
+            return "Continuous backup is late.", "Check the log, and the connection to the bucket."
+        return None
 
 
 class BackupWindow(msgspec.Struct, frozen=True):

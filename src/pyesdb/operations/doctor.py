@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pyesdb
-from pyesdb.model.backup_text import warning_of
 from pyesdb.model.error_text import Message, message_of
 from pyesdb.model.system_entries import is_system_entry
 from pyesdb.opening import is_address
@@ -151,9 +150,9 @@ def _check_backup(db: pyesdb.Database) -> Iterator[Finding]:
     status = backup_status(db)
     lag = f"up to {status.lag:,.0f} s behind" if status.lag else "up to date"
     state = f"The bucket {status.url} is {lag}."
-    if warning := warning_of(status):
-        level = "problem" if status.error else "hint"
-        yield Finding("backup", level, f"{warning.what} {state}", warning.advice)
+    if status.warning:
+        what, advice = status.warning
+        yield Finding("backup", "problem" if status.error else "hint", f"{what} {state}", advice)
     elif status.url:
         yield Finding("backup", "ok", state)
 

@@ -4,7 +4,6 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
-from pyesdb.model.backup_text import warning_of
 from tests.support.shipping import Site
 
 
@@ -34,5 +33,5 @@ def test_a_failing_bucket_is_a_problem(site: Site) -> None:
 
 
 def test_only_a_long_lag_gets_a_warning() -> None:
-    assert warning_of(operations.BackupStatus("file:///b", running=True, lag=20)) is None
-    assert warning_of(operations.BackupStatus("file:///b", running=True, lag=600)) is not None
+    assert operations.BackupStatus("file:///b", running=True, lag=20).warning is None
+    assert operations.BackupStatus("file:///b", running=True, lag=600).warning is not None

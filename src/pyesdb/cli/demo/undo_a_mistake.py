@@ -1,13 +1,13 @@
 """Step 11: a stream is deleted by mistake, and comes back from the continuous backup."""
 
-from datetime import UTC, datetime
-
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.cli.demo.report import Step
 from pyesdb.cli.demo.shared import Run, Stopwatch
 from pyesdb.cli.demo.source import store_id
 from pyesdb.engine.shipping.objects import load_zstd
+from pyesdb.model.durations import to_datetime
+from pyesdb.runtime.telemetry.clock import now_us
 
 TITLE = "Delete a stream by mistake, and get it back from the continuous backup"
 CALL = 'operations.restore_store(db, store.id, at=before_the_mistake, as_="before")'
@@ -31,7 +31,7 @@ def undo_a_deletion(run: Run) -> Step:
     with pyesdb.open(run.scratch / "backed-up") as db:
         store = db.restore_backup(copy)
         operations.ship(db, bucket)
-        before_the_mistake = datetime.now(UTC)
+        before_the_mistake = to_datetime(now_us())
         store.delete_stream(stream)
         operations.ship(db, bucket)
         erased = store.scavenge().events

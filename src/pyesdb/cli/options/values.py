@@ -11,7 +11,9 @@ import msgspec
 
 import pyesdb
 from pyesdb.config import text
+from pyesdb.model.durations import to_datetime
 from pyesdb.model.json_text import explain_malformed
+from pyesdb.runtime.telemetry.clock import now_us
 
 if TYPE_CHECKING:
     ParamType = click.ParamType[Any]
@@ -46,7 +48,8 @@ class Moment(ParamType):
         try:
             if text[2:3] == ":":
                 clock = time.fromisoformat(text)
-                moment = datetime.combine(datetime.now(clock.tzinfo or UTC), clock)
+                today = to_datetime(now_us()).astimezone(clock.tzinfo or UTC)
+                moment = datetime.combine(today, clock)
             else:
                 moment = datetime.fromisoformat(text)
         except ValueError:

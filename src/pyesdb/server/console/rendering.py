@@ -13,7 +13,6 @@ import jinja2
 from starlette.responses import HTMLResponse
 
 from pyesdb.model import wording
-from pyesdb.model.backup_text import warning_of
 from pyesdb.model.browsing import BLOCKED_MAX
 from pyesdb.model.errors import PyesdbError
 from pyesdb.server.console import charts, filter_line, formats, payloads
@@ -56,7 +55,6 @@ def environment() -> jinja2.Environment:
     untyped_env.filters |= {function.__name__: function for function in filters}
     untyped_env.tests["failed"] = _is_failed
     untyped_env.globals |= {
-        "backup_warning": warning_of,
         "charts": charts,
         "formats": formats,
         "payloads": payloads,
