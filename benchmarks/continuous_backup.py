@@ -23,7 +23,7 @@ from benchmarks.tenants_process import store_id
 from benchmarks.work import BODIES, TYPES
 from pyesdb import NewEvent, operations
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.shipping import bases, shipper
+from pyesdb.engine.shipping import bases, rounds, shipper
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.model.continuous_backup import ROUND_S
 
@@ -34,6 +34,8 @@ FIRST_BASES, IDLE = "first bases of 2,000 stores", "CPU of a round for 2,000 idl
 PUTS, REQUESTS = (f"{kind} of a round for 100 changed stores" for kind in ("PUTs", "all requests"))
 BASE, REPLAY, RESTORE = "write a base", "restore from entries", "restore from a base"
 CHANGED, ROUNDS_MAX = 100, 3
+EVENTS = {SMALL: 100_000, LARGE: 500_000}
+"""Even the small store fills all buffers, so further memory would be growth."""
 
 
 def memory_of(step: str) -> str:
@@ -98,23 +100,24 @@ def _count_requests(plan: Plan, cases: Cases) -> None:
         bucket = Mock(wraps=open_bucket(_url(folder), node_of(db).database))
         with (
             patch.object(shipper, "open_bucket", return_value=bucket),
-            closing(shipper.Shipper(node_of(db), _url(folder))) as rounds,
+            patch.object(rounds, "IDLE_US", 0),
+            closing(shipper.Shipper(node_of(db), _url(folder))) as shipping,
         ):
             start = time.perf_counter()
-            rounds.ship()
+            shipping.ship()
             cases.record(FIRST_BASES, "stores/s", WITH, stores / (time.perf_counter() - start))
             for _ in range(min(plan.rounds, ROUNDS_MAX)):
                 for number in range(min(stores, CHANGED)):
                     db.store(store_id(number)).append("order", NewEvent(TYPES[0], BODIES[0]))
                 bucket.reset_mock()
-                rounds.ship()
+                shipping.ship()
                 puts = bucket.create.call_count + bucket.upload.call_count
                 cases.record(PUTS, "requests", WITH, puts)
                 cases.record(REQUESTS, "requests", WITH, len(bucket.mock_calls))
                 bucket.reset_mock()
-                rounds.ship()  # it empties the journals
+                shipping.ship()  # it empties the journals
                 cpu = time.thread_time()
-                rounds.ship()
+                shipping.ship()
                 cases.record(IDLE, "ms", WITH, 1000 * (time.thread_time() - cpu))
                 if bucket.mock_calls:
                     raise RuntimeError(f"Idle stores have caused requests: {bucket.mock_calls}")
@@ -152,6 +155,6 @@ def run(plan: Plan) -> list[Case]:
         _count_requests(plan, cases)
         for count in APPENDS:
             _compare_appends(plan, count, cases)
-    for who, events in {SMALL: plan.events // 10, LARGE: plan.events // 2}.items():
-        _measure_size(plan, who, events, cases)
+    for who, events in EVENTS.items():
+        _measure_size(plan, who, round(events * min(1, plan.effort)), cases)
     return list(cases.values())
