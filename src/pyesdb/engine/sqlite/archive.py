@@ -103,8 +103,8 @@ def is_encrypted(path: Path) -> bool:
         return file.read(len(_SQLITE)) != _SQLITE
 
 
-def seal(path: Path, manifest: Manifest, digest: Digest) -> None:
-    """Append manifest and trailer to a store's file and sync it, which makes it a backup.
+def seal(path: Path, manifest: Manifest, digest: Digest, *, sync: bool = True) -> None:
+    """Append manifest and trailer to a store's file, which makes it a backup.
 
     `digest` covers the store's file before the call, and the whole backup after it.
     """
@@ -113,8 +113,9 @@ def seal(path: Path, manifest: Manifest, digest: Digest) -> None:
     digest.add(encoded + trailer)
     with typed_errors(path), path.open("ab") as file:
         file.write(encoded + trailer)
-        file.flush()
-        flush(file.fileno())
+        if sync:
+            file.flush()
+            flush(file.fileno())
 
 
 def _trailer_hash(version: int, manifest: bytes) -> bytes:

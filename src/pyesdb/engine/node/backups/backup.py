@@ -169,12 +169,14 @@ def _fetch_if_newer(node: Node, store_id: str, part: Path) -> BackupInfo | None:
     return None
 
 
-def write_backup(node: Node, store_id: str, file: Path, on_progress: Progress | None) -> BackupInfo:
+def write_backup(
+    node: Node, store_id: str, file: Path, on_progress: Progress | None, *, sync: bool = True
+) -> BackupInfo:
     """Write a backup to `file`, which the caller deletes on error. Raises StoreElsewhere."""
     with closing(snapshot_of(node, store_id)) as snapshot:
         replica = node.running(store_id) if node.replication and store_id != SYSTEM else None
         try:
-            info = _write(node, store_id, snapshot, file, on_progress)
+            info = _write(node, store_id, snapshot, file, on_progress, sync=sync)
         except Corrupt:
             # If the replica's checksums are valid, the damage is in the backup.
             if replica is not None and other_programs.find_mismatches(replica.path):
@@ -257,14 +259,16 @@ def _write(
     part: Path,
     on_progress: Progress | None,
     removed: Record | None = None,
+    *,
+    sync: bool = True,
 ) -> BackupInfo:
-    """Write a complete, durable backup under a temporary name."""
+    """Write a complete backup under a temporary name."""
     copy_snapshot(node, snapshot, part, on_progress)
     digest, encrypted = archive.Digest(part), archive.is_encrypted(part)
     manifest = _manifest(
         node, store_id, snapshot, digest.bytes, digest.sha256, encrypted=encrypted, removed=removed
     )
-    archive.seal(part, manifest, digest)
+    archive.seal(part, manifest, digest, sync=sync)
     identity = str(part), store_id, manifest.incarnation, manifest.position
     return BackupInfo(*identity, digest.bytes, digest.sha256)
 
