@@ -199,7 +199,7 @@ bench: .venv-bench/.made ## benchmark against similar products; fails if a ratio
 	.venv-bench/bin/python -m benchmarks $(BENCH)
 
 encryption: .venv-encryption/.made $(VENV)/.check ## test encrypted stores, in an environment whose apsw can encrypt
-	.venv-encryption/bin/python $(TESTS) --require=encryption -m encryption tests/unit/encryption tests/process/docs tests/process/versions
+	.venv-encryption/bin/python $(TESTS) --require=encryption -m encryption tests/unit/encryption tests/unit/shipping tests/process/docs tests/process/versions
 	.venv-encryption/bin/python $(TESTS) -q $(BOTH_HALVES) tests/unit/golden tests/unit/crash/test_faults.py tests/contract/test_stores.py
 	.venv-encryption/bin/python tests/mutants/run.py --encryption
 	$(BIN)/python tools/try_encryption.py
@@ -225,13 +225,13 @@ generated: $(VENV)/.check $(VENV)/.demo ## check that the generated files are up
 	$(BIN)/python tools/generated.py --check
 	$(BIN)/python tools/make_flights.py --check
 
-mutants: $(VENV)/.check $(VENV)/.node nats ## check that each mutant makes its test fail; `make mutants-1` to `mutants-10` run a tenth
+mutants: $(VENV)/.check $(VENV)/.node nats minio ## check that each mutant makes its test fail; `make mutants-1` to `mutants-10` run a tenth
 	$(BIN)/python tests/mutants/run.py
 
-mutants-changed: $(VENV)/.check $(VENV)/.node nats ## run the LATEST=60 mutants that changed last, or all that changed SINCE=commit
+mutants-changed: $(VENV)/.check $(VENV)/.node nats minio ## run the LATEST=60 mutants that changed last, or all that changed SINCE=commit
 	$(BIN)/python tests/mutants/run.py $(if $(SINCE),--since $(SINCE),--latest $(LATEST))
 
-mutants-%: $(VENV)/.check $(VENV)/.node nats
+mutants-%: $(VENV)/.check $(VENV)/.node nats minio
 	$(BIN)/python tests/mutants/run.py --part $* --jobs 6
 
 docs: $(VENV)/.check $(VENV)/.node nats ## build the docs with warnings as errors and run every example
@@ -313,7 +313,7 @@ release-check: ## as `make check`, with all mutants, Python versions, kinds of s
 install:
 	$(if $(REQUIRE),tools/install-system.sh)
 	$(MAKE) -j3 --output-sync=target $(VENV)/.check $(if $(FULL),$(OTHERS),.venv-$(NEWEST)/.made) $(VENV)/.node nats
-	$(if $(DEMO),$(MAKE) $(VENV)/.demo)
+	$(if $(DEMO),$(MAKE) $(VENV)/.demo minio)
 
 $(TEST_STAGES) $(CLUSTER_STAGES): $(VENV)/.check $(VENV)/.node nats
 	$(BIN)/python $(STAGE) $(FILES_$@)

@@ -1,0 +1,104 @@
+"""Writes bucket-N.tar.xz, with its objects and the expected stores. No test runs it.
+
+    .venv-encryption/bin/python -m tests.support.golden.bucket
+
+N is the machine version, because a restore replays that version's entries.
+"""
+
+from __future__ import annotations
+
+import json
+import tarfile
+from contextlib import closing
+from datetime import UTC, datetime
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import pyesdb
+from pyesdb import operations, select
+from pyesdb.engine.machine.state import MACHINE_VERSION
+from pyesdb.engine.node.catalog import actor
+from pyesdb.engine.store.writing import journal
+from pyesdb.runtime.telemetry.clock import set_source
+from tests.support.clock import Clock
+from tests.support.golden import look, make
+from tests.support.shipping import Site
+
+CONFIG: Any = {"encryption": {"key": {"encrypted": "a1" * 32}.get}}
+
+
+def describe(db: pyesdb.Database, store_id: str) -> Any:
+    """What a restore keeps of a store, as JSON. Cursors are omitted: it gets a new incarnation."""
+    store, config = db.store(store_id), db.get_store_config(store_id)
+    content = look.one(store)
+    content["events"] = [event[:-1] for event in content["events"]]
+    for stream in content["streams"].values():
+        if isinstance(stream, list):
+            stream[-1] = [event[0] for event in stream[-1]]
+    content["consumers"], content["extensions"] = look.consumers(store), look.extensions(store)
+    content["config"] = config.description, config.max_events
+    return json.loads(json.dumps(content))
+
+
+def _revise(db: pyesdb.Database, store: pyesdb.Store) -> None:
+    store.redact(select.stream("moved"), data={"text": None}, reason="golden")
+    store.delete_snapshot("order", "order-1")
+    store.update_subscription("kept", custom={"team": "mail"})
+    store.replay_parked("kept")
+    store.reset_subscription("later", after=0)
+    store.save_subscription("brief", select.everything)
+    store.remove_subscription("brief")
+    db.update_store("rich", description="revised")
+    store.scavenge()
+
+
+def _write_history(site: Site) -> dict[str, Any]:
+    db, states = site.db, dict[str, dict[str, Any]]()
+
+    def record(*store_ids: str) -> None:
+        site.shipper.ship()
+        for store_id in store_ids:
+            states.setdefault(store_id, {})[site.clock.now.isoformat()] = describe(db, store_id)
+        site.clock.move(seconds=10)
+
+    db.save_template("small", max_events=999)
+    operations.add_token(db, "reader", stores=["rich"], may=["read"])
+    rich = db.create_store(
+        "rich", template="small", indexed_payload=["n", "text"], allow_redaction=True
+    )
+    for store_id in "encrypted", "removed", "purged", "default":
+        site.write(store_id, "first")
+    record("rich", "default", "encrypted", "removed")
+    for store in rich, db.store("encrypted"):
+        make.fill(store)
+    record("rich", "encrypted")
+    db.remove_store("removed")
+    db.remove_store("purged", purge=True)  # it causes a fold; later entries stay in packs
+    gap = site.write("default", "lost", ship=False)
+    journal.clear(site.data / "stores/default")
+    site.write("default", "last")
+    make.extend(rich)
+    make.consume(db, rich)
+    record("rich", "default")
+    _revise(db, rich)
+    record("rich")
+    return {"now": site.clock.now.isoformat(), "gap": gap.isoformat(), "states": states}
+
+
+def main() -> None:
+    archive = look.HERE / f"bucket-{MACHINE_VERSION}.tar.xz"
+    if archive.exists():
+        raise SystemExit(f"{archive.name} exists. A released fixture is never written again.")
+    set_source(clock := Clock(datetime(2026, 1, 1, tzinfo=UTC)))
+    actor._process_identity = lambda pid: {"user": "golden"}  # type: ignore[assignment]
+    with TemporaryDirectory() as folder, closing(Site(Path(folder), clock, config=CONFIG)) as site:
+        expected = Path(folder, "expected.json")
+        expected.write_text(json.dumps(_write_history(site), indent=1))
+        with tarfile.open(archive, "w:xz") as tar:
+            for path in site.bucket, expected:
+                tar.add(path, path.name, filter=make._anonymous)
+
+
+if __name__ == "__main__":
+    main()

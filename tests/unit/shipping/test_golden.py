@@ -1,0 +1,55 @@
+"""The bucket of each release restores to the states that its stores had."""
+
+from __future__ import annotations
+
+import json
+import tarfile
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import operations
+from tests.support.clock import Clock
+from tests.support.golden.bucket import CONFIG, describe
+from tests.support.golden.look import HERE
+from tests.support.unpacking import unpack
+
+Golden = tuple[str, dict[str, Any]]
+
+
+@pytest.fixture(params=[4])
+def golden(request: pytest.FixtureRequest, tmp_path: Path, clock: Clock) -> Golden:
+    with tarfile.open(HERE / f"bucket-{request.param}.tar.xz") as tar:
+        unpack(tar, tmp_path)
+    expected = json.loads((tmp_path / "expected.json").read_text())
+    clock.move(seconds=(datetime.fromisoformat(expected["now"]) - clock.now).total_seconds())
+    return (tmp_path / "bucket").as_uri(), expected
+
+
+@pytest.mark.parametrize(
+    "store_id",
+    ["rich", "default", "removed", pytest.param("encrypted", marks=pytest.mark.encryption)],
+)
+def test_each_recorded_time_restores(golden: Golden, store_id: str) -> None:
+    url, expected = golden
+    for time, state in expected["states"][store_id].items():
+        with pyesdb.open(":memory:", config=CONFIG if store_id == "encrypted" else None) as db:
+            operations.restore_store(db, store_id, at=datetime.fromisoformat(time), url=url)
+            assert describe(db, store_id) == state, time
+
+
+def test_the_catalog_a_gap_and_a_purge_are_read(golden: Golden) -> None:
+    url, expected = golden
+    with pyesdb.open(":memory:") as db:
+        assert set(operations.restore_database(db, url).errors) == {"encrypted"}
+        assert set(db.list_stores()) == {"default", "rich"}
+        assert [token.name for token in operations.tokens(db)] == ["reader"]
+        assert db.get_store_config("rich").origins["max_events"] == "template"
+        with pytest.raises(pyesdb.StoreNotFound):
+            operations.restore_store(db, "purged", url=url)
+        gap = datetime.fromisoformat(expected["gap"])
+        with pytest.raises(pyesdb.RequestError):
+            operations.restore_store(db, "default", at=gap, as_="gap", url=url)
