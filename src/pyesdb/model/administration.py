@@ -300,6 +300,7 @@ class RestoreToTime(Request[RestoredStore], frozen=True):
 class EraseBackups(Request[None], frozen=True):
     """Record that the continuous backup must drop the past of all stores with an id."""
 
+    LONG = True  # it waits for the bucket
     RIGHT = "manage"
 
     store_id: StoreId

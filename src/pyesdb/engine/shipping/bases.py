@@ -11,7 +11,7 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.recovery import drafts
 from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import CHUNK_BYTES, Bucket
-from pyesdb.engine.shipping.history import Base, Change, Point, Span
+from pyesdb.engine.shipping.history import Base, Change, History, Point, Span
 from pyesdb.engine.shipping.local_stores import LocalStore
 from pyesdb.engine.sqlite import archive, files
 from pyesdb.engine.sqlite.errors import typed_errors
@@ -23,6 +23,10 @@ EVERY_US = 7 * 86_400_000_000
 """A changed store gets a new base when its newest base has this age, or the window's."""
 ENTRIES_MIN_BYTES = 16 << 20
 """Fewer entries replay in seconds, so their size alone causes no new base."""
+_DAY_US = 86_400_000_000
+_UNDELAYED_SPANS = 4
+"""After this many spans in a day, each further span waits twice as long as the previous one."""
+_DELAY_MIN_US, _DELAY_MAX_US = 10_000_000, 3_600_000_000
 
 
 class BaseOrder(NamedTuple):
@@ -41,6 +45,13 @@ def is_due(span: Span, now: int, window_us: int) -> bool:
     is_old = now - base.point.time >= min(EVERY_US, window_us)
     is_outgrown = span.size > max(base.size, ENTRIES_MIN_BYTES)
     return span.end.seq > base.point.seq and (is_old or is_outgrown)
+
+
+def is_delayed(history: History, now: int) -> bool:
+    """Whether a new span must wait. Otherwise a failing journal would cause a base per round."""
+    excess = sum(span.since > now - _DAY_US for span in history.spans) - _UNDELAYED_SPANS
+    waited = abs(now - history.spans[-1].since)
+    return excess >= 0 and waited < min(_DELAY_MIN_US << excess, _DELAY_MAX_US)
 
 
 def write_base(

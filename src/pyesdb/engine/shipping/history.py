@@ -169,6 +169,14 @@ class History(msgspec.Struct, omit_defaults=True):
             return not record.removed
         return record.created <= time and not 0 < record.removed <= time
 
+    def may_redact(self) -> bool:
+        """Whether the store's settings mention redaction, even if they no longer allow it."""
+        return any(
+            "allow_redaction" in record.settings.get(layer, ())
+            for record in self.descriptions
+            for layer in ("settings", "server", "template_settings")
+        )
+
     def to_window(self, incarnation: int) -> BackupWindow:
         """Describe it for users."""
         record, spans = self.descriptions[-1], self.spans

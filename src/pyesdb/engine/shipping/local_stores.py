@@ -53,6 +53,8 @@ class LocalStore:
     """The stamp and the state of its closed file, so that the file is opened only once."""
     cursor: tuple[int, int] = (-1, 0)
     """An entry, and the offset after its record."""
+    missing_link: bytes = b""
+    """A chain that no record continues, so later rounds need not read the journal again."""
 
     def mark_shipped(self) -> None:
         """Record that the bucket has its state. A base's error stays until the next attempt."""
@@ -74,10 +76,13 @@ class LocalStore:
 
         The list is empty if the journal lacks the next link.
         """
+        if end.chain == self.missing_link or state.seq <= end.seq:
+            return []
         offset = self.cursor[1] if self.cursor[0] == end.seq else 0
         for start in (offset, 0, 0):  # a writer may close a file during a read
             if records := self._follow(end, state, size, start):
                 return records
+        self.missing_link = end.chain
         return []
 
     def _follow(self, end: Point, state: Point, size: int, start: int) -> list[journal.Record]:

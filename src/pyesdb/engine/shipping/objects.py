@@ -45,7 +45,8 @@ class Pack(msgspec.Struct, frozen=True):
     """The last pack of each node that its writer had applied."""
     index: int
     """The number of the index that its writer had read."""
-    catalog: CatalogState
+    catalog: CatalogState | None
+    """None if it is large and has not changed."""
     changes: list[Change]
     parts: list[Part]
 

@@ -25,6 +25,8 @@ PACK_BYTES = 16 << 20
 RECEIPTS = ".pyesdb.packs"
 """The file with the last pack number that each recent session of this directory has tried."""
 _SESSIONS_MAX = 100
+REPEATED_TOKENS_MAX = 100
+"""With at most this many tokens, every pack repeats the catalog, in case a pack is lost."""
 
 
 class Packer:
@@ -75,9 +77,9 @@ class Packer:
             self._catalog = CatalogState(position, replace(summary, guarded=guarded, erased={}))
         return self._catalog
 
-    def has_new_catalog(self) -> bool:
+    def _is_newer(self, own: CatalogState) -> bool:
         """Whether the bucket lacks a change of the templates or tokens."""
-        own, stored = self._read_catalog(), self._view.index.catalog
+        stored = self._view.index.catalog
         encode = msgspec.msgpack.encode  # it encodes lists and tuples alike
         return stored is None or (
             own.position > stored.position and encode(own.summary) != encode(stored.summary)
@@ -96,12 +98,15 @@ class Packer:
 
     def write(self) -> None:
         """Store the pack, unless it has nothing new, and apply it to the view."""
-        if not (self.changes or self._parts or self.has_new_catalog()):
+        if not (self.changes or self._parts or self._is_newer(self._read_catalog())):
             return
         index = self._view.index
         number = index.packs.get(self._name, 0) + 1
         origin = self.session, now_us(), dict(index.packs), index.number
-        pack = Pack(objects.VERSION, *origin, self._read_catalog(), self.changes, self._parts)
+        catalog = self._read_catalog()
+        if len(catalog.summary.tokens or ()) > REPEATED_TOKENS_MAX and not self._is_newer(catalog):
+            catalog = None
+        pack = Pack(objects.VERSION, *origin, catalog, self.changes, self._parts)
         name, header = objects.pack_name(self._name, number), objects.encode(pack)
         self._save_receipt(number)
         bucket, content = self._view.bucket, header + self._frames

@@ -118,7 +118,8 @@ class Source:
         created = {
             key: record.created
             for key, history in self._stores.items()
-            for record in history.descriptions
+            # Rights belong to ids, so a former id must not reach a store's later events.
+            for record in (history.described_at(self._at), history.descriptions[-1])
             if record.store_id == store_id
         }
         if not created:
@@ -205,6 +206,11 @@ class Source:
             warnings.append(
                 f"Events of store {store_id} were redacted at {format_time(history.redacted)}. The "
                 "restored store has their earlier content. Redact them again."
+            )
+        elif (span.has_gap or span.lost or span is not history.spans[-1]) and history.may_redact():
+            warnings.append(
+                f"The backup of store {store_id} has a gap after {format_time(span.until)}. If "
+                "events were redacted during a gap, redact them again."
             )
         if at is None and span.has_gap:
             warnings.append(

@@ -64,8 +64,23 @@ def restore_to_time(context: RequestContext, request: a.RestoreToTime) -> Restor
 def request_erasure(node: Node, store_id: str) -> None:
     """Record that the bucket must drop the past of all stores with an id."""
     control.required_url(node)
-    if not (incarnations := node.catalog.incarnations_of(store_id)):
-        raise StoreNotFound(f"This database has never had a store {store_id!r}.")
+    if known := node.catalog.incarnations_of(store_id):
+        _record_erasure(node, store_id, known)
+        with suppress(PyesdbError):  # `finish_erasure` reports a failing bucket
+            _erase_unknown(node, store_id)
+    elif not (_erase_unknown(node, store_id) or _erasures(node, store_id)):
+        raise StoreNotFound(f"Neither the database nor its bucket has a store {store_id!r}.")
+
+
+def _erase_unknown(node: Node, store_id: str) -> bool:
+    """Request the erasure of stores that a rebuilt catalog lacks. Returns whether there are any."""
+    stored = [window.incarnation for window in list_windows(node, store_id)]
+    if unknown := [key for key in stored if not node.catalog.id_of(key)]:
+        _record_erasure(node, store_id, unknown)
+    return bool(unknown)
+
+
+def _record_erasure(node: Node, store_id: str, incarnations: list[int]) -> None:
     data = {"store": store_id, "incarnations": incarnations}
     control.record(node, shipping.ERASURE_REQUESTED, data)
 
@@ -74,6 +89,7 @@ def _erasures(node: Node, store_id: str) -> dict[int, int]:
     """The purges and requested erasures of an id, by incarnation."""
     catalog = node.catalog
     incarnations, requested = catalog.incarnations_of(store_id), catalog.shipping.erasures
+    incarnations += catalog.shipping.erased_by_id.get(store_id, ())
     purged = dict.fromkeys(catalog.purged_by_id().get(store_id, ()), PURGED)
     return {key: requested[key] for key in incarnations if key in requested} | purged
 

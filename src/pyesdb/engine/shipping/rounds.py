@@ -79,6 +79,7 @@ class Rounds:
             changed |= self._record_bases()
             for store in changed:
                 self._ship(store, is_urgent=urgent is None or store.record.incarnation in urgent)
+            self.packer.changes += self._gaps_of_unreadable_stores()
             self.packer.write()
             for store in changed:
                 self._finish(store, began)
@@ -89,7 +90,22 @@ class Rounds:
     def _has_other_changes(self) -> bool:
         erasures = self._node.catalog.shipping.erasures  # this node may have to fold for them
         is_erasing = any(erasure > self._view.erasure_of(key) for key, erasure in erasures.items())
-        return is_erasing or bool(self.written) or self._position != self.stores.position
+        has_results = bool(self.written or self._gaps_of_unreadable_stores())
+        return is_erasing or has_results or self._position != self.stores.position
+
+    def _gaps_of_unreadable_stores(self) -> list[Change]:
+        """The gaps to record, because other processes may still write to these stores."""
+        if self._node.replication:  # another replica ships them
+            return []
+        failed = [store.record for store in self.stores.active if store.error and not store.state]
+        return [gap for record in failed if record.ready for gap in self._gap(record.incarnation)]
+
+    def _gap(self, incarnation: int) -> list[Change]:
+        """The change that marks a gap after the newest span, unless it is marked already."""
+        span = self._view.newest_span(incarnation)
+        if span is None or span.has_gap:
+            return []
+        return [Change(incarnation, span=span.id, has_gap=True)]
 
     @contextmanager
     def _isolating(self, store: LocalStore) -> Generator[None]:
@@ -184,7 +200,7 @@ class Rounds:
             if history.descriptions and history.exists_at(None) and not is_erased:
                 last = history.descriptions[-1]
                 removed = replace(last, position=last.position + 1, time=now, removed=now)
-                self.packer.changes.append(Change(key, removed))
+                self.packer.changes += Change(key, removed), *self._gap(key)  # its journal is gone
 
     def _record_bases(self) -> set[LocalStore]:
         """Record the uploaded bases in a pack, so that entries can follow. Returns their stores."""
@@ -228,9 +244,13 @@ class Rounds:
             return
         if span and self._may_link_later(store, span, state):
             return
-        if (newest := self._view.newest_span(key)) and not newest.has_gap:
-            self.packer.changes.append(Change(key, span=newest.id, has_gap=True))
-        if self._has_turn(store, TAKE_OVER_BASE_ROUNDS):
+        self.packer.changes += self._gap(key)
+        if span and not is_urgent and bases.is_delayed(self._view.index.stores[key], now_us()):
+            store.error = (
+                f"The journal of store {store.record.store_id} keeps losing entries, so its next "
+                "base is delayed. Check the free disk space, and the log messages of its writers."
+            )
+        elif self._has_turn(store, TAKE_OVER_BASE_ROUNDS):
             self._order(store, "")
 
     def _may_link_later(self, store: LocalStore, span: Span, state: Point) -> bool:

@@ -165,7 +165,7 @@ class View:
         name = objects.pack_name(node, index.packs[node])
         self._applied.add(name)
         index.time, self.oldest = max(index.time, pack.time), self.oldest or pack.time
-        if index.catalog is None or pack.catalog.position >= index.catalog.position:
+        if pack.catalog and (not index.catalog or pack.catalog.position >= index.catalog.position):
             index.catalog = pack.catalog
         for part in pack.parts:
             self._apply_part(name, part, frames[offset : offset + part.stored])
@@ -199,11 +199,11 @@ class View:
         return history.erasure if history else 0
 
     def windows(self, store_id: str | None = None) -> list[BackupWindow]:
-        """The windows of all stores, or of the stores that have had an id."""
+        """The windows of all stores, or of the stores whose newest id is `store_id`."""
         windows = [
             history.to_window(incarnation)
             for incarnation, history in self.index.stores.items()
-            if any(store_id in (None, record.store_id) for record in history.descriptions)
+            if history.descriptions and store_id in (None, history.descriptions[-1].store_id)
         ]
         return sorted(windows, key=lambda window: (window.store_id, window.incarnation))
 

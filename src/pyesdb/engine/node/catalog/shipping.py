@@ -24,12 +24,16 @@ class Shipping:
         self.journals = Switch()
         self.erasures: dict[int, int] = {}
         """The position of the newest request for an erasure, by incarnation."""
+        self.erased_by_id: dict[str, set[int]] = {}
+        """The incarnations that the requests for each store id have named."""
 
     def add(self, event: RecordedEvent) -> None:
         """Apply an event of the stream."""
         if event.type == ERASURE_REQUESTED:
             requested = dict.fromkeys(event.json()["incarnations"], event.position)
             self.erasures = self.erasures | requested  # a copy, because readers take no lock
+            store_id = event.json()["store"]
+            self.erased_by_id[store_id] = {*self.erased_by_id.get(store_id, ()), *requested}
         elif event.type in (STARTED, STOPPED):
             self.url = event.json().get("url", "")
             self.started = to_us(event.created)

@@ -72,7 +72,7 @@ class EntryCipher:
 
     def __init__(self, key: Key) -> None:
         try:
-            from cryptography.exceptions import InvalidTag
+            from cryptography.exceptions import InvalidTag, UnsupportedAlgorithm
             from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
         except ImportError:
             raise InvalidConfig(
@@ -80,7 +80,13 @@ class EntryCipher:
                 '"pyesdb[backup]"'
             ) from None
         derived = blake2b(key=key.material, person=b"pyesdb-entries", digest_size=32).digest()
-        self._cipher, self._invalid = AESGCMSIV(derived), InvalidTag
+        try:
+            self._cipher, self._invalid = AESGCMSIV(derived), InvalidTag
+        except UnsupportedAlgorithm:
+            raise InvalidConfig(
+                "Continuous backup of an encrypted store needs AES-GCM-SIV, which this OpenSSL "
+                "lacks. Install the wheel of `cryptography` from PyPI."
+            ) from None
 
     def encrypt(self, head: bytes, body: bytes) -> bytes:
         """Encrypt a record's body, and authenticate its head."""

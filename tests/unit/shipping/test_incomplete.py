@@ -1,0 +1,108 @@
+"""A bucket that lacks changes says so, and a lasting fault does not fill it."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.ciphers import aead
+
+import pyesdb
+from pyesdb import NewEvent, operations
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.shipping import bases
+from pyesdb.engine.shipping.bucket import open_bucket
+from pyesdb.engine.shipping.local_stores import LocalStores
+from pyesdb.engine.shipping.rounds import Options, Rounds
+from pyesdb.engine.shipping.view import View
+from pyesdb.engine.store.writing import journal
+from tests.support.clock import Clock
+from tests.support.shipping import Site
+
+
+def test_a_store_that_left_the_trash_unshipped_ends_with_a_gap(
+    tmp_path: Path, clock: Clock
+) -> None:
+    with closing(Site(tmp_path, clock, config={"trash_keep": 0})) as site:
+        shipped, unshipped = site.write("acme", "a"), site.write("acme", "b", ship=False)
+        site.db.remove_store("acme")
+        site.write("other", "x")
+        assert not site.db.trash()
+        assert site.restored("acme", shipped) == ["a"]
+        with pytest.raises(pyesdb.RequestError):
+            site.restored("acme", unshipped)
+
+
+def test_a_store_has_a_gap_while_the_shipper_cannot_read_it(site: Site) -> None:
+    site.write("acme", "a")
+    unshipped = site.write("acme", "b", ship=False)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(LocalStores, "read_state", Mock(side_effect=pyesdb.AccessDenied("No key.")))
+        with pytest.raises(pyesdb.Unavailable):
+            site.shipper.ship()
+    with pytest.raises(pyesdb.RequestError):
+        site.restored("acme", unshipped)
+    site.shipper.ship()
+    assert (site.restored("acme", unshipped), site.window("acme").gaps) == (["a", "b"], ())
+
+
+def test_a_redaction_inside_a_gap_gets_a_warning(site: Site) -> None:
+    store = site.db.create_store("acme", allow_redaction=True)
+    store.append("ada", NewEvent("E", {"name": "Ada"}))
+    before = site.write("acme", "a")
+    site.shipper.close()
+    site.clock.move(seconds=1)
+    store.redact(pyesdb.select.stream("ada"), data={"name": None}, reason="test")
+    assert store.scavenge().erased
+    site.restart_shipper()
+    site.shipper.ship()
+    (warning,) = operations.restore_store(site.db, "acme", at=before, as_="before").warnings
+    assert "redact" in warning
+    assert not operations.restore_store(site.db, "acme", as_="after").warnings
+
+
+def test_repeated_gaps_get_bases_at_growing_intervals(site: Site) -> None:
+    site.write("acme", "a")
+    node = node_of(site.db)
+    bucket, options = open_bucket(site.url, node.database), Options(10**7, 10**12, "single", bool)
+    rounds = Rounds(node, View(bucket), options, 0)
+    with closing(rounds.stores):
+        for _ in range(20):
+            site.write("acme", "b", ship=False)
+            journal.clear(site.data / "stores/acme")
+            rounds.run()
+            for key, order in rounds.orders.items():
+                rounds.written[key] = bases.write_base(node, bucket, order, "0", node.check)
+        assert any(store.error for store in rounds.stores.active)
+    assert 4 <= len(site.objects("*.base.*", "acme")) <= 8
+    site.restart_shipper()
+    site.shipper.ship()
+    assert len(site.restored("acme")) == 21
+
+
+def test_a_journal_is_searched_for_a_missing_link_in_only_one_round(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.write("acme", "a")
+    site.write("acme", "b", ship=False)
+    journal.clear(site.data / "stores/acme")
+    monkeypatch.setattr(bases, "write_base", Mock(side_effect=pyesdb.DiskFull("No room.")))
+    for is_first in (True, False):
+        monkeypatch.setattr(journal, "records_in", reads := Mock(wraps=journal.records_in))
+        with pytest.raises(pyesdb.Unavailable):
+            site.write("acme", "c")
+        assert reads.called == is_first
+
+
+def test_an_openssl_without_the_cipher_fails_no_append(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unsupported = Mock(side_effect=UnsupportedAlgorithm("Needs OpenSSL 3.2."))
+    monkeypatch.setattr(aead, "AESGCMSIV", unsupported)
+    monkeypatch.setattr(journal, "cipher", Mock(key_for=Mock(return_value=Mock(material=b"key"))))
+    site.write("acme", "a")
+    site.write("acme", "b")
+    assert (site.restored("acme"), len(site.window("acme").gaps)) == (["a", "b"], 1)
