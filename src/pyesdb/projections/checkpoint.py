@@ -32,7 +32,8 @@ _READ = f"""
 SELECT incarnation, created, position, owner, {{release}} FROM {TABLE}
 WHERE name = :name AND store = :store"""
 _NEWEST = f"""
-SELECT store, version, selections FROM {TABLE} WHERE name = :name ORDER BY version DESC LIMIT 1"""
+SELECT store, version, selections FROM {TABLE} WHERE name = :name
+ORDER BY version DESC, coalesce(length(selections), 0) DESC LIMIT 1"""
 _RECORD = f"""
 UPDATE {TABLE} SET version = :version, selections = :selections
 WHERE name = :name AND store = :store"""
@@ -126,7 +127,10 @@ class Checkpoint:
             self.records_releases = True
 
     async def newest_release(self) -> Release:
-        """The release with the highest version among all stores of this projection."""
+        """The release with the highest version among all stores of this projection.
+
+        A tie goes to the longest list of selections, because a removed store lacks the recent ones.
+        """
         if self.records_releases and (
             row := await self._model.fetch(_NEWEST, name=self._key["name"])
         ):

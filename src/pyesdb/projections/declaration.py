@@ -177,7 +177,10 @@ class BaseProjection:
     def selection(self) -> Selection:
         """The events that reach a handler."""
         types = frozenset(self._handlers) if self._default_handler is None else None
-        return Selection(self._select, types)
+        if self._select is None:
+            return Selection(None, types)
+        # sorted, because a selector that is built from a set has another order in each process
+        return Selection(pyesdb.Selector(tuple(sorted(self._select.clauses, key=repr))), types)
 
     def handler(self, kind: str) -> Handler | None:
         """The handler for an event type."""

@@ -98,6 +98,16 @@ def test_a_new_store_inherits_the_release_of_a_shared_read_model(lite: Kit) -> N
     assert gap_of(lite, wider(lite, version=2)) == 1
 
 
+def test_the_checkpoint_of_a_removed_store_hides_no_gap_in_a_new_store(kit: Kit) -> None:
+    old, new = kit.projection(), wider(kit)
+    for store_id, projections in ("gone", [old]), ("kept", [old, new]), ("later", [old]):
+        kit.store = kit.call(kit.db.create_store, store_id)
+        kit.append("a", 1, type="Added")
+        for projection in projections:
+            kit.catch_up(projection)
+    assert gap_of(kit, new) == 1
+
+
 def test_a_wider_projection_reports_the_event_that_it_has_missed(kit: Kit) -> None:
     old, new = kit.projection(), wider(kit)
     for projection, event_type in (old, "Counted"), (new, "Added"), (old, "Other"), (new, "Added"):
@@ -133,6 +143,14 @@ def test_a_narrower_selector_leaves_a_gap_only_if_it_skips_an_event(lite: Kit, n
     lite.append("b", 2)
     lite.catch_up(old)
     assert gap_of(lite, new) == 3
+
+
+def test_the_order_of_a_selectors_alternatives_hides_no_gap(lite: Kit) -> None:
+    a, b = select.stream("a"), select.tags("b")
+    lite.catch_up(lite.projection(select=a | b))
+    lite.append("a", 1)
+    lite.catch_up(lite.projection(select=b))
+    assert gap_of(lite, lite.projection(select=b | a)) == 1
 
 
 def test_a_third_release_hides_no_gap(lite: Kit) -> None:
