@@ -50,6 +50,11 @@ class Calls:
         self._idle_threads: list[_Requests] = []
         """Threads are reused, because handlers may keep a connection for each thread."""
         self._abandoned: dict[object, tuple[Job, float]] = {}
+        self._stopped = False
+
+    def stop(self) -> None:
+        """Lift the limit on abandoned calls, so that the worker can end."""
+        self._stopped = True
 
     async def call(self, job: Job, handler: Callable[[], Any], timeout_s: float | None) -> Any:
         """Return the handler's result or `Overdue`, or raise the handler's error."""
@@ -100,7 +105,7 @@ class Calls:
 
     def _abandon(self, call: Future[Any] | asyncio.Future[Any], job: Job, start: float) -> bool:
         """Report a call until it ends. Return False if too many calls are abandoned already."""
-        if len(self._abandoned) >= ABANDONED_MAX:
+        if len(self._abandoned) >= ABANDONED_MAX and not self._stopped:
             return False
         self._abandoned[call] = job, start
         call.add_done_callback(self._abandoned.pop)

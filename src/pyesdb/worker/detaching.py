@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from pyesdb.model.events import RecordedEvent
 from pyesdb.model.mutexes import new_lock
 from pyesdb.runtime.concurrency.timer import timer
 from pyesdb.worker.schedule import Job, Schedule
@@ -24,8 +25,11 @@ class ActiveTurn:
     job: Job
     consumer: Any = None
     position: int = 0
-    """The position of the event that the handler was last called for."""
+    stream: str = ""
+    """The position and the stream of the event that the handler was last called for."""
     detached: bool = False
+    has_lost_lease: bool = False
+    """Whether that event was delivered again during the call."""
 
 
 class Detacher:
@@ -41,11 +45,12 @@ class Detacher:
         self._mutex = new_lock()
         self._calls: dict[ActiveTurn, float] = {}
         """The attached calls, and when each began, the earliest first."""
+        self._detached: set[ActiveTurn] = set()
         self._is_armed = False
 
-    def begin_call(self, turn: ActiveTurn, position: int, now: float) -> None:
+    def begin_call(self, turn: ActiveTurn, event: RecordedEvent, now: float) -> None:
         """Record that a turn calls its handler."""
-        turn.position = position
+        turn.position, turn.stream = event.position, event.stream
         with self._mutex:
             self._calls[turn] = now
             if self._limit and not self._is_armed:
@@ -56,9 +61,19 @@ class Detacher:
         with self._mutex:
             self._calls.pop(turn, None)
 
-    def is_running(self, job: Job, position: int) -> bool:
-        """Whether a detached call is handling this event."""
-        return (job, position) in self._schedule.detached
+    def end_detached(self, turn: ActiveTurn) -> None:
+        """Record that a detached turn has closed its consumer."""
+        with self._mutex:
+            self._detached.remove(turn)
+            self._schedule.end_detached(turn.job, turn.position)
+
+    def find_blocker(self, job: Job, event: RecordedEvent, *, in_order: bool) -> ActiveTurn | None:
+        """Return the detached turn that handles this event or, with `in_order`, its stream."""
+        for turn in self._detached.copy():
+            is_same = turn.stream == event.stream if in_order else turn.position == event.position
+            if turn.job is job and is_same:
+                return turn
+        return None
 
     def _detach_slow_calls(self) -> float | None:
         now = time.monotonic()
@@ -66,10 +81,11 @@ class Detacher:
             for turn, start in list(self._calls.items()):
                 if now < start + SLOW_S:
                     return start + SLOW_S
-                if len(self._schedule.detached) >= self._limit:
+                if len(self._detached) >= self._limit:
                     return now + SLOW_S / 4
                 del self._calls[turn]
                 turn.detached = True
+                self._detached.add(turn)
                 turn.consumer.set_window(1)  # this returns the other events that it has claimed
                 self._schedule.detach(turn.job, turn.position)
                 self._on_detach()

@@ -10,9 +10,8 @@ from typing import Any
 from pyesdb.api.aio.consumer import is_cancelling
 from pyesdb.api.handler_outage import stray_cancellation
 from pyesdb.model import queries as q
-from pyesdb.model.errors import (
-    ProjectionBusy,
-)
+from pyesdb.model.errors import ProjectionBusy
+from pyesdb.model.mutexes import new_lock
 from pyesdb.projections.postgres import PostgresModel
 from pyesdb.projections.sessions import LockSession
 from pyesdb.projections.turn import WorkerTurn
@@ -27,6 +26,8 @@ BUSY_S = 0.25
 """The pause while another process runs a projection. That process may die before it finishes."""
 CHECK_S, STALLED_S = 2.0, 10.0
 """How often a blocked projection reads its checkpoint, and when it fails for lack of progress."""
+SESSIONS_MAX = 8
+"""At most this many lock sessions stay connected, because each store may have its own pool."""
 
 
 @dataclass(slots=True)
@@ -53,8 +54,9 @@ class ProjectionTurns:
         self._projectors: set[Any] = set()
         self._stopped = False
         self.blocked: dict[Job, _Blocked] = {}
-        self.sessions: dict[Job, LockSession] = {}
-        """The lock session of the pool that each job has used last."""
+        self._mutex = new_lock()
+        self.sessions: dict[LockSession, Job] = {}
+        """The pools' lock sessions, least recently used first, and the last job of each."""
 
     def stop(self) -> None:
         """End the turns after their current batch. Safe in a signal handler."""
@@ -65,8 +67,9 @@ class ProjectionTurns:
     async def close(self, job: Job) -> None:
         """Release what a job keeps between its turns."""
         self.blocked.pop(job, None)
-        if (session := self.sessions.pop(job, None)) is not None:
-            await session.release(job)
+        for session, last_job in self.sessions.copy().items():
+            if last_job is job:
+                await self._release_session(session)
 
     async def run(
         self, job: Job, plan: ProjectionPlan, store: Any, head: int, turn_s: float
@@ -112,12 +115,20 @@ class ProjectionTurns:
     async def _keep_session(self, job: Job, plan: ProjectionPlan, target: object) -> None:
         """Keep a pool's lock session connected between the turns."""
         session = PostgresModel(target, is_async=plan.projection.is_async).pool_session()
-        previous = self.sessions.pop(job, None)
-        if session is not None:
-            session.keep(job)
-            self.sessions[job] = session
-        if previous is not None and previous is not session:
-            await previous.release(job)
+        if session is None:
+            return
+        with self._mutex:
+            session.keep(self)
+            self.sessions.pop(session, None)
+            self.sessions[session] = job
+            surplus = list(self.sessions)[:-SESSIONS_MAX]
+        for oldest in surplus:
+            await self._release_session(oldest)
+
+    async def _release_session(self, session: LockSession) -> None:
+        with self._mutex:
+            self.sessions.pop(session, None)
+        await session.release(self)
 
     async def _end_blocked_turn(self, job: Job, projector: Any) -> float:
         """Report a lock whose holder makes no progress. Return the time until the next turn.

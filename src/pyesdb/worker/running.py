@@ -81,9 +81,9 @@ class Run:
         self.schedule = Schedule(declaration.plans.values(), declaration.concurrency)
         strict = timeout_s is not None
         detached_max = 0 if strict else declaration.concurrency // 2
-        detacher = Detacher(self.schedule, detached_max, self._wake_one)
+        self._detacher = Detacher(self.schedule, detached_max, self._wake_one)
         self._turns = Turns(
-            declaration, database, detacher, ProgressQueries(new_waiter), strict=strict
+            declaration, database, self._detacher, ProgressQueries(new_waiter), strict=strict
         )
         self._has_report = False
         self._requested_at = inf
@@ -237,7 +237,7 @@ class Run:
                 raise
         finally:
             if turn.detached:
-                self.schedule.end_detached(job, turn.position)
+                self._detacher.end_detached(turn)
             else:
                 blocked = self._turns.is_blocked(job)
                 self.schedule.end_turn(job, time.monotonic(), due, paused=paused, blocked=blocked)

@@ -21,7 +21,7 @@ from pyesdb.model.mutexes import new_lock
 from pyesdb.model.queries import Reached
 from pyesdb.model.results import StoreReport, WatchedStore
 from pyesdb.projections.checkpoint import History
-from pyesdb.worker.declaration import Plan, ProjectionPlan
+from pyesdb.worker.declaration import Defer, Plan, ProjectionPlan
 from pyesdb.worker.queues import CONSUMERS, Queue, Shares
 from pyesdb.worker.status import Failure, Turn, WorkerStatus
 
@@ -79,6 +79,8 @@ class Job:
     """Whether the subscription is known to exist, or the projection's `setup` has run."""
     lags_since: float = inf
     """When the earliest change was reported that the job has not caught up with."""
+    late_defers: dict[int, Defer] = field(default_factory=dict[int, Defer])
+    """The results of calls that had lost their lease, by position, until the next delivery."""
 
 
 class Schedule:
@@ -99,7 +101,7 @@ class Schedule:
         self._shares = Shares(groups, threads)
         self._fresh = Queue[Job](list(groups), self._shares)
         self._backlog = Queue[Job](list(groups), self._shares)
-        self.detached: dict[tuple[Job, int], float] = {}
+        self._detached: dict[tuple[Job, int], float] = {}
         """The calls that outlast their turn, by job and event position, and when the turn began."""
         self._running: dict[Job, float] = {}
         """The jobs that have a turn, and when it began, the earliest first."""
@@ -207,14 +209,14 @@ class Schedule:
     def detach(self, job: Job, position: int) -> None:
         """End a turn whose handler keeps the thread, and queue the job for another thread."""
         with self._mutex:
-            self.detached[job, position] = self._running.pop(job)
+            self._detached[job, position] = self._running.pop(job)
             job.running, job.seen = False, None
             self._queue(job, self._fresh)
 
     def end_detached(self, job: Job, position: int) -> None:
         """Record that a detached call has released its thread, and no longer blocks its stream."""
         with self._mutex:
-            del self.detached[job, position]
+            del self._detached[job, position]
             self._shares.add(job.plan.name, -1)
             job.changed = True
             if not (job.running or job.paused):
@@ -243,7 +245,7 @@ class Schedule:
             return not (self._fresh or self._backlog or self._running or any(waiting))
 
     def _in_progress(self) -> list[tuple[Job, float]]:
-        detached = [(job, start) for (job, _), start in self.detached.items()]
+        detached = [(job, start) for (job, _), start in self._detached.items()]
         return sorted([*detached, *self._running.items()], key=lambda turn: turn[1])
 
     def lags(self, now: float) -> dict[str, list[float]]:

@@ -13,7 +13,7 @@ from typing import Any
 
 from pyesdb.api.sync.consumer import retry_after_s
 from pyesdb.model import queries as q
-from pyesdb.model.durations import to_datetime
+from pyesdb.model.durations import time_us, to_datetime
 from pyesdb.model.errors import (
     DeadlineExceeded,
     RequestError,
@@ -41,6 +41,8 @@ LATE_S, LATE_MAX_S = 0.02, 1.0
 """The pause while a replica lacks a log entry that was reported. It grows with each turn."""
 WAIT_MAX_S = 3600.0
 """The longest wait for an event that is due later. The clock may be corrected in the meantime."""
+POSTPONE_S = 5.0
+"""The longest pause for an event that waits for a detached call."""
 
 
 class Misuse(BaseException):
@@ -87,6 +89,7 @@ class Turns:
     def stop(self) -> None:
         """End the turns after their current event or batch. Safe in a signal handler."""
         self._stopped = True
+        self.calls.stop()
         self._projections.stop()
 
     def record_failure(self, job: Job, error: BaseException) -> Failure:
@@ -208,11 +211,20 @@ class Turns:
     ) -> None:
         self.worked = True
         job, consumer = turn.job, turn.consumer
-        handling = consumer.handling(event)
+        in_order = consumer._steps.settings.in_order
+        if blocker := self._detacher.find_blocker(job, event, in_order=in_order):
+            self._postpone(consumer, event, blocker)
+            return
+        handling, late_defer = consumer.handling(event), job.late_defers.pop(event.position, None)
         try:
-            result = _delay_of(plan, event) or await self._call(turn, plan, store, event)
+            result = (
+                late_defer or _delay_of(plan, event) or await self._call(turn, plan, store, event)
+            )
             if isinstance(result, Defer):
                 consumer.defer(event, until=result.until)
+                if turn.has_lost_lease:  # the store accepts a late ack, but no late deferral
+                    until = to_datetime(time_us(result.until, "until", now_us()))
+                    job.late_defers[event.position] = Defer(until)
             elif result is not None:
                 self._check_result(job, result)
         except Exception as error:  # noqa: BLE001  (the event is retried)
@@ -220,24 +232,32 @@ class Turns:
             await exit_context(handling, error)
             return
         if isinstance(result, Overdue):
-            reason = self._fail(job, event, result.error).error
-            logger.warning("Consumer %r failed to handle %r: %s", plan.name, event, result.error)
-            consumer.nack(event, reason=reason, delay=retry_after_s(event.attempt))
+            self._nack(job, consumer, event, result.error)
         else:
             self._handlers_failed.discard(job)
             await exit_context(handling)
 
+    def _nack(self, job: Job, consumer: Any, event: DeliveredEvent, error: Exception) -> None:
+        reason = self._fail(job, event, error).error
+        logger.warning("Consumer %r failed to handle %r: %s", job.plan.name, event, error)
+        consumer.nack(event, reason=reason, delay=retry_after_s(event.attempt))
+
+    def _postpone(self, consumer: Any, event: DeliveredEvent, blocker: ActiveTurn) -> None:
+        """Return an event to the subscription, because a call has outlasted its lease."""
+        error = DeadlineExceeded("The handler is still running after ack_timeout.")
+        if event.position == blocker.position:
+            blocker.has_lost_lease = True
+            if event.attempt <= 2:  # this attempt must count, or the store ignores the late ack
+                self._nack(blocker.job, consumer, event, error)
+                return
+        steps, reason = consumer._steps, self._fail(blocker.job, event, error).error
+        steps.retry_uncounted(event, reason, min(POSTPONE_S, steps.in_flight.lease_s))
+
     async def _call(
         self, turn: ActiveTurn, plan: ConsumerPlan, store: Any, event: DeliveredEvent
     ) -> Any:
-        """Call the handler, unless a detached call has outlasted its lease of the same event.
-
-        That call may still succeed: a late ack counts, even for a parked event.
-        """
-        if self._detacher.is_running(turn.job, event.position):
-            return Overdue(DeadlineExceeded("The handler is still running after ack_timeout."))
         handler, start = partial(plan.handler, store, event), time.monotonic()
-        self._detacher.begin_call(turn, event.position, start)
+        self._detacher.begin_call(turn, event, start)
         try:
             with process_span(plan.name, (event,)):
                 result = await self.calls.call(turn.job, handler, plan.timeout_s)
@@ -294,7 +314,7 @@ class Turns:
         for job in [
             *list(self._consumers),
             *list(self._unfinished),
-            *list(self._projections.sessions),
+            *list(self._projections.sessions.values()),
         ]:
             if not job.running:
                 await self._close(job, cause)

@@ -6,13 +6,14 @@ import asyncio
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from datetime import timedelta
 from typing import Any
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.worker import AsyncWorker, calls, detaching
+from pyesdb.worker import AsyncWorker, Defer, calls, detaching
 from tests.support.worker.harness import Harness, result_of
 
 
@@ -79,6 +80,42 @@ def test_a_handler_that_outlasts_its_lease_is_called_once(local: Harness) -> Non
     assert (handler.calls, parked(store)) == ([1], 0)
 
 
+def failures(worker: Any) -> int:
+    return sum(failure.count for failure in worker.status().failures)
+
+
+@pytest.mark.parametrize("result", [None, Defer(timedelta(days=1))], ids=["ack", "defer"])
+def test_the_result_of_a_call_counts_after_its_lease(local: Harness, result: Defer | None) -> None:
+    store, worker, release = local.db.create_store("t-1"), local.worker(), threading.Event()
+    store.append("a", NewEvent("E"))
+
+    @worker.consumer("notes", select.everything, ack_timeout=0.5, max_retries=2)
+    def note(store: Any, event: Any) -> Defer | None:
+        local.note(store, event)
+        release.wait()
+        return result
+
+    with local.running(worker):
+        local.until(lambda: parked(store) or failures(worker) >= 3)
+        release.set()
+        local.until(lambda: not worker.lag("notes", local.db))
+    info = store.subscription_info("notes")
+    assert (len(local.handled), info.parked, info.deferred) == (1, 0, result is not None)
+
+
+def test_no_event_overtakes_a_running_call_whose_event_is_parked(local: Harness) -> None:
+    store, worker = local.db.create_store("t-1"), local.worker()
+    store.append("a", NewEvent("Hang"))
+    with hanging(local, worker, ack_timeout=0.5, max_retries=0, on_poison="park_event") as handler:
+        local.until(lambda: parked(store))
+        store.append("a", NewEvent("E"))
+        store.append("b", NewEvent("E"))
+        local.until(lambda: local.handled)
+        handler.release.set()
+        local.until(lambda: len(local.handled) == 2)
+    assert [position for _, position in local.handled] == [3, 2]
+
+
 def test_one_store_cannot_hang_in_all_threads(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -134,6 +171,8 @@ def test_abandoned_threads_are_limited(local: Harness, monkeypatch: pytest.Monke
     with hanging(local, worker, timeout=0.01) as handler:
         local.until(lambda: len(handler.calls) > 2 or (len(handler.calls) == 2 and is_waiting()))
         assert (len(handler.calls), len(worker.status().abandoned)) == (2, 1)
+        worker.stop()  # the limit does not keep the worker from ending
+        local.until(lambda: not worker.status().stores)
 
 
 def test_a_handler_with_a_timeout_keeps_its_thread_and_raises(local: Harness) -> None:

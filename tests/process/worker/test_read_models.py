@@ -137,3 +137,27 @@ def test_a_blocked_pool_stops_nothing_else_and_its_lock_session_is_reused(
             [session] = project_one_more()
             assert 'failures_total{name="locks"} 0' in worker.metrics()
         until(lambda: not admin.execute(sessions, session).fetchall())
+
+
+@pytest.mark.slow
+def test_idle_stores_with_their_own_pools_keep_few_connections(
+    local: Harness,
+    postgres: Server,  # noqa: F811
+) -> None:
+    import psycopg
+    from psycopg_pool import NullConnectionPool
+
+    name, notes, worker = postgres.schema(), Projection("notes"), local.worker()
+    url, pools, handled = postgres.url(name), dict[str, Any](), list[str]()
+    notes.on("E")(lambda _, event: handled.append(event.store))
+    worker.projection(notes, into=pools.__getitem__)
+    query = "SELECT 1 FROM pg_stat_activity WHERE application_name = %s"
+    with ExitStack() as stack, psycopg.connect(url, autocommit=True) as admin:
+        for number in range(10):
+            pool = NullConnectionPool(url, kwargs={"application_name": name}, open=True)
+            pools[f"t-{number}"] = stack.enter_context(pool)
+            local.db.create_store(f"t-{number}").append("s", NewEvent("E"))
+        with local.running(worker):
+            local.until(lambda: len(handled) == 10 and not worker.status().busy)
+            local.until(lambda: admin.execute(query, [name]).rowcount == projecting.SESSIONS_MAX)
+        until(lambda: not admin.execute(query, [name]).rowcount)
