@@ -69,7 +69,7 @@ def switch_on(node: Node, url: str) -> None:
 
 
 def switch_off(node: Node) -> None:
-    """Stop the journals, and empty those of this directory. The bucket stays as it is."""
+    """Stop all journals, and empty the journals in this directory. The bucket is not changed."""
     if node.shipper is not None or node.lock_file(SHIPPER_LOCK).holder() is not None:
         raise InvalidConfig(
             "A shipper is running. Nothing was changed. Stop `pyesdb backup ship`, or restart the "

@@ -112,7 +112,7 @@ def entries_name(incarnation: int, span: str, after: int, last: int) -> str:
 
 
 def store_objects(names: Iterable[str]) -> Iterator[StoreObject]:
-    """Parse names, and skip those of other programs."""
+    """Parse names, and skip the objects of other programs."""
     for match in filter(None, map(_STORE_OBJECT.fullmatch, names)):
         is_base, first, second = match[5] == "base", int(match[6]), int(match[7])
         last, time = (first, second) if is_base else (second, int(match[4]))
