@@ -92,7 +92,7 @@ def _back_up(node: Node, order: BaseOrder, path: Path, check_running: Callable[[
             raise DiskFull(f"A base needs {needed:,} free bytes in the database's directory.")
         if not order.span:  # a stale replica must not begin the newest span
             runtime.catch_up(CATCH_UP_S)
-        write_backup(node, store_id, path, on_progress)
+        write_backup(node, store_id, path, on_progress, sync=False)
     return times[0]
 
 
