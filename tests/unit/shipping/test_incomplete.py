@@ -106,3 +106,16 @@ def test_an_openssl_without_the_cipher_fails_no_append(
     site.write("acme", "a")
     site.write("acme", "b")
     assert (site.restored("acme"), len(site.window("acme").gaps)) == (["a", "b"], 1)
+
+
+def test_a_clock_that_was_ahead_gets_a_warning_and_stops_no_fold(site: Site) -> None:
+    site.write("acme", "a")
+    site.clock.move(days=3)
+    for text in "bc":
+        site.write("acme", text)
+    site.clock.move(days=-3)
+    time = site.write("acme", "d")
+    assert not site.objects("pack.*")
+    (warning,) = operations.restore_store(site.db, "acme", at=time, as_="copy").warnings
+    assert "clock" in warning
+    assert site.restored("acme") == list("abcd")

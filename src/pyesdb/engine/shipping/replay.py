@@ -216,6 +216,11 @@ class Source:
             warnings.append(
                 f"The bucket lacks changes of {store_id} after {format_time(span.until)}."
             )
+        if at is not None and span.until > now_us() + _CLOCK_SKEW_US:
+            warnings.append(
+                f"A clock was ahead, so changes of {store_id} have times up to "
+                f"{format_time(span.until)}. To include them, restore without a time."
+            )
         if at is not None and at > written:
             warnings.append(f"The bucket has received no changes after {format_time(written)}.")
         return tuple(warnings)

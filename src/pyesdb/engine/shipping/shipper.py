@@ -155,7 +155,7 @@ class Shipper:
             self._has_expired = options.is_home(0) and any(
                 history.has_expired(cutoff) for history in view.index.stores.values()
             )
-        is_old = view.oldest is not None and now - view.oldest >= FOLD_EVERY_US
+        is_old = view.oldest is not None and abs(now - view.oldest) >= FOLD_EVERY_US
         is_urgent = view.erased or view.lost or folding.is_interrupted(view)
         if not (is_old or is_urgent or self._has_expired or view.size >= FOLD_BYTES):
             self._fold_due_since = 0
