@@ -61,7 +61,7 @@ def record(node: Node, kind: str, data: dict[str, Any]) -> int:
 
 
 def switch_on(node: Node, url: str) -> None:
-    """Let all processes keep journals. Raises NewerFormat in a cluster before its upgrade."""
+    """Switch on all journals. Raises NewerFormat in a cluster before its upgrade."""
     if node.replication and node.machine() < SINCE_MACHINE:
         raise NewerFormat("Continuous backup begins after `pyesdb cluster upgrade`.")
     if url_of(node) != url:

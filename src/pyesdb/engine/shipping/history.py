@@ -48,12 +48,12 @@ class Span(msgspec.Struct, omit_defaults=True):
 
     @property
     def since(self) -> int:
-        """The earliest time that it can restore."""
+        """The earliest time that the span can restore."""
         return self.bases[0].point.time
 
     @property
     def until(self) -> int:
-        """The latest time that it is known to cover."""
+        """The latest time that the span is known to cover."""
         return max(self.since, self.end.time)
 
 
@@ -85,7 +85,7 @@ class Part(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Change(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Everything else that a pack can record about a store."""
+    """A change of a store's history other than new entries."""
 
     incarnation: int
     description: Description | None = None
@@ -142,7 +142,7 @@ class History(msgspec.Struct, omit_defaults=True):
         return True
 
     def has_expired(self, cutoff: int) -> bool:
-        """Whether it has a base that no restore to `cutoff` or later needs."""
+        """Whether the history has a base that no restore to `cutoff` or later needs."""
         return sum(base.point.time <= cutoff for span in self.spans for base in span.bases) > 1
 
     def expire(self, cutoff: int) -> bool:
@@ -178,7 +178,7 @@ class History(msgspec.Struct, omit_defaults=True):
         )
 
     def to_window(self, incarnation: int) -> BackupWindow:
-        """Describe it for users."""
+        """Convert the history to the public `BackupWindow`."""
         record, spans = self.descriptions[-1], self.spans
         removed = to_datetime(record.removed) if record.removed else None
         if not spans:

@@ -48,11 +48,11 @@ class LocalStore:
     unlinked_rounds: int = 0
     """For how many rounds its journal has not continued the bucket's entries."""
     stamp: tuple[int, ...] = ()
-    """Its stamp when it last became idle."""
+    """The result of `read_stamp` when the store last became idle."""
     closed_state: tuple[tuple[int, ...], Point] | None = None
     """The stamp and the state of its closed file, so that the file is opened only once."""
     cursor: tuple[int, int] = (-1, 0)
-    """An entry, and the offset after its record."""
+    """The last entry that was read, and the file offset after its record."""
     missing_link: bytes = b""
     """A chain that no record continues, so later rounds need not read the journal again."""
 
@@ -152,7 +152,7 @@ class LocalStores:
         """The position of the catalog at the last `scan`."""
         self._watcher = DirectoryWatcher[LocalStore]()
         self._polled: set[LocalStore] = set()
-        """The idle stores whose changes the system does not report."""
+        """The idle stores that inotify does not watch."""
 
     def scan(self) -> None:
         """Activate the stores whose records or files have changed."""
@@ -208,7 +208,7 @@ class LocalStores:
                 return None
         with node.open_stores.visit(record.store_id):
             state = self._peek(record)
-        has_log = stamp[2] > 0  # a commit in the log may become visible without a new stamp
+        has_log = stamp[2] > 0  # a commit in the WAL may become visible without a new stamp
         store.closed_state = None if has_log else (stamp, state)
         return state
 
@@ -260,5 +260,5 @@ class LocalStores:
             self._watch(store)
 
     def close(self) -> None:
-        """Release the system's watches."""
+        """Release the inotify watches."""
         self._watcher.close()

@@ -140,12 +140,12 @@ def to_frame(content: bytes) -> bytes:
 
 
 def frame_size(data: bytes | bytearray) -> int:
-    """The size of the frame with which `data` begins, as far as `data` shows it."""
+    """The size of the frame with which `data` begins, or of a header if `data` is shorter."""
     return FRAME.size + (FRAME.unpack_from(data)[0] if len(data) >= FRAME.size else 0)
 
 
 def is_intact(frame: bytes) -> bool:
-    """Whether a frame has its length and checksum."""
+    """Whether a frame matches its stored length and checksum."""
     body = frame[FRAME.size :]
     return bool(body) and frame.startswith(FRAME.pack(len(body), crc32(body)))
 

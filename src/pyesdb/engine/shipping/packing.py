@@ -54,7 +54,7 @@ class Packer:
         return len(self._frames) >= PACK_BYTES
 
     def add(self, incarnation: int, span: Span, records: Sequence[Record]) -> Point:
-        """Add the next records of a span, and return their end. No records confirm its end."""
+        """Add the next records of a span, and return their end. Without any, confirm its end."""
         if not records:
             self._parts.append(Part(incarnation, span.id, span.end.seq, span.end))
             return span.end

@@ -1,6 +1,6 @@
 """A round: compares the changed stores with the bucket, and ships the difference.
 
-Invariants: a journal is cut only up to an entry that the bucket has. A round without a change
+Invariants: a journal is trimmed only up to an entry that the bucket has. A round without a change
 sends no request.
 """
 
@@ -30,7 +30,7 @@ PART_BYTES = 4 << 20
 IDLE_US = 60_000_000
 """A store stays active for this long after a change, because a check costs less than settling."""
 TAKE_OVER_ROUNDS, TAKE_OVER_BASE_ROUNDS = 4, 60
-"""After this many rounds, any replica ships the entries, or the base, that the home has not."""
+"""After this many rounds, any replica ships the entries or base that the bucket still lacks."""
 
 
 class Options(NamedTuple):
@@ -41,7 +41,7 @@ class Options(NamedTuple):
     name: str
     """The name of this node's sequence of packs."""
     is_home: Callable[[int], bool]
-    """Whether this node is the first to ship an incarnation. The home of 0 folds."""
+    """Whether this node ships an incarnation first. The catalog's home (incarnation 0) folds."""
 
 
 class Rounds:
@@ -63,7 +63,7 @@ class Rounds:
         self._generation = self._position = -1
 
     def run(self, urgent: Collection[int] | None = ()) -> None:
-        """Run a round. It ships the `urgent` incarnations (None: all) even for other homes."""
+        """Run a round. `urgent` incarnations (None: all) are shipped now, whatever their home."""
         began, replication = now_us(), self._node.replication
         if replication and replication.stale_since(0) is not None:
             raise Unavailable("This node has no majority, so its replicas may be behind.")
@@ -119,7 +119,7 @@ class Rounds:
                 store.error = f"Store {store.record.store_id} is not backed up: {error}"
 
     def _check(self, store: LocalStore) -> bool:
-        """Read a store's state. Returns whether the bucket lacks something of it."""
+        """Read a store's state. Returns whether the bucket lacks any of its changes."""
         self.stores.active.add(store)
         with self._isolating(store):
             store.state, store.key = self.stores.read_state(store), store.read_key()

@@ -1,4 +1,4 @@
-"""The shipper of a directory: runs rounds, and beside them the slow work of bases and folds."""
+"""The shipper of a directory: runs rounds, and runs bases and folds on separate threads."""
 
 import threading
 import time
@@ -85,7 +85,7 @@ class Shipper:
         node.shipper = self
 
     def close(self) -> None:
-        """Let another shipper start."""
+        """Save the last report, and release the directory's lock for the next shipper."""
         if self._node.shipper is self:
             self._report(is_running=False)
             self._node.shipper = None

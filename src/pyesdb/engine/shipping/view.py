@@ -28,7 +28,7 @@ class _FoldedError(Exception):
 
 
 class Spool:
-    """The entries of all packs in a temporary file, sorted by span."""
+    """The entries of all packs in a temporary file, grouped by span."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
@@ -58,7 +58,7 @@ class Spool:
 
 
 class View:
-    """One reader of a database's folder. Without `spool`, it reads no entries."""
+    """The state of a database's folder in the bucket. Without `spool`, it reads no entries."""
 
     def __init__(self, bucket: Bucket, spool: Spool | None = None) -> None:
         self.bucket = bucket
@@ -79,9 +79,9 @@ class View:
         self.intact_until = 0
         """The time of the pack before the first lost one."""
         self.erased: set[int] = set()
-        """The incarnations that have erased data in the bucket until the next fold."""
+        """The incarnations whose erased data stays in the bucket until the next fold."""
         self.oldest: int | None = None
-        """The time of the first pack."""
+        """The time of the first pack that is not folded yet."""
         self.size = 0
         """The bytes of entries in the packs."""
         self.generation += 1

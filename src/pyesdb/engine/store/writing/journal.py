@@ -62,7 +62,7 @@ class Switch:
 
     is_on: bool = False
     spare_descriptors: int = 0
-    """How many journals of quiet stores may stay open, which saves two system calls a commit."""
+    """At most this many journals of quiet stores stay open, to save two system calls a commit."""
     holders: set[object] = field(default_factory=set[object])
     """The journals that use a spare descriptor."""
 
@@ -111,7 +111,7 @@ class Journal:
         self._knows_cipher = self._has_warned = False
         self._descriptor = self._last = -1
         self._size = 0
-        """An upper bound, because the shipper may have emptied the file."""
+        """An upper bound of the file's size, because the shipper may have emptied it."""
 
     def add(self, entry: Entry, before: bytes, state: State, *, keep_open: bool) -> None:
         """Append an entry that was applied to the chain `before`, and has led to `state`."""
