@@ -25,7 +25,7 @@ from pyesdb.engine.node.recovery import drafts, unpacking
 from pyesdb.engine.shipping import replay
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.shipper import Shipper
-from pyesdb.engine.shipping.view import View
+from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.sqlite import archive, backup
 from pyesdb.model import administration as a
 from pyesdb.model.checks import check_progress
@@ -109,7 +109,7 @@ def backup_windows(
         _check_no_database(database)
         return backend_of(source).administer(a.ListBackupWindows(store_id))
     bucket = open_bucket(source, replay.choose_database(source, database))
-    return View(bucket).refresh().windows(store_id)
+    return BucketView(bucket).refresh().windows(store_id)
 
 
 def erase_backups(db: pyesdb.Database, store_id: str) -> bool:

@@ -17,7 +17,7 @@ from pyesdb.engine.shipping import bases
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.local_stores import LocalStores
 from pyesdb.engine.shipping.rounds import Options, Rounds
-from pyesdb.engine.shipping.view import View
+from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.store.writing import journal
 from tests.support.clock import Clock
 from tests.support.shipping import Site
@@ -68,7 +68,7 @@ def test_repeated_gaps_get_bases_at_growing_intervals(site: Site) -> None:
     site.write("acme", "a")
     node = node_of(site.db)
     bucket, options = open_bucket(site.url, node.database), Options(10**7, 10**12, "single", bool)
-    rounds = Rounds(node, View(bucket), options, 0)
+    rounds = Rounds(node, BucketView(bucket), options, 0)
     with closing(rounds.stores):
         for _ in range(20):
             site.write("acme", "b", ship=False)

@@ -12,7 +12,7 @@ from tempfile import TemporaryFile
 from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import Bucket
 from pyesdb.engine.shipping.objects import Index, StoreObject
-from pyesdb.engine.shipping.view import Spool, View
+from pyesdb.engine.shipping.view import BucketView, Spool
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
@@ -27,7 +27,7 @@ def fold(bucket: Bucket, scratch: Path, window_us: int, check_running: Callable[
     began = now_us()
     with TemporaryFile(dir=scratch) as file:
         spool = Spool(file)
-        view = View(bucket, spool).refresh()
+        view = BucketView(bucket, spool).refresh()
         index = view.index
         for (incarnation, span_id), after in spool.after.items():
             check_running()
@@ -44,7 +44,7 @@ def fold(bucket: Bucket, scratch: Path, window_us: int, check_running: Callable[
     name, content = objects.index_name(index.number), objects.encode(index)
     if not bucket.create(name, content):
         # The other fold may have erased a store before this fold uploaded its entries.
-        newer = View(bucket).refresh().index
+        newer = BucketView(bucket).refresh().index
         erased = {key for key, history in newer.stores.items() if history.erasure}
         _sweep(bucket, newer, erased.intersection(key for key, _ in spool.after), began)
         return
@@ -56,7 +56,7 @@ def fold(bucket: Bucket, scratch: Path, window_us: int, check_running: Callable[
     )
 
 
-def is_interrupted(view: View) -> bool:
+def is_interrupted(view: BucketView) -> bool:
     """Whether the last fold has not finished its deletions."""
     return any(_is_replaced(name, view.index.number, view.folded) for name in view.names)
 
@@ -92,7 +92,7 @@ def _is_unneeded(item: StoreObject, index: Index, now: int) -> bool:
     return item.last <= span.bases[0].point.seq or (item.is_base and is_old)
 
 
-def has_erased(view: View, erasures: dict[int, int]) -> bool:
+def has_erased(view: BucketView, erasures: dict[int, int]) -> bool:
     """Whether no object has data from before these erasures, which are given by incarnation."""
     bucket = view.bucket
     if view.erased.intersection(erasures) or is_interrupted(view):

@@ -111,14 +111,14 @@ class LocalStore:
                 yield record, start + offset
             start = 0
 
-    def cut(self, seq: int) -> None:
+    def trim_journal(self, seq: int) -> None:
         """Delete the closed files of the journal up to an entry that the bucket has."""
         with suppress(FileNotFoundError):
             for file in journal.closed_files(self.folder):
                 if file.seq <= seq:
                     file.path.unlink(missing_ok=True)
 
-    def clear(self, end: Point) -> None:
+    def clear_journal(self, end: Point) -> None:
         """Under the write lock: empty the journal, unless a record follows `end`."""
         if not any(record.seq > end.seq for record, _ in self._records(end.seq, 0)):
             journal.clear(self.folder)
@@ -208,8 +208,8 @@ class LocalStores:
                 return None
         with node.open_stores.visit(record.store_id):
             state = self._peek(record)
-        has_log = stamp[2] > 0  # a commit in the WAL may become visible without a new stamp
-        store.closed_state = None if has_log else (stamp, state)
+        has_wal = stamp[2] > 0  # a commit in the WAL may become visible without a new stamp
+        store.closed_state = None if has_wal else (stamp, state)
         return state
 
     def _peek(self, record: Record) -> Point:
@@ -249,7 +249,9 @@ class LocalStores:
         store.stamp = store.read_stamp()
         if state and record.ready and not (node.exclusive and journal.is_empty(store.folder)):
             try:  # the lock also proves that no earlier commit is in flight
-                run_without_writers(node, self._runtime(record), 0.0, lambda: store.clear(state))
+                run_without_writers(
+                    node, self._runtime(record), 0.0, lambda: store.clear_journal(state)
+                )
             except Unavailable:
                 return
         if self.read_state(store) != state:

@@ -13,7 +13,7 @@ from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import DamagedObjectError
 from pyesdb.engine.shipping.history import Change, Part, Point, Span
 from pyesdb.engine.shipping.objects import CatalogState, Pack
-from pyesdb.engine.shipping.view import View
+from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.flushing import write_synced
 from pyesdb.engine.store.writing.journal import Record
@@ -32,7 +32,7 @@ REPEATED_TOKENS_MAX = 100
 class Packer:
     """The next pack of one node."""
 
-    def __init__(self, node: Node, view: View, name: str) -> None:
+    def __init__(self, node: Node, view: BucketView, name: str) -> None:
         self._node, self._view, self._name = node, view, name
         self.session = os.urandom(6).hex()
         self._receipts: dict[str, int] = {}

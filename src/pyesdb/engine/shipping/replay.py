@@ -19,7 +19,7 @@ from pyesdb.engine.machine.state import newest_state
 from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import DamagedObjectError, open_bucket
 from pyesdb.engine.shipping.history import Base, History, Span
-from pyesdb.engine.shipping.view import Spool, View
+from pyesdb.engine.shipping.view import BucketView, Spool
 from pyesdb.engine.sqlite import archive, backup, cipher, other_programs
 from pyesdb.engine.sqlite.archive import Manifest
 from pyesdb.engine.sqlite.backup import FileSnapshot, Progress
@@ -61,7 +61,7 @@ def choose_database(url: str, wanted: str | None, own: str = "") -> str:
         return wanted or own
     if len(ids) == 1 and wanted is None:
         return ids[0]
-    views = {id_: View(open_bucket(url, id_)).refresh() for id_ in ids}
+    views = {id_: BucketView(open_bucket(url, id_)).refresh() for id_ in ids}
     choices = "; ".join(
         f"{id_} (stores: {len(view.windows())}, last written {format_time(view.index.time)})"
         for id_, view in views.items()
@@ -91,14 +91,14 @@ def open_source(
     with TemporaryDirectory(dir=scratch) as folder, TemporaryFile(dir=folder) as file:
         spool = Spool(file)
         with typed_errors(Path(folder)):
-            view = View(open_bucket(url, database), spool).refresh()
+            view = BucketView(open_bucket(url, database), spool).refresh()
         yield Source(view, spool, Path(folder), at)
 
 
 class Source:
     """The backups of one database at one time."""
 
-    def __init__(self, view: View, spool: Spool, scratch: Path, at: int | None) -> None:
+    def __init__(self, view: BucketView, spool: Spool, scratch: Path, at: int | None) -> None:
         self.view, self._spool, self._scratch, self._at = view, spool, scratch, at
         stores = sorted(view.index.stores.items())
         self._stores = {key: history for key, history in stores if history.descriptions}
@@ -173,7 +173,7 @@ class Source:
                 return
         reached, name = max(failures)
         earlier = [other.until for other in history.spans if other.id < span.id]
-        raise _damage(record.store_id, name, reached or max(earlier, default=0))
+        raise _damage_error(record.store_id, name, reached or max(earlier, default=0))
 
     def _records(self, incarnation: int, span: Span, base: Base) -> Iterator[journal.Record]:
         """Yield the span's records after a base, once each. Raises DamagedObjectError."""
@@ -236,7 +236,7 @@ def _choose_span(history: History, store_id: str, at: int | None) -> Span:
         if at is not None and at <= span.until:
             return span
         if span.lost:
-            raise _damage(store_id, span.lost, span.until)
+            raise _damage_error(store_id, span.lost, span.until)
         if at is None or not (later or span.has_gap):
             return span
     nearest = [*(span.until for span in earlier[-1:]), *(span.since for span in later[:1])]
@@ -246,7 +246,7 @@ def _choose_span(history: History, store_id: str, at: int | None) -> Span:
     )
 
 
-def _damage(store_id: str, name: str, latest: int) -> Corrupt:
+def _damage_error(store_id: str, name: str, latest: int) -> Corrupt:
     remedy = "No earlier time can be restored."
     if latest:
         remedy = f"The latest time before the damage that can be restored is {format_time(latest)}"

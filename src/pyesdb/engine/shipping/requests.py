@@ -18,7 +18,7 @@ from pyesdb.engine.shipping import control, folding, replay
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.history import PURGED
 from pyesdb.engine.shipping.shipper import Shipper
-from pyesdb.engine.shipping.view import View
+from pyesdb.engine.shipping.view import BucketView
 from pyesdb.model import administration as a
 from pyesdb.model.continuous_backup import BackupWindow, RestoredStore
 from pyesdb.model.durations import to_us
@@ -35,7 +35,11 @@ def list_windows(node: Node, store_id: str | None) -> list[BackupWindow]:
     """The windows in the database's bucket."""
     if (shipper := node.shipper) is not None:
         return shipper.windows(store_id)
-    return View(open_bucket(control.required_url(node), node.database)).refresh().windows(store_id)
+    return (
+        BucketView(open_bucket(control.required_url(node), node.database))
+        .refresh()
+        .windows(store_id)
+    )
 
 
 def restore_to_time(context: RequestContext, request: a.RestoreToTime) -> RestoredStore:
@@ -108,7 +112,7 @@ def finish_erasure(context: RequestContext, store_id: str) -> bool:
 
 def _wait_for_erasures(context: RequestContext, url: str, erasures: dict[int, int]) -> bool:
     node, deadline = context.node, time.monotonic() + ERASURE_WAIT_S
-    view = View(open_bucket(url, node.database))
+    view = BucketView(open_bucket(url, node.database))
     if (shipper := node.shipper) is not None:
         shipper.flush(max(erasures), WAIT_S)
     elif not (node.replication or node.read_only) and node.lock_file(SHIPPER_LOCK).holder() is None:

@@ -19,7 +19,7 @@ from pyesdb.engine.shipping.bases import BaseOrder
 from pyesdb.engine.shipping.history import PURGED, Base, Change, Description, Point, Span
 from pyesdb.engine.shipping.local_stores import LocalStore, LocalStores
 from pyesdb.engine.shipping.packing import Packer
-from pyesdb.engine.shipping.view import View
+from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.store.reading.poll import events_at
 from pyesdb.model.durations import to_us
 from pyesdb.model.errors import PyesdbError, StoreNotFound, StoreRemoved, Unavailable
@@ -47,7 +47,7 @@ class Options(NamedTuple):
 class Rounds:
     """The rounds of one node. Only one thread may run them at a time."""
 
-    def __init__(self, node: Node, view: View, options: Options, complete_until: int) -> None:
+    def __init__(self, node: Node, view: BucketView, options: Options, complete_until: int) -> None:
         self._node, self._view, self._options = node, view, options
         self.stores = LocalStores(node)
         self.packer = Packer(node, view, options.name)
@@ -70,7 +70,9 @@ class Rounds:
         self.packer.discard()
         self.stores.scan()
         without_base = {order.store for order in list(self.orders.values()) if not order.span}
-        changed = {store for store in self.stores.active - without_base if self._check(store)}
+        changed = {
+            store for store in self.stores.active - without_base if self._detect_change(store)
+        }
         if changed or self.must_refresh or self._has_other_changes():
             self.must_refresh = True  # until this round has succeeded
             self._view.refresh()
@@ -82,7 +84,7 @@ class Rounds:
             self.packer.changes += self._gaps_of_unreadable_stores()
             self.packer.write()
             for store in changed:
-                self._finish(store, began)
+                self._after_shipping(store, began)
             self._generation, self._position = self._view.generation, self.stores.position
             self.must_refresh = False
         self.checked = began
@@ -108,7 +110,7 @@ class Rounds:
         return [Change(incarnation, span=span.id, has_gap=True)]
 
     @contextmanager
-    def _isolating(self, store: LocalStore) -> Generator[None]:
+    def _isolating_failure(self, store: LocalStore) -> Generator[None]:
         """Keep the failure of one store from stopping the others."""
         try:
             yield
@@ -118,10 +120,10 @@ class Rounds:
             if not isinstance(error, (StoreRemoved, StoreNotFound)):
                 store.error = f"Store {store.record.store_id} is not backed up: {error}"
 
-    def _check(self, store: LocalStore) -> bool:
+    def _detect_change(self, store: LocalStore) -> bool:
         """Read a store's state. Returns whether the bucket lacks any of its changes."""
         self.stores.active.add(store)
-        with self._isolating(store):
+        with self._isolating_failure(store):
             store.state, store.key = self.stores.read_state(store), store.read_key()
             if store.state is not None and not self._is_current(store):
                 store.behind = store.behind or (store.state.seq, self.checked)
@@ -136,10 +138,10 @@ class Rounds:
         """The newest span, unless an erasure or a new key has ended it."""
         incarnation = store.record.incarnation
         span = self._view.newest_span(incarnation)
-        is_erased = self._erasure(incarnation) > self._view.erasure_of(incarnation)
+        is_erased = self._newest_erasure(incarnation) > self._view.erasure_of(incarnation)
         return None if span is None or span.key != store.key or is_erased else span
 
-    def _erasure(self, incarnation: int) -> int:
+    def _newest_erasure(self, incarnation: int) -> int:
         requested = self._node.catalog.shipping.erasures.get(incarnation, 0)
         return max(requested, self._view.erasure_of(incarnation))
 
@@ -169,20 +171,26 @@ class Rounds:
         if ids:
             self._describe_vanished(erasures)
             for store in [store for store in known.values() if store.record.store_id in ids]:
-                self._describe(store)
+                self._add_description(store)
         suspects = (
             known.values() if is_reloaded else [known[key] for key in erasures if key in known]
         )
-        return {store for store in suspects if not self._is_current(store) and self._check(store)}
+        return {
+            store
+            for store in suspects
+            if not self._is_current(store) and self._detect_change(store)
+        }
 
-    def _describe(self, store: LocalStore) -> None:
+    def _add_description(self, store: LocalStore) -> None:
         node, record = self._node, store.record
         history = self._view.index.stores.get(record.incarnation)
         previous = history.descriptions[-1].position if history and history.descriptions else 0
         template = node.catalog.template(record.template) if record.template else None
         revision = template.revision if template else 0
         position = max(record.incarnation, record.revision, record.removal, revision)
-        is_erased = self._erasure(record.incarnation) > self._view.erasure_of(record.incarnation)
+        is_erased = self._newest_erasure(record.incarnation) > self._view.erasure_of(
+            record.incarnation
+        )
         if position <= previous or (not record.ready and (is_erased or not previous)):
             return
         events = node.system.peek(partial(events_at, source=node.system, positions=[position]))
@@ -224,7 +232,7 @@ class Rounds:
         for key in finished:
             del self.written[key], self.orders[key]
         stores = filter(None, map(self.stores.all.get, finished))
-        return {store for store in stores if self._check(store)}
+        return {store for store in stores if self._detect_change(store)}
 
     def _has_turn(self, store: LocalStore, rounds: int) -> bool:
         waited = now_us() - store.behind[1] if store.behind else 0
@@ -251,7 +259,7 @@ class Rounds:
                 "base is delayed. Check the free disk space, and the log messages of its writers."
             )
         elif self._has_turn(store, TAKE_OVER_BASE_ROUNDS):
-            self._order(store, "")
+            self._order_base(store, "")
 
     def _may_link_later(self, store: LocalStore, span: Span, state: Point) -> bool:
         """In a cluster, another journal may have the link, or this replica may be behind."""
@@ -264,7 +272,9 @@ class Rounds:
         if state.seq >= span.end.seq:
             return False
         if replication.last_entry(store.record.incarnation) < span.end.seq:
-            with self._isolating(store):  # a recovery may have lost entries that the bucket has
+            with self._isolating_failure(
+                store
+            ):  # a recovery may have lost entries that the bucket has
                 return self.stores.catch_up(store).seq >= span.end.seq
         return True
 
@@ -275,7 +285,7 @@ class Rounds:
             self.packer.add(key, span, ())
         while end.chain != state.chain:
             records = []
-            with self._isolating(store):
+            with self._isolating_failure(store):
                 records = store.read_after(end, state, PART_BYTES)
             if not records:
                 return store.state is None  # after an error, the next round tries again
@@ -284,15 +294,15 @@ class Rounds:
                 self.packer.write()
         return True
 
-    def _finish(self, store: LocalStore, began: int) -> None:
+    def _after_shipping(self, store: LocalStore, began: int) -> None:
         span, state = self._usable_span(store), store.state
         if state is None:
             return
         if self._is_current(store):
             store.mark_shipped()
         if span and not span.has_gap and span.end.seq <= state.seq:
-            with self._isolating(store):
-                store.cut(span.end.seq)
+            with self._isolating_failure(store):
+                store.trim_journal(span.end.seq)
             self.order_if_due(store, began)
 
     def order_if_due(self, store: LocalStore, now: int) -> None:
@@ -300,12 +310,12 @@ class Rounds:
         span = self._usable_span(store)
         is_due = span is not None and bases.is_due(span, now, self._options.window_us)
         if span and is_due and store.state and self._options.is_home(store.record.incarnation):
-            self._order(store, span.id)
+            self._order_base(store, span.id)
 
-    def _order(self, store: LocalStore, span_id: str) -> None:
+    def _order_base(self, store: LocalStore, span_id: str) -> None:
         key = store.record.incarnation
         if key not in self.orders and store.record.ready and monotonic() >= store.retry_at:
             newest = self._view.newest_span(key)
             after = newest.bases[-1].point.time if newest else 0
-            self.orders[key] = order = BaseOrder(store, span_id, self._erasure(key), after)
+            self.orders[key] = order = BaseOrder(store, span_id, self._newest_erasure(key), after)
             self.on_order(order)

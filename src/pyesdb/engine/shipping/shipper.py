@@ -12,7 +12,7 @@ from pyesdb.engine.shipping import bases, control, folding, objects
 from pyesdb.engine.shipping.bases import BaseOrder
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.rounds import TAKE_OVER_BASE_ROUNDS, Options, Rounds
-from pyesdb.engine.shipping.view import View
+from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.continuous_backup import ROUND_S, WINDOW_S, BackupWindow
 from pyesdb.model.errors import (
@@ -62,7 +62,7 @@ class Shipper:
         objects.load_zstd()
         self.url, self._node = url, node
         self._options = Options(round(round_s * 1e6), round(window_s * 1e6), name, is_home)
-        self._view = View(open_bucket(url, node.database))
+        self._view = BucketView(open_bucket(url, node.database))
         self._lock = node.lock_file(SHIPPER_LOCK)
         report = control.read_report(node)
         self._rounds = Rounds(
@@ -104,7 +104,7 @@ class Shipper:
     def _catch_up(self) -> None:
         for store in self._rounds.stores.active:
             store.retry_at = 0.0
-        self._round(None)
+        self._run_round(None)
         for _ in range(3):  # a base may be outdated when it arrives, for example by an erasure
             if not self._rounds.orders:
                 break
@@ -113,7 +113,7 @@ class Shipper:
                     self._write_base(self._orders.get_nowait())
             while self._has_threads and len(self._rounds.orders) > len(self._rounds.written):
                 time.sleep(_POLL_S / 10)
-            self._round(None)
+            self._run_round(None)
 
     def _check_complete(self) -> None:
         if behind := [store for store in self._rounds.stores.active if store.behind]:
@@ -132,7 +132,7 @@ class Shipper:
                 self._rounds.must_refresh = True
                 self._fold_wanted.clear()
 
-    def _round(self, urgent: Collection[int] | None) -> None:
+    def _run_round(self, urgent: Collection[int] | None) -> None:
         with self._mutex:
             try:
                 with self._reporting("round"), typed_errors(self._node.base):
@@ -277,7 +277,7 @@ class Shipper:
             began = time.monotonic()
             flushes = [self._flushes.pop() for _ in range(len(self._flushes))]
             with suppress(Exception):  # `_reporting` has logged it
-                self._round({incarnation for incarnation, _ in flushes})
+                self._run_round({incarnation for incarnation, _ in flushes})
             for _, done in flushes:
                 done.set()
             self._wake.wait(began + self._options.round_us / 1e6 - time.monotonic())

@@ -57,7 +57,7 @@ class Spool:
             yield self._file.read(size)
 
 
-class View:
+class BucketView:
     """The state of a database's folder in the bucket. Without `spool`, it reads no entries."""
 
     def __init__(self, bucket: Bucket, spool: Spool | None = None) -> None:
@@ -88,7 +88,7 @@ class View:
         if self._spool is not None:
             self._spool.clear()
 
-    def refresh(self) -> "View":
+    def refresh(self) -> "BucketView":
         """Read what is new in the bucket. Raises Corrupt if the index is lost."""
         while True:
             with suppress(_FoldedError):
@@ -115,7 +115,7 @@ class View:
         for name in (objects.index_name(number), objects.index_name(number) + objects.COPY):
             with suppress(DamagedObjectError):
                 return objects.decode(name, b"".join(self.bucket.read(name)), Index)
-        raise _FoldedError if self._list() != number else _lost_index(number)
+        raise _FoldedError if self._list() != number else _lost_index_error(number)
 
     def _apply_up_to(self, node: str, last: int) -> None:
         while (number := self.index.packs.get(node, 0) + 1) <= last:
@@ -130,7 +130,7 @@ class View:
                 continue
             if pack.index > self.index.number:
                 self._check_not_folded()
-                raise _lost_index(pack.index)
+                raise _lost_index_error(pack.index)
             for other, seen in pack.seen.items():
                 self._apply_up_to(other, seen)
             self.apply(node, pack, frames)
@@ -208,7 +208,7 @@ class View:
         return sorted(windows, key=lambda window: (window.store_id, window.incarnation))
 
 
-def _lost_index(number: int) -> Corrupt:
+def _lost_index_error(number: int) -> Corrupt:
     return Corrupt(
         f"The object {objects.index_name(number)} and its copy are missing or damaged, so no time "
         "can be restored. Put one of them back, or back up to a new URL."
