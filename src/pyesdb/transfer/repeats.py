@@ -18,8 +18,6 @@ from uuid import NAMESPACE_URL, UUID
 import msgspec
 
 import pyesdb
-from pyesdb.model.events import raw_metadata
-from pyesdb.model.redaction import is_original
 from pyesdb.transfer import export_format
 from pyesdb.transfer.cells import Row
 from pyesdb.transfer.errors import SourceConflict
@@ -374,7 +372,7 @@ def _is_same(sought: _FileEvent, event: pyesdb.RecordedEvent) -> bool:
     has_same_content = (
         _comparable(expected.metadata) == _comparable(event.metadata)
         and (expected.data == event.data or _normalise(expected.data) == _normalise(event.data))
-    ) or is_original(event.data, raw_metadata(event), expected.data, raw_metadata(expected))
+    ) or bool(event.redacted)  # the file still has the values that were replaced
     return (
         (expected.type, expected.content_type, expected.tags)
         == (event.type, event.content_type, event.tags)
