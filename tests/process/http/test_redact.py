@@ -13,7 +13,7 @@ def test_a_preview_and_a_redaction(shop: Shop) -> None:
     body: dict[str, Any] = {"select": [{"streams": ["a"]}], "data": {"name": None}, "reason": "7"}
     problem(shop.send("POST", "/redact", body), 400, "invalid_config")
     ok(shop.send("PATCH", "", {"allow_redaction": True}))
-    for wrong in {"positions": [1]}, {"select": []}, {"data": ["name"]}, {"whole_data": 1}:
+    for wrong in {"positions": [1]}, {"select": ()}, {"data": ["name"]}, {"whole_data": 1}:
         problem(shop.send("POST", "/redact", body | wrong), 400)
 
     preview = ok(shop.send("POST", "/redact", body | {"dry_run": True}))

@@ -31,7 +31,10 @@ def shop(database: pyesdb.Database) -> pyesdb.Store:
 
 
 def test_a_verification_tolerates_a_redaction(shop: pyesdb.Store) -> None:
-    assert shop.verify(on_progress=lambda *_: shop.redact(1, **MASK)).ok
+    def redact(*_: int) -> None:
+        shop.redact(1, **MASK)
+
+    assert shop.verify(on_progress=redact).ok
     assert next(shop.read("a")).redacted
 
 
@@ -57,9 +60,12 @@ def test_a_state_from_before_the_redaction_is_not_stored(shop: pyesdb.Store) -> 
 
 
 def test_a_truncation_after_the_search_keeps_the_snapshot(shop: pyesdb.Store) -> None:
+    def truncate(*_: int) -> None:
+        shop.truncate_stream("a", before_version=1)
+
     snapshot = shop.record_snapshot("s", "a", 2, {})
     with pytest.raises(pyesdb.SnapshotConflict):
-        shop.redact(2, on_progress=lambda *_: shop.truncate_stream("a", before_version=1), **MASK)
+        shop.redact(2, on_progress=truncate, **MASK)
     assert shop.list_snapshots() == [snapshot]
 
 
