@@ -69,11 +69,17 @@ WHERE (i.stream, i.version) > (?, ?) AND i.position <= ?
 ORDER BY i.stream, i.version LIMIT ?;
 
 -- name: verify_by_type
+-- SQLite does not seek to the rowid in a row value, so each page would scan its type from the start.
 SELECT i.type, i.position, e.position
 FROM event i INDEXED BY event_by_type LEFT JOIN event e NOT INDEXED
     ON e.position = i.position AND e.type = i.type
-WHERE (i.type, i.position) > (?, ?) AND i.position <= ?
-ORDER BY i.type, i.position LIMIT ?;
+WHERE i.type = ?1 AND i.position > ?2 AND i.position <= ?3
+UNION ALL
+SELECT i.type, i.position, e.position
+FROM event i INDEXED BY event_by_type LEFT JOIN event e NOT INDEXED
+    ON e.position = i.position AND e.type = i.type
+WHERE i.type > ?1 AND i.position <= ?3
+ORDER BY 1, 2 LIMIT ?4;
 
 -- name: verify_by_tag
 SELECT x.tag, x.position, EXISTS (
