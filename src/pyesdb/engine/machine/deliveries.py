@@ -14,7 +14,10 @@ command does not grow with the number of parked or waiting events.
 from itertools import pairwise
 from typing import Any
 
+from msgspec.structs import replace
+
 from pyesdb.engine.machine.deferring import defer, wake
+from pyesdb.engine.machine.redacting import REDACTED_AT
 from pyesdb.engine.machine.refusals import over_limit, refuse
 from pyesdb.engine.machine.subscriptions import (
     DUE,
@@ -32,6 +35,7 @@ from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model import commands as c
 from pyesdb.model import limits
 from pyesdb.model.outcomes import Done, Refused
+from pyesdb.model.redaction import redacted_paths
 
 LOST = "the consumer was lost"
 LATE = "not acknowledged in time"
@@ -124,6 +128,8 @@ class Deliveries:
         if nack.action == "defer":
             defer(self.subscription, nack.position, stream, nack.due)
             return
+        if nack.reason and self._is_redacted(nack.position):
+            nack = replace(nack, reason="redacted")  # the handler may have had the old values
         if nack.action == "return":
             self.tx.find("give_back", [nack.position], self.requeued_state, self.subscription.id)
             if nack.due:  # it was tried, and must not be tried again at once
@@ -139,6 +145,12 @@ class Deliveries:
             row = self.requeued_state, due, nack.reason, self.subscription.id, nack.position
             self.tx.run("set_delivery", *row)
         self.requeue_following({stream: nack.position})
+
+    def _is_redacted(self, position: int) -> bool:
+        """False in a store without redactions, so machines before version 4 get the same result."""
+        return bool(self.tx.meta.get(REDACTED_AT)) and any(
+            redacted_paths(metadata) for (metadata,) in self.tx.all("event_metadata", position)
+        )
 
     def _park(self, position: int, reason: str) -> None:
         self.tx.run("set_delivery", PARKED, self.tx.now, reason, self.subscription.id, position)

@@ -272,6 +272,9 @@ DELETE FROM tag WHERE id = ?;
 -- name: event_place
 SELECT stream, version, length(data) FROM event WHERE position = ?;
 
+-- name: event_metadata
+SELECT metadata FROM event WHERE position = ?;
+
 -- name: set_event_content
 UPDATE event SET data = ?, metadata = ? WHERE position = ?;
 
