@@ -55,7 +55,7 @@ def work(name: str, rebuild: str | None, store_id: str | None, listen: str | Non
         with probes, stop_on_signal(signal.SIGINT, worker.stop):
             run_in_loop(worker.run(target))
         return
-    with progress(f"rebuilding {rebuild}") as bar:
+    with _reporting_outages(), progress(f"rebuilding {rebuild}") as bar:
         gone = run_in_loop(worker.rebuild(rebuild, target, store_id=store_id, on_progress=bar.at))
     click.echo(f"rebuilt {rebuild}")
     if gone:
@@ -64,6 +64,22 @@ def work(name: str, rebuild: str | None, store_id: str | None, listen: str | Non
             "Projection.forget() deletes their rows.",
             err=True,
         )
+
+
+@contextmanager
+def _reporting_outages() -> Generator[None]:
+    """Report an unavailable PostgreSQL in one line, because a traceback suggests a bug."""
+    try:
+        yield
+    except Exception as error:
+        cause = getattr(error, "orig", error)  # SQLAlchemy wraps the driver's error
+        psycopg = sys.modules.get("psycopg")
+        if psycopg is None or not isinstance(cause, psycopg.OperationalError):
+            raise
+        reason = str(cause).partition("\n")[0]
+        sentences = f"The read model failed: {reason}", *getattr(error, "__notes__", ())
+        message = " ".join(sentence.rstrip(".") + "." for sentence in sentences)
+        raise click.ClickException(f"{message} Check PostgreSQL, then rebuild again.") from error
 
 
 @contextmanager
