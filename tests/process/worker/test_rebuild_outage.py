@@ -13,6 +13,10 @@ from pyesdb.worker import Worker
 from tests.support.cli.fixtures import run_here
 
 
+def unreachable(_tx: object, _argument: object) -> None:
+    pytest.fail("The rebuild has connected.")
+
+
 @pytest.mark.parametrize("has_engine", [False, True])
 def test_an_outage_is_reported_in_one_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_engine: bool
@@ -20,13 +24,13 @@ def test_an_outage_is_reported_in_one_line(
     address = f":///shop?host={tmp_path}"  # the directory has no socket
     engine = sqlalchemy.create_engine("postgresql+psycopg" + address)
     projection = Projection("counts")
-    projection.on("Counted")(lambda _tx, _event: None)
-    projection.reset(lambda _tx: None)
+    projection.on("Counted")(unreachable)
+    projection.reset(unreachable)
     with pyesdb.open(":memory:") as db:
         db.create_store("shop")
         worker = Worker(db, prefix="shop")
         worker.projection(projection, into=engine if has_engine else "postgresql" + address)
-        monkeypatch.syspath_prepend(tmp_path)  # restores the path afterwards
+        monkeypatch.setattr(sys, "path", [*sys.path])  # the command extends it
         monkeypatch.setitem(sys.modules, "shop", SimpleNamespace(worker=worker))
         answer = run_here("work", "shop:worker", "--rebuild", "counts")
     (line,) = answer.err.splitlines()
