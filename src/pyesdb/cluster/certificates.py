@@ -14,10 +14,7 @@ from pyesdb.runtime.telemetry.log import logger
 from pyesdb.wire.certificates import ValidCertificate, check_for_nodes, expiry_warning, has_expired
 
 RETRY_S = 10.0
-"""How often to recheck rejected TLS files.
-
-A certificate that was not yet valid may become valid.
-"""
+"""How often to recheck rejected TLS files, because a certificate may not have been valid yet."""
 
 
 class Tls(NamedTuple):
@@ -41,10 +38,7 @@ def certificate_problem(state: CertificateState | None) -> str:
 
 
 def certificate_warnings(states: Mapping[str, CertificateState]) -> Iterator[str]:
-    """Yield the certificate warnings for `pyesdb cluster status`.
-
-    `states` is keyed by node name.
-    """
+    """Yield the certificate warnings for `pyesdb cluster status`. `states` is keyed by node."""
     for node, state in states.items():
         if not has_expired(state.expires) and (warning := expiry_warning(state.expires)):
             yield f"node {node}: {warning}"

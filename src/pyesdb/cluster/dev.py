@@ -82,10 +82,7 @@ class LocalNode:
         return [pid for pid in pids if pid is not None]
 
     def last_log_line(self) -> str:
-        """Return the last line of the node's log.
-
-        If the line is a JSON error, return its message.
-        """
+        """Return the last line of the node's log, or only its message if it is a JSON error."""
         lines = self.log.read_text("utf-8", "replace").strip().splitlines()
         if not lines:
             return "its log is empty"

@@ -221,10 +221,7 @@ def _watch_clock(checks: Checks, health: HealthWatch, leadership: Leadership) ->
 
 
 def _check_settings(config: Config | None) -> None:
-    """Refuse the settings that a cluster does not support.
-
-    These are encryption, and any durability except fsync.
-    """
+    """Refuse what a cluster does not support: encryption, and any durability except fsync."""
     settings = load(config, os.environ)
     if settings.encryption is not None:
         raise InvalidConfig(

@@ -134,10 +134,7 @@ def check_zone(zone: str) -> str:
 
 
 def parse_members(text: str) -> tuple[Member, ...]:
-    """Parse a node list such as `a=10.0.0.1,b=10.0.0.2:2115:2116,c=[::1]:1:2`.
-
-    Raises RequestError.
-    """
+    """Parse a list such as `a=10.0.0.1,b=10.0.0.2:2115:2116,c=[::1]:1:2`. Raises RequestError."""
     return check_members([_parse_member(part.strip()) for part in text.split(",")])
 
 

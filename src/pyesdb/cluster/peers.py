@@ -239,10 +239,7 @@ class Peers:
         return [(members[name].host.lower(), members[name].port) for name in hosts]
 
     def close(self) -> None:
-        """Close all connections.
-
-        A connection that is still being opened is closed once it opens.
-        """
+        """Close all connections. One that is still being opened is closed once it opens."""
         self._closed = True
         for database in list(self._open.values()):
             database.close()

@@ -58,7 +58,7 @@ _ANSWER_S = 2.0
 _POLL_S = 0.05
 _NAMED_MAX = 3
 _COUNTED_PER_S = 2_000
-"""Counting visits each store of a stream, so an erasure polls less often if there are many."""
+"""An erasure counts at most this many stores a second, so it polls large streams less often."""
 
 
 class Erasure:
@@ -213,7 +213,7 @@ class Erasure:
         }.union(*map(self._periods.records.traced_streams, last, last.values()))
 
         def delete_unrecorded() -> bool:
-            """A recovery leaves streams that no record names, so they may belong to any store."""
+            """Delete the unrecorded streams that a recovery left; any store may be in them."""
             written = [name.rpartition("-")[2] for name in leftovers.written_streams(server)]
             for key in unused_streams(self._node, written, were_recorded=True):
                 old_streams.add(key)

@@ -157,10 +157,7 @@ class Recovery:
         return self._build_plan(records, existing or set(), all_anew=existing is None)
 
     def recover(self) -> LogRecovery:
-        """Create a log for each store that lacks one.
-
-        Several operators may call this concurrently.
-        """
+        """Create a log for each store that lacks one. Concurrent calls are safe."""
         with self._recovering:
             generation = self._server.data.generation
             plan, lost = self._plan()
@@ -428,8 +425,5 @@ def is_replaced(lost: LogRecord, now: LogRecord, entry: int) -> bool:
 
 
 def _catalog_last(log: NewLog) -> tuple[bool, str]:
-    """Sort the catalog last.
-
-    New nodes wait for the catalog's log, and then expect all other logs to exist.
-    """
+    """Sort the catalog last: once its log exists, new nodes expect all other logs to exist."""
     return log.store_id == SYSTEM, log.store_id

@@ -301,10 +301,7 @@ def _has_stores_error(base: Path) -> InvalidConfig:
 
 
 def _can_be_read(path: Path) -> bool:
-    """True if `make_logs` will be able to read the store's last entry.
-
-    This is checked early, because the store cannot be repaired after `finish`.
-    """
+    """Whether `make_logs` can read the last entry. After `finish`, it is too late for a repair."""
     try:
         commit.last_entry(path, None)
     except PyesdbError as error:

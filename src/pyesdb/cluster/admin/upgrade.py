@@ -68,10 +68,7 @@ def _raise_version(node: Node, version: int) -> None:
 
 
 def _ask_all(cluster: Cluster, peers: Peers, database: Database) -> dict[str, ServerState]:
-    """Ask every node for its current state.
-
-    Cached answers are not used, because a node may now run a different release.
-    """
+    """Ask every node for its current state; a cached answer may be from another release."""
     answers = answers_of(peers, cluster.others, DescribeServer(), _ASK_S)
     if silent := [member.name for member in cluster.others if member.name not in answers]:
         raise Unavailable(

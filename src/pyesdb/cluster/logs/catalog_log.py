@@ -40,10 +40,7 @@ def catalog_streams(replication: Replication) -> list[str]:
 
 
 def find_catalog(replication: Replication) -> dict[str, str] | None:
-    """Return the metadata of any catalog stream, or None if there is none.
-
-    Raises Unavailable.
-    """
+    """Return the metadata of any catalog stream, or None if there is none. Raises Unavailable."""
     streams = [FIRST.stream]
     while streams:
         try:
@@ -66,10 +63,7 @@ def leftover_logs(replication: Replication) -> list[LogSize]:
 
 
 def delete_logs(replication: Replication, logs: Iterable[LogSize]) -> None:
-    """Delete leftover logs.
-
-    Otherwise a new store would reuse a log's name, and find that the log begins at the wrong entry.
-    """
+    """Delete leftover logs, or a new store would reuse one that begins at the wrong entry."""
     for log in logs:
         logger.warning("Deleting the log of %s: an abandoned take-over left it.", log.store_id)
         replication.delete(log.incarnation)

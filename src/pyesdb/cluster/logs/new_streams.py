@@ -44,10 +44,7 @@ STUCK_S = 1.0
 JetStream still chooses the dead server to lead new streams, and these wait for an election."""
 _MESSAGE_BYTES_MAX = 6 << 20
 _LEADER_S = 1.0
-"""How long to wait for an answer before retrying.
-
-A newly elected leader does not answer at first.
-"""
+"""How long to wait before retrying a request. A newly elected leader does not answer at first."""
 _SERVERS_S = 2.0
 """How long JetStream must keep refusing a new log before the log is created with fewer replicas.
 JetStream needs a moment to discover a server that has just started."""

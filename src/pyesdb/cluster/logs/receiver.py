@@ -34,16 +34,13 @@ _CHECK_S = 2.0
 _CHECKED_PER_S = 25
 """The maximum rate of log checks, unless a leader or the connection has changed."""
 STALE_S = 10.0
-"""How long a log may lack a majority before its store replica counts as stale.
-
-An election takes less time.
-"""
+"""A replica is stale once its log has had no majority for this long. Elections take less time."""
 _UNRECORDED_MAX = 1000
 _ELECTED = "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED.*"
 
 
 class _Outage(NamedTuple):
-    """A period during which this node has seen no majority for a log."""
+    """An interval during which this node has seen no majority for a log."""
 
     since: int
     """When the node last saw a majority (us)."""
@@ -119,10 +116,7 @@ class Receiver:
                 self.report_entry(incarnation)
 
     async def _on_message(self, message: Msg) -> None:
-        """Pass an entry to its log.
-
-        This must not raise, because an uncaught exception would stop the NATS client library.
-        """
+        """Pass an entry to its log. Must not raise, because that would stop the NATS client."""
         try:
             key = message.subject.rpartition(".")[2]
             name, entry = f"{self._streams.prefix}-{key}", to_stream_message(message)
@@ -137,10 +131,7 @@ class Receiver:
             logger.exception("Receiving an entry of %s failed.", message.subject)
 
     async def _on_elected(self, message: Msg) -> None:
-        """Handle a leader election.
-
-        The old leader may have committed entries without republishing them.
-        """
+        """Recheck the log: the old leader may have committed entries without republishing them."""
         log = self.logs.get(message.subject.rpartition(".")[2])
         if log is not None:
             self._check_at = 0.0

@@ -139,7 +139,7 @@ class SharedStream(StreamLink[Flight]):
         return self.logs.sender.encode(batch, self.logs.index.prefix())
 
     async def _reread_from_leader(self, messages: list[StreamMessage]) -> list[StreamMessage]:
-        """Skip the messages that a sender had indexed, if the leader has the last of them."""
+        """Reread only what a sender had not indexed, if the leader confirms the indexed prefix."""
         if not messages:
             return []
         prefix = prefix_in(messages[-1].body)

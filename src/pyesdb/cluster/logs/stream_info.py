@@ -15,10 +15,7 @@ from pyesdb.engine.log.sharing import is_shared, replicas_of
 _ANSWERED_NS = 3 * 10**9
 """A healthy replica has answered its leader within this time. Replicas answer once a second."""
 _LAG_MAX = 100
-"""A replica that lags by more entries than this is reported as late.
-
-In a busy log, a small lag is normal.
-"""
+"""A replica that lags by more entries than this is late. In a busy log, a small lag is normal."""
 _FIRST_ELECTION_US = 1_000_000
 """Too short for a new stream to commit an entry, and for a server to restart and vote again."""
 

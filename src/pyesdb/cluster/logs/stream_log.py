@@ -96,15 +96,12 @@ class StreamLink(ABC, Generic[_Sent]):
         self._early: dict[int, c.StreamMessage] = {}
         """Entries that arrived out of order and wait for an earlier entry."""
         self._times: dict[int, int] = {}
-        """The timestamps of recent entries, by number.
-
-        An entry with the same number but a different timestamp is a different entry.
-        """
+        """The timestamps of recent entries, to detect a different entry with the same number."""
         self._newest_time = 0
         """The latest time among the entries before `_next`."""
         self._has_first_leader = False
         self._oldest_time = 0
-        """An older message is from a replaced stream of this name, which a server has kept."""
+        """Messages before this time are left over from a replaced stream of the same name."""
         self._confirmed = asyncio.Event()
         """Set while the stream is known to contain the entries that the replicas have applied."""
         self._may_send = self._confirmed
@@ -222,10 +219,7 @@ class StreamLink(ABC, Generic[_Sent]):
         self._advance()
 
     def _is_conflicting(self, message: c.StreamMessage) -> bool:
-        """True if this node applied a different entry with this number.
-
-        That means that the log has lost entries.
-        """
+        """True if this node applied another entry with this number, so the log has lost entries."""
         if message.number <= self._applied:
             return message.time > self._clock
         return self._times.get(message.number, message.time) != message.time
@@ -633,10 +627,7 @@ class StreamLog(StreamLink[Batch]):
         asyncio.get_running_loop().call_later(delay_s, self._on_delivered, deliver, undelivered)
 
     def _on_delivered(self, deliver: Deliver, undelivered: list[c.StreamMessage]) -> None:
-        """Finish a delivery and start the next.
-
-        After an error, `undelivered` holds the entries to deliver again.
-        """
+        """Finish a delivery and start the next, which first retries the `undelivered` entries."""
         self._delivering = False
         if self._deliver is deliver:
             self._ready[:0] = undelivered

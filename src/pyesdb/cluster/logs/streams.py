@@ -56,10 +56,7 @@ class LogSize(NamedTuple):
     nodes: frozenset[str] = frozenset()
     """The nodes whose servers hold a replica of the log."""
     lacking: int = 0
-    """The number of missing replicas.
-
-    Replicas are missing after the setting was raised, or if nodes were down.
-    """
+    """How many replicas are missing, because the setting was raised or nodes were down."""
     is_crowded: bool = False
     """Whether one zone contains more replicas than necessary."""
     is_moving: bool = False

@@ -57,10 +57,7 @@ class NatsSettings(msgspec.Struct):
 
     @property
     def monitor(self) -> Monitor:
-        """The monitoring endpoint.
-
-        Its secret path is computed, so server.json need not store it.
-        """
+        """The monitoring endpoint. Its secret path is derived, so server.json need not store it."""
         digest = sha256(f"monitoring {self.system_password}".encode()).hexdigest()
         return Monitor(self.monitor_port, Secret(f"/{digest}"))
 

@@ -35,10 +35,7 @@ NO_STREAM = 10059
 NO_SERVERS = 10005
 """The error code for too few available servers for the replicas of a stream."""
 LOG_FULL = 10023
-"""The error code for a leader whose server has reached its size limit.
-
-Streams and the account have no limits of their own.
-"""
+"""The leader's server has reached its size limit. Streams and the account have no limits."""
 
 
 class StreamError(Unavailable):

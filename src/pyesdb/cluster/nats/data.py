@@ -30,10 +30,7 @@ from pyesdb.model.errors import DatabaseLocked, Fault, InvalidConfig
 from pyesdb.runtime.telemetry.log import logger
 
 MAX_FILE_MIN = 16 << 30
-"""The minimum size limit for all logs together.
-
-On a smaller disk, the disk fills up before this limit is reached.
-"""
+"""The minimum size limit for all logs together. A smaller disk fills up first."""
 _DAMAGE = re.compile(r"(?:\[FTL\] |\[WRN\] (?=Stream create failed))(.*: raft: .*corrupt.*)")
 _DISCARDED = "discarded"
 _GENERATION = re.compile(r"streams-([0-9]{1,4})")
@@ -163,10 +160,7 @@ class ServerData:
         kept.max_file = max(kept.max_file, MAX_FILE_MIN, used + free // 4 * 3)
 
     def configure(self, program: Path, kept: NatsSettings, *, save: bool = True) -> str:
-        """Write and validate the configuration, and return its digest.
-
-        If `save` is true, also writes server.json.
-        """
+        """Write and validate nats.conf, and return its digest. `save` also writes server.json."""
         if save:
             self._save(kept)
         cluster, streams = self._cluster, self.streams

@@ -16,10 +16,7 @@ from pyesdb.runtime.telemetry.log import logger
 _REFUSED = re.compile(
     r"(\S+) - rid:\d+ - (?:Route Error 'Authorization Violation'|.*Cluster Name Conflict)"
 )
-"""Matches the address of a server that refused this server's connection.
-
-Incoming routes use other ports.
-"""
+"""Matches the address of a server that refused our connection. Incoming routes use other ports."""
 
 
 class ServerGroup:
@@ -108,10 +105,7 @@ class ServerGroup:
         return {server.name for server in self.remote_servers()}
 
     def remote_servers(self) -> list[RemoteLogServer]:
-        """Return the servers that are connected to this node's server.
-
-        Two may have the same name.
-        """
+        """Return the servers connected to this node's server. Two may have the same name."""
         routes: list[Any] = (self._kept.monitor.ask("/routez") or {}).get("routes") or []
         servers = {
             route.get("remote_id"): RemoteLogServer(str(route["remote_name"]), str(route.get("ip")))

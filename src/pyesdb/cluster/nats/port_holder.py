@@ -22,10 +22,7 @@ _LSOF_S = 5.0
 
 
 def wait_for_log_port(cluster: Cluster) -> None:
-    """Raise Fault if another program holds the log port.
-
-    nats-server itself would detect the conflict only later.
-    """
+    """Raise Fault if another program holds the log port. nats-server would notice only later."""
     host, port = listen_host(cluster.own.host), cluster.own.log_port
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     deadline = time.monotonic() + PORT_S

@@ -58,10 +58,7 @@ def end_process(folder: Path, pid: int) -> None:
 
 
 def _read_command_line(pid: int) -> list[bytes]:
-    """Return the command line of a process.
-
-    It is empty for a process that exited, even a zombie.
-    """
+    """Return the command line of a process; empty once it has exited, even as a zombie."""
     if os.path.isdir("/proc/self"):
         try:
             with open(f"/proc/{pid}/cmdline", "rb") as file:

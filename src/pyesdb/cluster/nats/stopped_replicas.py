@@ -32,10 +32,7 @@ LASTING_S = 30.0
 Both states are normal while the replica is being created.
 """
 CONNECTED_S = 5.0
-"""How long another server must have been connected before it counts toward the majority.
-
-The server may have just restarted.
-"""
+"""A server counts toward the majority once connected for this long; it may have just restarted."""
 TURN_S = 3
 """The length of each node's time slot. A restart may begin only in the slot's first second."""
 _WRITE_ERROR = re.compile(r"write error")
@@ -81,10 +78,7 @@ class StoppedReplicas:
         return True
 
     def _find_stop_reason(self, monitor: Monitor, now: float) -> str:
-        """Return why a replica has stopped, or "".
-
-        A replica that is catching up has not stopped.
-        """
+        """Return why a replica has stopped, or "". A replica that is catching up does not count."""
         items: list[dict[str, Any]] = (monitor.ask("/healthz?details=true") or {}).get("errors", [])
         errors = [str(item.get("error")) for item in items]
         self._since = {error: self._since.get(error, now) for error in errors}

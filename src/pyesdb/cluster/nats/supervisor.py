@@ -51,10 +51,7 @@ STATE_S = 2.0
 The server starts an election no earlier than 3 s after losing its peers.
 """
 _DISABLED_CHECKS = 2
-"""How many consecutive checks must find the server disabled.
-
-One check is not enough, because the server is briefly disabled at startup.
-"""
+"""This many checks in a row must find the server disabled, since it briefly is at every start."""
 ROOM_BYTES = 64 << 20
 """The free disk space required to restart a server that a full disk has disabled."""
 CATCH_UP_S = 15.0
@@ -191,10 +188,7 @@ class LogServer:
             time.sleep(POLL_S)
 
     def check_sync(self) -> None:
-        """Raise InvalidConfig unless the server syncs each entry.
-
-        Call this only after the server has begun to accept clients.
-        """
+        """Raise InvalidConfig unless the server syncs each entry. Call once it accepts clients."""
         state = next(filter(None, (self.monitor.ask("/jsz") for _ in range(3))), None)
         if state is None:
             raise Fault(f"nats-server did not report its settings: see {self.data.log}, and retry.")

@@ -37,10 +37,7 @@ EVERY_S = 2.0
 ASK_S = 2.0
 """Timeout for a request to another node or to the log."""
 START_S = 15.0
-"""How long a starting node tries to catch up before it serves clients.
-
-An election takes less time.
-"""
+"""How long a starting node tries to catch up before it serves clients. Elections take less time."""
 
 
 class CatalogWatch:

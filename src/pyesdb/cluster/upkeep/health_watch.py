@@ -17,10 +17,7 @@ from pyesdb.model.health import NodeHealth
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
 
 CUT_OFF_BEATS = 5
-"""How long a majority may be unreachable before the node counts as cut off.
-
-A restart of the node's log server takes less time.
-"""
+"""The node is cut off after this many beats without a majority. A log server restarts faster."""
 EVERY_S = 0.5
 _BARRIER_S = 2.0
 

@@ -31,10 +31,7 @@ class LogGeneration:
         self._peers = peers
 
     def follow(self) -> bool:
-        """Delete this node's logs if another node has a newer generation.
-
-        Return True if deleted.
-        """
+        """Delete this node's logs and return True if another node has a newer generation."""
         marker = directory.read_marker(self._base)
         has_joined = marker is not None and marker.format == directory.CLUSTERED
         request = DescribeLogs(marker.database if marker and has_joined else "")

@@ -56,8 +56,7 @@ class LogMover:
         self._node = node
         self._settled_until = 0.0
         self._settled_for: tuple[PlacementRules, set[str]] | None = None
-        """The placement rules and the running nodes at the last check that found nothing to
-        move."""
+        """The placement rules and the running nodes when a check last found nothing to move."""
 
     def move(self) -> None:
         """Make the next change to each log that this node's server leads."""

@@ -27,10 +27,7 @@ POLL_S = 5.0
 PAUSE_S = 0.05
 """The pause after each MiB, which leaves disk and interpreter time for client calls."""
 _SUSPECTS = 1000
-"""The maximum number of suspect pages to reread.
-
-A page can look damaged while it is being written.
-"""
+"""At most this many suspect pages are reread. A page can look damaged while it is being written."""
 
 
 class ReplicaScrubber:

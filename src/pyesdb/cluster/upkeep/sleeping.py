@@ -167,7 +167,7 @@ class PeriodCloser:
         self._next_survey = 0.0
         self.rotation = Rotation(node, replication)
         self._writing: set[int] = set()
-        """The stores with a change of their record in flight."""
+        """The stores whose log record is being written to the catalog."""
         self._earliest = self._next_round = 0.0
         """The earliest and the latest time for the next round (monotonic seconds)."""
         self._next_sweep = time.monotonic() + SWEEP_S
@@ -243,7 +243,7 @@ class PeriodCloser:
     # -- ending periods
 
     def _end_periods(self, periods: Mapping[int, Period]) -> None:
-        """Record the periods that have ended, and close those that are unfit or idle longest."""
+        """Record ended periods. Close those that must leave their stream, or are idle longest."""
         now, awake = time.monotonic(), dict[int, tuple[int, float]]()
         unfit: dict[int, int] = {}  # with the number of entries in the period
         closed: dict[StoreRuntime, float] = {}
@@ -412,7 +412,7 @@ class PeriodCloser:
         return [*own[:_DELETED_MAX], *shared, *waiting[:1]][:_SYNCED_MAX]
 
     def _delete_own(self, periods: Mapping[int, Sequence[Period]]) -> list[int]:
-        """Delete the own streams among these periods; returns the incarnations that are done."""
+        """Delete these periods' unshared streams; returns the incarnations that are done."""
         own = {
             store: [period for period in periods[store] if not is_shared(period.stream)]
             for store in periods

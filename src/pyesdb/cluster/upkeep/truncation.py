@@ -103,10 +103,7 @@ class Truncation:
                 del self._retry_at[log.incarnation]
 
     def remove_up_to(self, entries: Mapping[LogSize, int]) -> list[LogSize]:
-        """Truncate each log past the given entry.
-
-        Return the logs where that entry is still needed.
-        """
+        """Truncate each log past the given entry. Return the logs whose entry is still needed."""
         applied = self._applied_entries(entries)
         remaining: list[LogSize] = []
         for log, entry in entries.items():
@@ -122,10 +119,7 @@ class Truncation:
         logger.info("The log of store %s begins with entry %d now.", log.store_id, first)
 
     def _is_mine(self, log: LogSize) -> bool:
-        """True if it is this node's turn to truncate the log.
-
-        Turns rotate, so truncation continues if a node is down.
-        """
+        """Whether it is this node's turn for the log. Turns rotate, in case a node is down."""
         members = [member.name for member in self._cluster.members]
         if log.incarnation == 0 and len(members) == 1:
             return False  # a damaged catalog could not be copied from another node

@@ -33,10 +33,7 @@ class Zones:
             logger.warning("The zone of this node will be recorded later: %s", error)
 
     def check(self) -> None:
-        """Log new warnings.
-
-        Also record the zone again, in case the catalog was stale at startup.
-        """
+        """Record the zone again, in case the catalog was stale at startup, and log new warnings."""
         self.record()
         warnings = self._placement.warnings()
         for warning in warnings:

@@ -25,7 +25,7 @@ FLIGHTS_MAX = 1
 """A node has at most this many messages in flight to one stream."""
 GATHER_FROM = 4
 GATHER_S = 0.02
-"""With at least GATHER_FROM batches, a message waits this long for the callers just answered."""
+"""From GATHER_FROM batches on, the next message waits this long for callers to write again."""
 _EXPIRY_S = 0.5
 """How often unsettled batches are checked for expiry."""
 
@@ -131,7 +131,7 @@ class PartSender:
                 del self._unsettled[origin]
 
     def _enqueue(self, batch: Batch, size: int) -> bool:
-        """Return whether the caller must schedule `_flush`."""
+        """Queue a batch, and return whether the caller must schedule `_flush`."""
         self._queued_bytes += size - self._queue.get(batch, 0)
         self._queue[batch] = size
         must_flush = not self._will_flush and self._is_due()

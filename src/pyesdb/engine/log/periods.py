@@ -150,7 +150,7 @@ class PeriodSource(Protocol):
         ...
 
     def due(self) -> list[Command]:
-        """The commands that must precede all others, according to the catalog."""
+        """The commands that the catalog requires the store to apply before any others."""
         ...
 
     def is_abandoned(self, period: Period) -> bool:
@@ -412,7 +412,7 @@ class PeriodLog:
             self._status = _OPEN  # without waiting batches, no retry would end the outage
 
     def _next_request(self, record: LogRecord) -> Callable[[], None] | None:
-        """Return what the waiting batches need, which is usually a request to the catalog."""
+        """Return the next step for the waiting batches, usually a request to the catalog."""
         batches = list(self._batches)
         if self._stream is not None or self._has_request or not batches or self._status.error:
             return None

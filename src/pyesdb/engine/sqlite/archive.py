@@ -187,10 +187,7 @@ def _damage_error(path: Path, part: str) -> Corrupt:
 
 
 def verified_sha256(path: Path, manifest: Manifest, on_step: Callable[[int, int], None]) -> str:
-    """Check a backup's content against its manifest, and return the hash of the whole file.
-
-    Raises Corrupt.
-    """
+    """Check a backup against its manifest, and return the whole file's hash. Raises Corrupt."""
     hasher, done = sha256(), 0
     with typed_errors(path), path.open("rb") as file:
         while chunk := file.read(min(_CHUNK, manifest.bytes - done)):

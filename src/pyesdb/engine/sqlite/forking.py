@@ -2,7 +2,7 @@
 
 SQLite has one table of its file locks per process. A fork copies the table, but the child holds
 none of these locks: a connection that it opens to such a file would read and write as if it held
-them, while other processes checkpoint and truncate the log. So the child must drop everything in
+them, while other processes checkpoint and truncate the WAL. So the child must drop everything in
 this table before it opens a file:
 
 - Each thread holds a lock of its own while it is inside SQLite (`in_sqlite`). A fork takes the

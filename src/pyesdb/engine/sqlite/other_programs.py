@@ -163,7 +163,7 @@ def added_pages(connection: Connection) -> set[object]:
 
 
 def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bool:
-    """Whether a page would match its checksum with one or two pointers set back to these pages.
+    """Whether a page would match its checksum with one or two pointers reset to `roots`.
 
     SQLite keeps root pages at the start of the file. So for a new table, it moves a page of the
     store away, and changes the pointer to that page.

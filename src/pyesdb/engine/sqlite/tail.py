@@ -35,7 +35,7 @@ _CHUNK = 1 << 20
 _ZERO_BYTES = 256 << 10
 _ZEROS = bytes(4096)
 ZERO_PAGES = _ZERO_BYTES // len(_ZEROS)
-"""How many pages use up the zeros of one `write_zeros`."""
+"""How many pages fit in the zeros that one `write_zeros` call appends."""
 PAGES_WRITTEN = apsw.SQLITE_DBSTATUS_CACHE_WRITE
 """The counter of `Connection.status` for the pages that a connection has written."""
 

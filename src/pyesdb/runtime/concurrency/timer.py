@@ -40,10 +40,7 @@ class Timer:
         return self._thread is not None
 
     def at(self, when: float, action: Action) -> bool:
-        """Call a function at `when` (monotonic seconds), or soon after.
-
-        Returns False if no thread can be started now.
-        """
+        """Schedule a call at `when` (monotonic seconds). Returns False if no thread can start."""
         with self._changed:
             if self._thread is None and not self._start():
                 return False

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 SpanBlock = AbstractContextManager[None, Any]
 NO_SPAN: SpanBlock = nullcontext()
 JOIN_S = 3600
-"""An older event is only linked to its trace. A replay would otherwise reopen all old traces."""
+"""Older events link to their trace instead of joining it, so a replay reopens no old traces."""
 _LINKS_MAX = 127
 """The SDK keeps 128 links by default, and one may be needed for the enclosing span."""
 

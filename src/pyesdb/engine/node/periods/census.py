@@ -25,7 +25,7 @@ class Census(NamedTuple):
 
 
 def take_census(periods: Periods | None, catalog: Catalog) -> Census | None:
-    """Return None outside a cluster. Stores without a stream are not visited."""
+    """Count the Raft groups without visiting streamless stores; None outside a cluster."""
     if periods is None:
         return None
     kinds = {
