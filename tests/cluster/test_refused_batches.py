@@ -195,7 +195,7 @@ def test_a_log_is_full_when_no_majority_of_its_servers_has_space(
         }
         answers.call(logs._receiver._check(), 60)
         (size,) = logs.streams.sizes([stream])
-    assert (followed.out_of_space.called, followed.mark_available.called) == (is_full, not is_full)
+    assert (followed.mark_full.called, followed.mark_available.called) == (is_full, not is_full)
     assert size.full == set(nodes) & set(full)
 
 

@@ -194,7 +194,7 @@ def test_a_copy_stays_too_old_whatever_becomes_of_its_servers() -> None:
         store = Store(Shortened())
         store.log.start(10, 0, store.deliver)
         await until(lambda: store.log.status.state is State.BEHIND)
-        store.log.out_of_space()
+        store.log.mark_full()
         store.log.mark_available()
         assert store.log.status.state is State.BEHIND
 

@@ -170,15 +170,13 @@ class TakeOver:
         """Set the durability of all stores to "fsync", because a cluster supports no other."""
         node = self._database.node
         records = [record for record in node.catalog.records().values() if record.exists]
-        store_ids = [
-            store.store_id for store in records if node.config_of(store).durability != "fsync"
-        ]
-        for store_id in store_ids:
+        ids = [store.store_id for store in records if node.config_of(store).durability != "fsync"]
+        for store_id in ids:
             self._database.administer(UpdateStore(store_id, {"durability": "fsync"}))
-        if store_ids:
+        if ids:
             logger.warning(
                 'durability="os" was changed to "fsync", which a cluster always has: %s',
-                _names(store_ids),
+                _names(ids),
             )
 
 

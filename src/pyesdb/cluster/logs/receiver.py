@@ -175,7 +175,7 @@ class Receiver:
                     if log.status.state is State.UNCONFIRMED:
                         without_majority.add(name)
                     if self._streams.is_full(stream):
-                        log.out_of_space()
+                        log.mark_full()
                     elif "cluster" not in stream or stream["cluster"].get("leader"):
                         log.mark_available()
         finally:

@@ -64,12 +64,10 @@ class PeriodCheck:
         """Record the answers to a roll call, and return the last entry that the stream needs."""
         self._end = self._recorded_end()
         self.replicas = {
-            node: within(progress, self.after, self._end)
-            for node, progress in (answers | {self._roll_call.own_name: own}).items()
+            node: within(replica, self.after, self._end)
+            for node, replica in (answers | {self._roll_call.own_name: own}).items()
         }
-        return max(
-            self._end or 0, *[progress.entry for progress in self._known_replicas().values()]
-        )
+        return max(self._end or 0, *[replica.entry for replica in self._known_replicas().values()])
 
     def _known_replicas(self) -> dict[str, Progress]:
         return {**self.missing, **self.replicas}  # a node that stops still has its entries
@@ -100,14 +98,12 @@ class PeriodCheck:
 
         It may be an old entry of the leader's server. The replica on that node would show this.
         """
-        is_unexplained = any(
+        unexplained = any(
             self._times.get(replica.entry) and replica.clock not in (0, *self._times.values())
             for replica in self.replicas.values()
         )
         leader = node_of(info.get("cluster", {}).get("leader", "")) or self._roll_call.own_name
-        return (
-            is_unexplained and leader not in self.replicas and UNKNOWN not in self.replicas.values()
-        )
+        return unexplained and leader not in self.replicas and UNKNOWN not in self.replicas.values()
 
 
 class StreamCheck(PeriodCheck):

@@ -231,14 +231,12 @@ class StreamLink(ABC, Generic[_Sent]):
 
     def _advance(self) -> None:
         """Move consecutive entries from `_early` to `_ready`, and start their delivery."""
-        while (
-            self._confirmed.is_set() and (message := self._early.pop(self._next, None)) is not None
-        ):
-            self._ready.append(message)
-            self._times[self._next] = message.time
+        while self._confirmed.is_set() and (entry := self._early.pop(self._next, None)) is not None:
+            self._ready.append(entry)
+            self._times[self._next] = entry.time
             self._times.pop(self._next - _WAITING_MAX, None)
             self._next += 1
-            self._newest_time = max(self._newest_time, message.time)
+            self._newest_time = max(self._newest_time, entry.time)
             self._full_refusals = 0
         if self._early:
             self._read_missing()
@@ -335,7 +333,7 @@ class StreamLink(ABC, Generic[_Sent]):
             self._full_refusals = 0
             self._set_state(State.OPEN)
 
-    def out_of_space(self) -> None:
+    def mark_full(self) -> None:
         """Record that too many of the stream's servers are full.
 
         Full servers elect no leader, so no leader can report this state.

@@ -15,17 +15,19 @@ from pyesdb.runtime.telemetry.log import logger
 TIMEOUT_S = 5.0
 
 
-def remove_server(kept: NatsSettings, peer: str) -> str:
+def remove_server(settings: NatsSettings, peer: str) -> str:
     """Remove a server permanently. JetStream then replaces its replicas.
 
     Returns "" on success, or else the reason for the failure.
     """
-    return _request_change(kept, "SERVER.REMOVE", {"peer_id": peer})
+    return _request_change(settings, "SERVER.REMOVE", {"peer_id": peer})
 
 
-def step_down(kept: NatsSettings, successor: str) -> str:
+def step_down(settings: NatsSettings, successor: str) -> str:
     """Make a server the leader of the group of all servers. Returns as `remove_server` does."""
-    return _request_change(kept, "META.LEADER.STEPDOWN", {"placement": {"preferred": successor}})
+    return _request_change(
+        settings, "META.LEADER.STEPDOWN", {"placement": {"preferred": successor}}
+    )
 
 
 def _request_change(settings: NatsSettings, endpoint: str, body: dict[str, Any]) -> str:
@@ -36,13 +38,13 @@ def _request_change(settings: NatsSettings, endpoint: str, body: dict[str, Any])
     return "" if answer.get("success") else str(answer.get("error"))
 
 
-def clocks(kept: NatsSettings, count: int) -> dict[str, float]:
+def clocks(settings: NatsSettings, count: int) -> dict[str, float]:
     """Return how many seconds each server's clock is ahead, by name. Waits for `count` answers.
 
     A difference that the round-trip time could explain counts as 0.
     """
     try:
-        return asyncio.run(_read_clock_offsets(kept, count))
+        return asyncio.run(_read_clock_offsets(settings, count))
     except (OSError, Error, ValueError, KeyError):
         return {}
 

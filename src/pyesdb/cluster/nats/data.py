@@ -149,7 +149,7 @@ class ServerData:
         """Discard all streams atomically. The server must have stopped; `load` then renames it."""
         (self.streams / "jetstream").rename(self.streams / _DISCARDED)
 
-    def make_room(self, kept: NatsSettings) -> None:
+    def make_room(self, settings: NatsSettings) -> None:
         """Delete the discarded streams, and raise the size limit if space allows."""
         for folder in *map(self._streams, range(1, self.generation)), self.streams / _DISCARDED:
             # delete only these folders: an operator's copies may be beside them
@@ -157,16 +157,16 @@ class ServerData:
                 shutil.rmtree(folder.resolve())
         free = shutil.disk_usage(self._folder).free
         used = sum(map(size_of, self.streams.rglob("*")))
-        kept.max_file = max(kept.max_file, MAX_FILE_MIN, used + free // 4 * 3)
+        settings.max_file = max(settings.max_file, MAX_FILE_MIN, used + free // 4 * 3)
 
-    def configure(self, program: Path, kept: NatsSettings, *, save: bool = True) -> str:
+    def configure(self, program: Path, settings: NatsSettings, *, save: bool = True) -> str:
         """Write and validate nats.conf, and return its digest. `save` also writes server.json."""
         if save:
-            self._save(kept)
+            self._save(settings)
         cluster, streams = self._cluster, self.streams
         if self.certificate is not None:
             cluster = cluster._replace(tls=self.certificate.tls)
-        write_private(self.file, configuration(cluster, kept, self._folder, streams))
+        write_private(self.file, configuration(cluster, settings, self._folder, streams))
         return self.validate(program)
 
     def validate(self, program: Path) -> str:

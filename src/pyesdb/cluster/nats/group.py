@@ -20,15 +20,15 @@ _REFUSED = re.compile(
 
 
 class ServerGroup:
-    """The nats-servers of all nodes. `kept` and `data` describe this node's running server."""
+    """The nats-servers of all nodes. `settings` and `data` describe this node's running server."""
 
-    def __init__(self, cluster: Cluster, kept: NatsSettings, data: ServerData) -> None:
-        self._cluster, self._kept, self._data = cluster, kept, data
+    def __init__(self, cluster: Cluster, settings: NatsSettings, data: ServerData) -> None:
+        self._cluster, self._settings, self._data = cluster, settings, data
         self.emptied: frozenset[str] = frozenset()
         """The drained nodes whose servers no longer hold any logs."""
 
     def _state(self) -> dict[str, Any]:
-        return (self._kept.monitor.ask("/jsz") or {}).get("meta_cluster") or {}
+        return (self._settings.monitor.ask("/jsz") or {}).get("meta_cluster") or {}
 
     def has_majority(self) -> bool:
         """True if the group has a leader, and more than half of its servers run."""
@@ -51,7 +51,7 @@ class ServerGroup:
 
     def accepts_clients(self) -> bool:
         """True if this node's server accepts clients, which it does after opening all streams."""
-        with suppress(OSError), socket.create_connection((LOOPBACK, self._kept.port), 1):
+        with suppress(OSError), socket.create_connection((LOOPBACK, self._settings.port), 1):
             return True
         return False
 
@@ -79,20 +79,18 @@ class ServerGroup:
             [node_of(str(peer["name"])) for peer in replicas if not peer.get("offline")]
         )
         departed = self.emptied.difference(online)
-        if online != [
-            member.name for member in self._cluster.others if member.name not in departed
-        ]:
+        if online != [peer.name for peer in self._cluster.others if peer.name not in departed]:
             return
-        if any(member.name not in departed for member in self.missing_members()):
+        if any(peer.name not in departed for peer in self.missing_members()):
             return
         for server in replicas:
             if server.get("offline"):
-                error = remove_server(self._kept, str(server["peer"]))
+                error = remove_server(self._settings, str(server["peer"]))
                 logger.info("Removing the server %s: %s", server["name"], error or "done")
 
     def step_down(self, successor: str) -> None:
         """Make another server the leader of the group."""
-        error = step_down(self._kept, successor)
+        error = step_down(self._settings, successor)
         logger.debug("Handing over the group of log servers to %s: %s", successor, error or "done")
 
     def missing_members(self) -> tuple[Member, ...]:
@@ -106,7 +104,7 @@ class ServerGroup:
 
     def remote_servers(self) -> list[RemoteLogServer]:
         """Return the servers connected to this node's server. Two may have the same name."""
-        routes: list[Any] = (self._kept.monitor.ask("/routez") or {}).get("routes") or []
+        routes: list[Any] = (self._settings.monitor.ask("/routez") or {}).get("routes") or []
         servers = {
             route.get("remote_id"): RemoteLogServer(str(route["remote_name"]), str(route.get("ip")))
             for route in routes
@@ -116,7 +114,7 @@ class ServerGroup:
 
     def clocks(self) -> dict[str, float]:
         """Return how many seconds the clock of each answering node is ahead of the local clock."""
-        offsets = clocks(self._kept, len(self.connected_names()) + 1)
+        offsets = clocks(self._settings, len(self.connected_names()) + 1)
         return {node_of(name): seconds for name, seconds in offsets.items()}
 
     def has_duplicate_name(self) -> bool:

@@ -69,10 +69,8 @@ class Leadership:
 
     def hand_over_logs(self) -> None:
         """Step down as the leader of all logs, without choosing a successor."""
-        led_streams = [
-            info for info in streams_in(self._state()) if self._followers(info.get("cluster"))
-        ]
-        wait([self._step_down({stream["name"]: {} for stream in led_streams})], API_S)
+        led = [info for info in streams_in(self._state()) if self._followers(info.get("cluster"))]
+        wait([self._step_down({stream["name"]: {} for stream in led})], API_S)
 
     def _state(self) -> dict[str, Any]:
         """Query only the local server: listing all streams would wait for the unreachable one."""

@@ -68,22 +68,18 @@ class LogMover:
             return
         self._settled_until = 0.0
         try:
-            streams, is_complete = self._streams()
-            if is_complete:
+            streams, has_all = self._streams()
+            if has_all:
                 hosts = {name for stream in streams for name in nodes_of(stream)}
                 self._server.group.emptied = drained - hosts
             own = self._server.server_name
             led_streams = [info for info in streams if info.get("cluster", {}).get("leader") == own]
-            if not all(self._has_its_replicas(info, running) for info in led_streams):
+            if not all(self._has_right_replica_count(info, running) for info in led_streams):
                 self._node.system.catch_up(API_S)  # this node's catalog may lag
                 rules = self._node.catalog.placement()  # the placement now uses the same rules
             for stream in led_streams:
                 self._adjust(stream, running)
-            if (
-                is_complete
-                and not drained
-                and all(self._is_settled(info, running) for info in streams)
-            ):
+            if has_all and not drained and all(self._is_settled(info, running) for info in streams):
                 self._settled_for = rules, running
                 self._settled_until = time.monotonic() + SETTLED_S
         except Unavailable as error:
@@ -99,13 +95,13 @@ class LogMover:
         except Unavailable:
             return self._replication.streams.infos(), False
 
-    def _has_its_replicas(self, stream: dict[str, Any], running: Collection[str]) -> bool:
+    def _has_right_replica_count(self, stream: dict[str, Any], running: Collection[str]) -> bool:
         count = possible_replicas(stream, self._replication.placement, running)
         return stream["config"]["num_replicas"] == count
 
     def _is_settled(self, stream: dict[str, Any], running: Collection[str]) -> bool:
         is_due = is_moving(stream) or is_misplaced(stream, self._replication.placement)
-        return self._has_its_replicas(stream, running) and not is_due
+        return self._has_right_replica_count(stream, running) and not is_due
 
     def _adjust(self, stream: dict[str, Any], running: Collection[str]) -> None:
         config, placement = stream["config"], self._replication.placement

@@ -390,10 +390,8 @@ class PeriodCloser:
                 self._retry_at[store] = now + min(waited[store, next(iter(ends))], _RETRY_MAX_S)
         for store in self._delete_own(unneeded):
             record = self._records.of(store)  # a new period may have begun meanwhile
-            remaining = tuple(
-                [period for period in record.periods if period not in unneeded[store]]
-            )
-            self._write(store, replace(record, periods=remaining))
+            rest = tuple([period for period in record.periods if period not in unneeded[store]])
+            self._write(store, replace(record, periods=rest))
 
     def _pick_stores(
         self, oldest: Mapping[int, Period], needing_all: Collection[tuple[int, Period]]

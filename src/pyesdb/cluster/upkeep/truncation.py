@@ -78,9 +78,7 @@ class Truncation:
     def truncate(self) -> None:
         """Truncate each log that is due, if it is this node's turn for that log."""
         now = now_us()
-        self._retry_at = {
-            incarnation: time for incarnation, time in self._retry_at.items() if time > now
-        }
+        self._retry_at = {incarnation: at for incarnation, at in self._retry_at.items() if at > now}
         streams = self._replication.streams.infos()
         own_streams = [stream for stream in streams if not is_shared(key_of(stream))]
         due = [

@@ -29,7 +29,7 @@ STEP_PAGES = 1000
 """Maximum number of pages that one step copies or frees."""
 _INCREMENTAL = 2
 _BUSY_MS = 200
-_LOG_HEADER, _FRAME_HEADER = 32, 24
+_WAL_HEADER, _FRAME_HEADER = 32, 24
 
 
 class Compactor:
@@ -135,7 +135,7 @@ class Compactor:
             log = Path(f"{self.path}-wal")
             if not isinstance(frames, int) or frames <= 0:
                 return False
-            end = _LOG_HEADER + frames * (_FRAME_HEADER + self._int_pragma("page_size"))
+            end = _WAL_HEADER + frames * (_FRAME_HEADER + self._int_pragma("page_size"))
             if end >= log.stat().st_size:
                 return False
             os.truncate(log, end)

@@ -82,10 +82,8 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
             )
         case apsw.ReadOnlyError() | apsw.PermissionsError() | apsw.AuthError() | PermissionError():
             return AccessDenied(f"{path} cannot be written: check its owner and mode ({error}).")
-        case apsw.CantOpenError() if unreadable_file := _find_unreadable_file(path):
-            return AccessDenied(
-                f"{unreadable_file} cannot be opened" + advice(": check its owner and mode.")
-            )
+        case apsw.CantOpenError() if file := _find_unreadable_file(path):
+            return AccessDenied(f"{file} cannot be opened" + advice(": check its owner and mode."))
         case OSError(errno=30):
             return AccessDenied(f"{path} is on a read-only file system: open with read_only=True.")
         case apsw.BusyError() | apsw.LockedError():

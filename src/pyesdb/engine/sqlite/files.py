@@ -56,7 +56,7 @@ LOG_PAGES = 4000
 """A checkpoint runs when the WAL reaches this many pages."""
 LOG_KEPT = 64 << 20
 """A WAL up to this size is reused; a longer one is truncated when it restarts."""
-_LOG_HEADER = 32
+_WAL_HEADER = 32
 _INDEX_S, _INDEX_POLL_S = 2.0, 0.005
 """How long a read-only connection waits while a writer builds the WAL index."""
 _WRITE, _IMMUTABLE = "mode=rw", "immutable=1"
@@ -224,7 +224,7 @@ def _read_only_mode(path: Path) -> str:
     wal = Path(f"{path}-wal")
     wal_bytes = wal.stat().st_size if wal.exists() else 0
     # a WAL with only a header, beside an index left by a crash, blocks SQLite for ten seconds
-    if wal_bytes and (not has_index or wal_bytes == _LOG_HEADER):
+    if wal_bytes and (not has_index or wal_bytes == _WAL_HEADER):
         raise Unavailable(
             f"{path} has a write-ahead log without its index: open the database once without "
             "read_only."

@@ -42,7 +42,7 @@ class LockFile:
         self._owner: object = None
         # `with` on the lock itself: a signal can interrupt the `with` of a Condition half-way
         self._mutex = new_lock()
-        self._release_condition: threading.Condition | None = None
+        self._released: threading.Condition | None = None
         """Created at the first wait, because a process keeps a lock file for every store."""
         self._queue: list[object] = []
         """Threads of this process that wait in `acquire`, in order of arrival."""
@@ -102,10 +102,8 @@ class LockFile:
             self._queue.append(ticket)
             try:
                 while self._owner is not None or self._queue[0] is not ticket:
-                    self._release_condition = self._release_condition or threading.Condition(
-                        self._mutex
-                    )
-                    self._release_condition.wait(_POLL_S)
+                    self._released = self._released or threading.Condition(self._mutex)
+                    self._released.wait(_POLL_S)
                 self._owner = owner
             finally:
                 self._queue.remove(ticket)
@@ -164,8 +162,8 @@ class LockFile:
     def _clear_owner(self) -> None:
         with self._mutex:
             self._owner = None
-            if self._queue and self._release_condition:
-                self._release_condition.notify_all()
+            if self._queue and self._released:
+                self._released.notify_all()
 
     def try_shared(self) -> bool:
         """Take the lock in shared mode (used for the lock file of the database)."""

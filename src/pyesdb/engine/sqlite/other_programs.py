@@ -58,7 +58,7 @@ class Mismatch(NamedTuple):
     """The correct checksum."""
     stored: tuple[int, int]
 
-    def byte_changed(self) -> bool:
+    def is_single_byte_error(self) -> bool:
         """Whether a single changed byte explains the checksum. Then the page is damaged."""
         first, second = (
             correct - stored for correct, stored in zip(self.sums, self.stored, strict=True)
@@ -104,7 +104,7 @@ def write_checksums(path: Path, found: Mapping[int, Mismatch]) -> None:
             file.xSync(apsw.SQLITE_SYNC_FULL)
 
 
-def rows_of(path: Path, numbers: list[int]) -> list[tuple[int, int]]:
+def rowid_ranges(path: Path, numbers: list[int]) -> list[tuple[int, int]]:
     """The first and last rowid of each page that is a leaf of a table."""
     ranges: list[tuple[int, int]] = []
     with typed_errors(path), _open_raw_file(path, "", _READ) as file:
@@ -130,7 +130,7 @@ def _read_page(file: apsw.VFSFile, size: int, number: int) -> bytes:
         return file.xRead(size, (number - 1) * size)
 
 
-def same_schema(connection: Connection) -> bool:
+def has_store_schema(connection: Connection) -> bool:
     """Whether tables, indexes and views are those of a store, and there are no triggers.
 
     An index, a table or statistics that a person has added do not affect the store.

@@ -87,14 +87,14 @@ def check_unused(path: Path) -> None:
         _check(path, log, lambda: _recovered_end(log))
 
 
-def _check(path: Path, log: Path, end_of_log: Callable[[], int]) -> None:
+def _check(path: Path, log: Path, end_of_wal: Callable[[], int]) -> None:
     while True:
-        before = _read_header(log), end_of_log()
+        before = _read_header(log), end_of_wal()
         if not before[0]:  # without a header, a WAL that was written and emptied seems unchanged
             return
         if before[1] < 0 or not _is_damaged(log, before[1]):
             return
-        end = end_of_log()
+        end = end_of_wal()
         if before == (_read_header(log), end):  # the WAL was not written or restarted meanwhile
             raise Corrupt(
                 f"{path}-wal is damaged in frame {end + 1}, and commits follow it"
@@ -197,19 +197,15 @@ def _recovered_end(path: Path) -> int:
 def pages_in_wal(connection: apsw.Connection, path: Path) -> set[int]:
     """Pages that SQLite reads from the WAL, so that their content in the file does not matter."""
     with typed_errors(path):
-        _, frames, checkpointed = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
-        if (
-            not isinstance(frames, int)
-            or not isinstance(checkpointed, int)
-            or frames <= checkpointed
-        ):
+        _, frames, copied = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
+        if not isinstance(frames, int) or not isinstance(copied, int) or frames <= copied:
             return set()
         descriptor = os.open(f"{path}-wal", os.O_RDONLY | os.O_CLOEXEC)
         try:
             log = _open(descriptor)
             if log is None:
                 return set()
-            offsets = (_HEADER + number * log.size for number in range(checkpointed, frames))
+            offsets = (_HEADER + number * log.size for number in range(copied, frames))
             return {int.from_bytes(os.pread(descriptor, 4, offset)) for offset in offsets}
         finally:
             os.close(descriptor)

@@ -174,7 +174,7 @@ class Relay:
             self._finished_jobs += 1
             if self._turn != thread_id and not self._is_held_up:
                 break
-        self._forward_batch()
+        self._flush_gathered()
 
     def _wait_as_spare(self, thread_id: int) -> bool:
         """Stop working. Returns True if this thread is needed again."""
@@ -197,7 +197,7 @@ class Relay:
         except BaseException:  # noqa: BLE001  (the other jobs must run)
             logger.exception("A job of the thread %s failed.", self._name)
 
-    def _forward_batch(self) -> None:
+    def _flush_gathered(self) -> None:
         if self._gathered:
             with self._mutex:
                 gathered, self._gathered = self._gathered, {}
@@ -211,7 +211,7 @@ class Relay:
         while self._wait_for_check():
             with self._mutex:
                 added = self._check(2 * added or 1)
-            self._forward_batch()
+            self._flush_gathered()
 
     def _wait_for_check(self) -> bool:
         """Wait until the progress must be checked. Returns False if the relay remains idle."""

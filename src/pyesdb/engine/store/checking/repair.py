@@ -118,7 +118,7 @@ def _repair(path: Path, *, read_only: bool) -> Pages:
     mismatches = other_programs.find_mismatches(path)
     if not mismatches:
         return Pages.FIT
-    is_bit_rot = all(page.byte_changed() for page in mismatches.values())
+    is_bit_rot = all(page.is_single_byte_error() for page in mismatches.values())
     if is_bit_rot and not _are_foreign_pages(path, mismatches, read_only=read_only):
         return Pages.DAMAGED
     if not other_programs.has_checksums(path):
@@ -162,7 +162,7 @@ def _examine(path: Path, mismatches: dict[int, Mismatch]) -> tuple[str, int]:
         closing(files.open_without_checkpoint(path, checked=False)) as connection,
         typed_errors(path),
     ):
-        if not other_programs.same_schema(connection):
+        if not other_programs.has_store_schema(connection):
             return "its tables differ from the tables of a store", 0
         for (message,) in connection.execute("PRAGMA integrity_check").fetchall():
             if message != "ok":
@@ -197,7 +197,7 @@ class _PageVerifier:
         self._findings = Findings(path)
         self._owners, self._leaves = self._find_owners()
         proven = (number for number, owner in self._owners.items() if owner in _PROVABLE)
-        self.evidence = next((n for n in proven if not mismatches[n].byte_changed()), 0)
+        self.evidence = next((n for n in proven if not mismatches[n].is_single_byte_error()), 0)
 
     def evidence_outside_store(self, added: dict[str, int]) -> int:
         """A page that another program wrote, if the store's own data is unchanged. Else 0.
@@ -220,7 +220,7 @@ class _PageVerifier:
     def problem(self) -> str:
         """Return the first reason why the pages are not provably intact, or ""."""
         for number, owner in self._owners.items():
-            if owner in _NEVER_UPDATED and self._misfits[number].byte_changed():
+            if owner in _NEVER_UPDATED and self._misfits[number].is_single_byte_error():
                 return f"a byte of page {number} changed, in table {owner}"
         if not self.evidence:
             return "nothing proves that another program wrote them"
@@ -275,7 +275,7 @@ class _PageVerifier:
         if not self._pages_in_log.isdisjoint(self._leaves):
             return [(self._start_position(), until)]
         ranges: list[tuple[int, int]] = []
-        for first, last in sorted(other_programs.rows_of(self._path, self._leaves)):
+        for first, last in sorted(other_programs.rowid_ranges(self._path, self._leaves)):
             begin = self._reader.all("repair_begin", first)
             end = self._reader.all("repair_end", last)
             ((begins,),) = begin or [(self._start_position(),)]
