@@ -39,6 +39,11 @@ def masked(text: str) -> str:
     return _MEASURED.sub(r'"\1":0', _VARYING.sub("*", text))
 
 
+def as_sentence(message: str) -> str:
+    """The release's messages lacked the capital letter and the full stop."""
+    return message[:1].upper() + message[1:].removesuffix(".") + "."
+
+
 def differences(old: Any, new: Any, path: str = "") -> Iterator[str]:
     """Compare two documents. The new one may have further fields."""
     kinds = old.__class__, new.__class__
@@ -48,7 +53,7 @@ def differences(old: Any, new: Any, path: str = "") -> Iterator[str]:
     elif kinds == (list, list) and len(old) == len(new):
         for index, item in enumerate(old):
             yield from differences(item, new[index], f"{path}[{index}]")
-    elif old != new:
+    elif old != new and not (path.endswith(".detail") and as_sentence(old) == as_sentence(new)):
         yield f"{path}: {old!r} is now {new!r}"
 
 

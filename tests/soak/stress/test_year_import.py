@@ -17,7 +17,7 @@ from tests.support.transfer import flights
 @pytest.mark.stress
 def test_the_year_killed_five_times_and_imported_twice(tmp_path: Path) -> None:
     try:
-        year = source.year().path
+        year = source.whole_year().path
     except click.UsageError as error:
         pytest.skip(str(error))
     data, file = tmp_path / "data", tmp_path / "year.jsonl"
