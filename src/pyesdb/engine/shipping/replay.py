@@ -347,7 +347,7 @@ class _Replay:
             manifest, position=state.position, seq=state.seq, chain=state.chain.hex()
         )
         manifest = replace(manifest, frozen=frozen, bytes=digest.bytes, sha256=digest.sha256)
-        archive.seal(target, manifest, digest)
+        archive.seal(target, manifest, digest, sync=False)
         return target
 
 
