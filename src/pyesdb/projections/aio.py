@@ -111,7 +111,7 @@ class _Thread(_ShieldedSteps):
 def _accessing(
     target: Target, create: Callable[[ReadModel, StepRunner, StepRunner], A]
 ) -> Generator[A]:
-    """Create the work of one call, whose steps run in the way that the target's driver needs."""
+    """Create a `ModelAccess` for one call. With a blocking driver, its steps run on a thread."""
     model = read_model(target, is_async=True)
     if not model.blocking:
         shield = _ShieldedSteps(SERVER_S)

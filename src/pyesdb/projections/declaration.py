@@ -145,7 +145,7 @@ class BaseProjection:
         finally:
             self._active.discard(projector)
 
-    # -- used by the engine
+    # -- used by projectors and workers
 
     def in_turn(self, turn: WorkerTurn) -> Self:
         """A copy for one turn of a worker."""

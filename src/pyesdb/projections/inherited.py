@@ -25,7 +25,7 @@ _process = os.getpid()
 
 
 class OwnConnection(sqlite3.Connection):
-    """A connection that this package opened, not the caller."""
+    """A connection that this package opened itself."""
 
     file: tuple[int, int] = (0, 0)
 

@@ -39,7 +39,7 @@ def lock_key(*words: str) -> int:
 
 
 class FileLock:
-    """The right to run one projection in one file."""
+    """An exclusive lock for one projection and store in a SQLite read model."""
 
     def __init__(self, database: str, key: int) -> None:
         self._database = os.path.realpath(database)

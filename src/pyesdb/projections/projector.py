@@ -98,7 +98,7 @@ class ProjectionBatch:
 
 
 class Work(ModelAccess):
-    """The work of a projector until it is stopped."""
+    """Runs one call of a sync or async projector."""
 
     def __init__(
         self,
@@ -115,7 +115,7 @@ class Work(ModelAccess):
         self._previous_release: Release | None = None
         """The release in the checkpoint, until this projector has recorded its own."""
         self._setup_error: Exception | None = None
-        """Why `setup` has failed before a rebuild."""
+        """The error of the first `setup` in a rebuild, if it failed."""
         self._history = History(0, "")
         self._position = 0
         self._feed: Feed | None = None

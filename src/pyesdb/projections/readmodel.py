@@ -12,7 +12,7 @@ class Dialect:
     """SQL that differs between databases."""
 
     has_table: str
-    """Returns a row if the table of checkpoints exists: whether it has the column `selections`."""
+    """Returns whether the checkpoint table has the column `selections`; no row if it is missing."""
     may_alter: str
     """Returns whether this user may add columns to that table."""
     join_texts: str

@@ -44,7 +44,7 @@ class Use(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 Uses = tuple[Use, ...]
-"""Each selection once, in the order of their last use."""
+"""One entry for each selection, the most recently used last."""
 
 _decode = msgspec.json.Decoder(Uses).decode
 
@@ -60,7 +60,7 @@ def encode_uses(uses: Uses) -> str:
 
 
 def continue_with(uses: Uses, selection: Selection, position: int) -> Uses:
-    """Return the uses after `selection` has taken over at `position`; 0 is a rebuild."""
+    """Return `uses` with `selection` as the current one from `position` on (0 in a rebuild)."""
     others = [
         Use(use.selection, position if use.until is None else min(use.until, position))
         for use in uses

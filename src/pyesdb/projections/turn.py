@@ -15,4 +15,4 @@ class WorkerTurn:
     end: float
     """When the projector stops waiting for a locked read model (monotonic)."""
     is_locked_out: bool = False
-    """Whether the projector has stopped for that reason."""
+    """Whether the projector stopped because the read model was still locked at `end`."""

@@ -43,7 +43,7 @@ class Overdue:
 
 
 class Calls:
-    """The calls of all handlers during one run of a worker."""
+    """Calls the consumers' handlers during one run of a worker."""
 
     def __init__(self, *, is_async: bool) -> None:
         self._is_async = is_async
@@ -104,7 +104,7 @@ class Calls:
             raise stray_cancellation() from error
 
     def _abandon(self, call: Future[Any] | asyncio.Future[Any], job: Job, start: float) -> bool:
-        """Report a call until it ends. Return False if too many calls are abandoned already."""
+        """List a call as abandoned until it ends. Return False if the limit is reached."""
         if len(self._abandoned) >= ABANDONED_MAX and not self._stopped:
             return False
         self._abandoned[call] = job, start

@@ -73,7 +73,7 @@ class ProjectionPlan:
     projection: Any
     into: Callable[[str], Target]
     group: Hashable
-    """Equal for the projections that were declared with the same `into`."""
+    """Identifies the `into` argument. Projections with the same one share a thread limit."""
 
 
 Plan = ConsumerPlan | ProjectionPlan

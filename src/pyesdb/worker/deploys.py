@@ -1,4 +1,4 @@
-"""Applies a changed declaration to the stores, and recognizes that a later release has done so."""
+"""Applies a changed declaration to the stores, and detects a takeover by a later release."""
 
 from collections.abc import Callable
 from typing import Any
@@ -71,7 +71,7 @@ async def rebuild_stores(
         try:
             target = plan.into(store_id)
             await resolve(plan.projection.rebuild(store, target))
-            if only is None and store_id not in checkpoints:  # else this read model was listed
+            if only is None and store_id not in checkpoints:  # list a shared read model once
                 checkpoints.update(await resolve(plan.projection.stores(target)))
         except (StoreNotFound, StoreRemoved):
             pass  # it was removed after the list was made

@@ -33,7 +33,7 @@ class ActiveTurn:
 
 
 class Detacher:
-    """Watches the calls in progress from the process's timer. At most `limit` are detached at once.
+    """Detaches slow calls on the process's timer thread, at most `limit` of them at once.
 
     `on_detach()` is called when a job has been queued.
     """
@@ -44,7 +44,7 @@ class Detacher:
         self._on_detach = on_detach
         self._mutex = new_lock()
         self._calls: dict[ActiveTurn, float] = {}
-        """The attached calls, and when each began, the earliest first."""
+        """The start time of each call that is not detached, the earliest first."""
         self._detached: set[ActiveTurn] = set()
         self._is_armed = False
 

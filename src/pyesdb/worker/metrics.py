@@ -39,7 +39,7 @@ class Meter:
             self._failures[name] += 1
 
     def to_text(self, status: WorkerStatus, lags: Mapping[str, list[float]]) -> str:
-        """Return all metrics. `lags` has the seconds of each lagging store, by name."""
+        """Return all metrics. `lags` maps a name to its lagging stores' lags in seconds."""
         gauges: dict[str, tuple[str, float | Mapping[str, float]]] = {
             "ready": ("1: the worker runs, and its database answers.", int(status.ready)),
             "stores": ("Stores that the worker serves.", status.stores),

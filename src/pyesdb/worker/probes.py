@@ -19,7 +19,7 @@ from pyesdb.worker import calls
 from pyesdb.worker.base import BaseWorker
 
 CONNECTIONS_MAX = 32
-"""Each connection has a thread. A further connection displaces the oldest one."""
+"""Each connection has a thread. Beyond this limit, the oldest connection is closed."""
 
 
 @contextmanager

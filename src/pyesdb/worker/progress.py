@@ -24,7 +24,7 @@ class ProgressQueries:
         self._waiters: dict[Tenant, list[Waiter]] = {}
 
     async def ask(self, tenant: Tenant, store: Any) -> q.Reached:
-        """Return a progress that was read after the store's last report before this call."""
+        """Return the store's progress, which is at least as recent as its last report."""
         report, waiter = tenant.reports, self._new_waiter()
         with self._mutex:
             if progress := tenant.progress_after(report):

@@ -65,7 +65,7 @@ class ProjectionTurns:
             projector.stop()
 
     async def close(self, job: Job) -> None:
-        """Release what a job keeps between its turns."""
+        """Forget that a job is blocked, and release the lock sessions that it used last."""
         self.blocked.pop(job, None)
         for session, last_job in self.sessions.copy().items():
             if last_job is job:

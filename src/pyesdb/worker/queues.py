@@ -1,6 +1,6 @@
 """The jobs that wait for a turn, and the share of the threads that each read model may use.
 
-A turn learns that its read model is down only while it blocks, and by then other stores have
+An outage of a read model shows only when a turn blocks, and by then the turns of other stores have
 blocked too. So threads are reserved in advance. The schedule's mutex guards this class.
 """
 
@@ -30,7 +30,7 @@ class Shares:
         """Whether a plan may take another thread.
 
         A read model leaves a thread for each group that has none, but at most half of the threads.
-        Its first turn leaves one only for the consumers.
+        If it has no thread yet, it only has to leave one for the consumers.
         """
         group, busy = self._groups[name], self._busy
         if group is CONSUMERS:
@@ -41,7 +41,7 @@ class Shares:
 
 
 class Queue(Generic[J]):
-    """One line of jobs for each plan. The plans alternate, so that none waits for another's."""
+    """One FIFO queue of jobs for each plan. The plans take turns, so that none starves."""
 
     def __init__(self, names: list[str], shares: Shares) -> None:
         self.lines = {name: OrderedDict[J, None]() for name in names}

@@ -92,7 +92,7 @@ class Run:
         self._idle: dict[Waiter, None] = {}
         """The waiters of the loops that have no turn to run."""
         self._superseded: set[str] = set()
-        """The names for which a later release was logged."""
+        """The consumers and projections whose takeover by a later release was logged."""
         self._stopped = False
         self._error: BaseException | None = None
 

@@ -26,7 +26,7 @@ from pyesdb.worker.queues import CONSUMERS, Queue, Shares
 from pyesdb.worker.status import Failure, Turn, WorkerStatus
 
 OPEN_MAX, OPEN_S = 32, 2.0
-"""How many stores stay open after their turns, and for how long."""
+"""At most this many stores stay open after their turns, for at most this long."""
 BACKLOG_EVERY = 4
 """The backlog gets at least one in this many turns."""
 
@@ -48,7 +48,7 @@ class Tenant:
     progress: tuple[int, Reached] | None = None
     """The store's progress, and the value of `reports` before it was read."""
     history: tuple[object, History | None] = None, None
-    """The database and incarnation for which a projector has read the history, and that history."""
+    """A cache key (the database and the incarnation), and the store's cached history."""
 
     def progress_after(self, report: int) -> Reached | None:
         """Return the known progress if it covers the report with this number."""
@@ -78,7 +78,7 @@ class Job:
     prepared: bool = False
     """Whether the subscription is known to exist, or the projection's `setup` has run."""
     lags_since: float = inf
-    """When the earliest change was reported that the job has not caught up with."""
+    """When the oldest unprocessed change was reported."""
     late_defers: dict[int, Defer] = field(default_factory=dict[int, Defer])
     """The results of calls that had lost their lease, by position, until the next delivery."""
 
@@ -102,7 +102,7 @@ class Schedule:
         self._fresh = Queue[Job](list(groups), self._shares)
         self._backlog = Queue[Job](list(groups), self._shares)
         self._detached: dict[tuple[Job, int], float] = {}
-        """The calls that outlast their turn, by job and event position, and when the turn began."""
+        """When the turn of each detached call began, by job and event position."""
         self._running: dict[Job, float] = {}
         """The jobs that have a turn, and when it began, the earliest first."""
         self._timers: list[tuple[float, int, Job]] = []
@@ -249,7 +249,7 @@ class Schedule:
         return sorted([*detached, *self._running.items()], key=lambda turn: turn[1])
 
     def lags(self, now: float) -> dict[str, list[float]]:
-        """Return, for each plan, the seconds for which each of its lagging stores has lagged."""
+        """Return the lag of each lagging store in seconds, grouped by the plan's name."""
         with self._mutex:
             jobs = [job for tenant in self._tenants.values() for job in tenant.jobs]
             starts = dict(reversed(self._in_progress()))

@@ -76,7 +76,7 @@ class Turns:
         self.meter = Meter(declaration.plans)
         self._projections = ProjectionTurns(database, self.meter, self.record_failure)
         self._warned: set[str] = set()
-        """The consumers whose handler has returned a time instead of `Defer`."""
+        """The consumers whose handler has returned a datetime or timedelta instead of `Defer`."""
         self._consumers: dict[Job, Any] = {}
         """The consumers whose next turn is near. During a turn, only the turn has the consumer."""
         self._unfinished: dict[Job, Any] = {}
@@ -180,7 +180,7 @@ class Turns:
                     await exit_context(consumer)
                     return inf
             elif event_or_wait > 0:
-                if entry > first_entry:  # an earlier token may come from a restored store's past
+                if entry > first_entry:  # an unchanged token may predate a restore
                     job.seen = entry  # the poll has seen this turn's claims and acks
                 self._consumers[job] = consumer
                 return await self._end_idle_turn(job, store, event_or_wait)
