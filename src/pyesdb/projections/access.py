@@ -11,7 +11,7 @@ from typing import Any, Protocol, TypeVar
 import pyesdb
 from pyesdb.projections import inherited
 from pyesdb.projections.checkpoint import ADD_COLUMNS, Checkpoint, CheckpointRow, Release
-from pyesdb.projections.declaration import GENERATOR, BaseProjection, Hook
+from pyesdb.projections.declaration import NO_YIELD, BaseProjection, Hook
 from pyesdb.projections.errors import ProjectionSuperseded
 from pyesdb.projections.readmodel import ReadModel
 from pyesdb.runtime.concurrency.blocking import run_inline
@@ -28,7 +28,7 @@ class StepRunner(Protocol):
 class ModelAccess:
     """One call's access to the tables and the checkpoint of a projection.
 
-    `do` runs steps in the read model. `whole` runs the steps that must finish even if the caller is
+    `do` runs steps in the read model. `run_shielded` runs those that must finish if the caller is
     cancelled, because an unfinished step would lock out other connections.
     """
 
@@ -38,13 +38,13 @@ class ModelAccess:
         store_id: str,
         model: ReadModel,
         do: StepRunner,
-        whole: StepRunner = run_inline,
+        run_shielded: StepRunner = run_inline,
     ) -> None:
         self._declared = declared
         self._store_id = store_id
         self._model = model
         self._do = do
-        self._run_shielded = whole
+        self._run_shielded = run_shielded
         self._process = os.getpid()
         owner = f"pid {os.getpid()} on {socket.gethostname()} {uuid.uuid4().hex[:12]}"
         self._checkpoint = Checkpoint(model, declared.name, store_id, owner)
@@ -85,7 +85,7 @@ class ModelAccess:
         if not isinstance(store_id, str) or not store_id or not store_id.isprintable():  # pyright: ignore[reportUnnecessaryIsInstance]
             raise pyesdb.InvalidStoreId(f"forget takes the id of a store, not {store_id!r:.60}.")
         self._declared.reset_hook()  # raises RequestError if there is none
-        if await self._do(self._read_mark()) is None:  # so that no file or table is created
+        if await self._do(self._read_checkpoint()) is None:  # so that no file or table is created
             return False
         try:
             return await self._do(self._forget())
@@ -100,23 +100,23 @@ class ModelAccess:
         if not await self._shield(model.begin(lambda: self.stopped)):
             return False
         try:
-            mark = await checkpoint.read(lock=True)
-            if mark is not None:
-                self._check_version(mark.release)  # a later version may have more tables
+            row = await checkpoint.read(lock=True)
+            if row is not None:
+                self._check_version(row.release)  # a later version may have more tables
                 await self._run_reset()
                 await checkpoint.delete()
             committed = await self._shield(model.commit(lambda: self.stopped))
         except BaseException:
             await self._shield(model.rollback())
             raise
-        return bool(mark and committed)
+        return bool(row and committed)
 
     # -- the checkpoint
 
-    async def _read_mark(self) -> CheckpointRow | None:
+    async def _read_checkpoint(self) -> CheckpointRow | None:
         return await self._open_and_select(self._checkpoint.read)
 
-    async def _select_mark(self) -> CheckpointRow | None:
+    async def _select_checkpoint(self) -> CheckpointRow | None:
         return await self._select(self._checkpoint.read)
 
     async def _open_and_select(self, query: Callable[[], Awaitable[T]]) -> T:
@@ -137,8 +137,8 @@ class ModelAccess:
     async def _owner(self) -> str:
         """The current owner, if readable: without WAL, a rebuild in SQLite locks readers out."""
         with suppress(Exception):
-            mark = await self._select_mark()
-            return mark.owner if mark else ""
+            row = await self._select_checkpoint()
+            return row.owner if row else ""
         return ""
 
     async def _make_table(self) -> None:
@@ -203,7 +203,7 @@ class ModelAccess:
     async def _await_result(self, result: Any, what: str) -> None:
         """Await a handler's result. It must be awaitable exactly if the connection is async."""
         if inspect.isgenerator(result) or inspect.isasyncgen(result):
-            raise pyesdb.RequestError(f"A {what} {GENERATOR}")
+            raise pyesdb.RequestError(f"A {what} {NO_YIELD}")
         is_awaitable = hasattr(result, "__await__")
         if is_awaitable and self._model.blocking:
             if inspect.iscoroutine(result):

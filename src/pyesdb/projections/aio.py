@@ -108,7 +108,7 @@ class _Thread(_ShieldedSteps):
 
 
 @contextmanager
-def _accessing(
+def _access_model(
     target: Target, create: Callable[[ReadModel, StepRunner, StepRunner], A]
 ) -> Generator[A]:
     """Create a `ModelAccess` for one call. With a blocking driver, its steps run on a thread."""
@@ -175,7 +175,7 @@ class AsyncProjector:
             self._work.stop()
 
     def _new_work(self) -> AbstractContextManager[Work]:
-        return _accessing(self._target, partial(Work, self._projection, _Origin(self._store)))
+        return _access_model(self._target, partial(Work, self._projection, _Origin(self._store)))
 
     @contextmanager
     def _stoppable_work(self) -> Generator[Work]:
@@ -221,12 +221,12 @@ class AsyncProjection(BaseProjection):
 
     async def forget(self, store_id: str, into: Target) -> bool:
         """See `Projection.forget`."""
-        with _accessing(into, partial(ModelAccess, self, store_id)) as access:
+        with _access_model(into, partial(ModelAccess, self, store_id)) as access:
             return await access.forget()
 
     async def stores(self, into: Target) -> list[str]:
         """See `Projection.stores`."""
-        with _accessing(into, partial(ModelAccess, self, "")) as access:
+        with _access_model(into, partial(ModelAccess, self, "")) as access:
             return await access.stores()
 
     async def status(self, store: pyesdb.AsyncStore, to: Target) -> ProjectionStatus:

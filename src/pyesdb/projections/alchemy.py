@@ -40,7 +40,7 @@ class AlchemyModel:
         self._engine_begins = False
         """Whether the engine begins SQLite's transactions itself, as SQLAlchemy recommends."""
         self._readers = sqlite.ReaderWarning()
-        self._place = sqlite.FileIdentity()
+        self._file_identity = sqlite.FileIdentity()
         self._interrupted = False
         """Whether a step was interrupted, so that the state of the connection is unknown."""
         name = target.dialect.name
@@ -137,7 +137,7 @@ class AlchemyModel:
             if not file:  # in memory
                 return True
             refuse_store_file(file)
-            self._place = sqlite.FileIdentity(file)
+            self._file_identity = sqlite.FileIdentity(file)
             self._file = locks.FileLock(file, locks.lock_key(name, store))
             if self._file.take():
                 return True
@@ -164,7 +164,7 @@ class AlchemyModel:
         """See `ReadModel.begin`."""
         if self._connection.in_transaction():
             raise pyesdb.RequestError(IN_USE)
-        self._place.check()
+        self._file_identity.check()
         with self._step():
             if self.dialect is not SQLITE or reading:
                 self._transaction = await resolve(self._connection.begin())
@@ -280,7 +280,7 @@ class AlchemyModel:
 
     def check_file(self) -> None:
         """See `ReadModel.check_file`."""
-        self._place.check()
+        self._file_identity.check()
 
     def connection_error(self, error: BaseException | None) -> BaseException | None:
         """See `ReadModel.connection_error`."""

@@ -117,8 +117,8 @@ class Checkpoint:
         two concurrent CREATE ... IF NOT EXISTS statements conflict.
         """
         model = self._model
-        if model.dialect.before_table:
-            await model.fetch(model.dialect.before_table)
+        if model.dialect.lock_schema:
+            await model.fetch(model.dialect.lock_schema)
         if not await self._has_table():
             await model.execute(_CREATE)
         if not self.records_releases and (await model.fetch(model.dialect.may_alter))[0]:

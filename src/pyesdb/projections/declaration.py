@@ -14,7 +14,7 @@ from pyesdb.projections.turn import WorkerTurn
 NAME_MAX = 200
 BATCH_MAX = 10_000
 VERSION_MAX = 2**63 - 1
-GENERATOR = "must not `yield`: calling a generator function does not run it"
+NO_YIELD = "must not `yield`: calling a generator function does not run it"
 
 Handler = Callable[[Any, pyesdb.RecordedEvent], Any]
 Hook = Callable[..., Any]
@@ -122,7 +122,7 @@ class BaseProjection:
         if not callable(function):
             raise pyesdb.RequestError(f"A {what} must be callable, not {function!r:.60}.")
         if _is_any(function, inspect.isgeneratorfunction, inspect.isasyncgenfunction):
-            raise pyesdb.RequestError(f"A {what} {GENERATOR}")
+            raise pyesdb.RequestError(f"A {what} {NO_YIELD}")
         if _is_any(function, inspect.iscoroutinefunction) and not self.is_async:
             raise pyesdb.RequestError(
                 f"An asynchronous {what} needs AsyncProjection, which has the same methods."

@@ -20,7 +20,7 @@ from pyesdb.projections.checkpoint import CheckpointRow, History, Release
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.errors import ProjectionGap, handler_failed
 from pyesdb.projections.readmodel import POSTGRES, ReadModel, is_retryable_conflict
-from pyesdb.projections.selections import Absence, continue_with, find_absence
+from pyesdb.projections.selections import Absence, find_absence, switch_selection
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.projections.turn import WorkerTurn
 from pyesdb.runtime.concurrency.blocking import run_inline
@@ -31,11 +31,11 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 OnProgress = Callable[[int, int], None]
 
-REBUILD = "rebuild by "
+REBUILD_PREFIX = "rebuild by "
 """The prefix of `owner` after a rebuild has taken the checkpoint from a running projector."""
-MARK_S = 5.0
+IDLE_S = 5.0
 """How long a run waits for a selected event before it writes the examined position."""
-MARK_MAX_S = 60.0
+IDLE_MAX_S = 60.0
 """The limit to which that wait grows without events, so that an idle store costs little."""
 POLL_S = 0.002, 0.05
 """The first and the longest pause of `wait_for` between two reads of the checkpoint."""
@@ -106,9 +106,9 @@ class Work(ModelAccess):
         origin: Origin,
         model: ReadModel,
         do: StepRunner,
-        whole: StepRunner = run_inline,
+        run_shielded: StepRunner = run_inline,
     ) -> None:
-        super().__init__(declared, origin.id, model, do, whole)
+        super().__init__(declared, origin.id, model, do, run_shielded)
         self._origin = _TurnOrigin(origin, declared.turn) if declared.turn else origin
         self._selector = declared.selector()
         self._selection = declared.selection()
@@ -127,7 +127,7 @@ class Work(ModelAccess):
         if feed is not None:
             feed.stop()
 
-    def _stops_waiting(self) -> bool:
+    def _stop_if_overdue(self) -> bool:
         """Whether to give up on a locked read model. A worker needs its thread for other stores."""
         turn = self._declared.turn
         if turn is not None and time.monotonic() >= turn.end:
@@ -164,7 +164,7 @@ class Work(ModelAccess):
 
     async def _follow(self) -> None:
         await self._take_over_release()
-        wait = MARK_S
+        wait = IDLE_S
         async with self._open_feed(self._position) as feed:
             # logged here only, because catch_up may be called every second
             log.info(
@@ -172,9 +172,9 @@ class Work(ModelAccess):
             )
             while not self.stopped:
                 if self._model.dialect is POSTGRES and feed.caught_up:
-                    await self._shield(self._model.release_connection(idle=wait > MARK_S))
+                    await self._shield(self._model.release_connection(idle=wait > IDLE_S))
                 batch = await self._next_batch(feed, wait, waits=True)
-                wait = MARK_S if batch.upto > self._position else min(wait * 2, MARK_MAX_S)
+                wait = IDLE_S if batch.upto > self._position else min(wait * 2, IDLE_MAX_S)
                 self._model.check_file()
                 await self._store_batch(batch)
 
@@ -195,7 +195,7 @@ class Work(ModelAccess):
         A running projector continues after it: see `_reclaim`.
         """
         self._declared.reset_hook()  # raises RequestError if there is none
-        self._checkpoint.owner = REBUILD + self._checkpoint.owner
+        self._checkpoint.owner = REBUILD_PREFIX + self._checkpoint.owner
         async with self._as_owner(rebuilding=True):
             head = await self._origin.head()
             await self._do(self._begin_rebuild())
@@ -217,17 +217,17 @@ class Work(ModelAccess):
 
     async def status(self) -> ProjectionStatus:
         """The progress of the projection. The read model is not changed."""
-        mark = await self._do(self._read_mark())
+        row = await self._do(self._read_checkpoint())
         history = await self._origin.history()
-        if mark is not None:
-            self._check_history(mark, history)
-        head = await self._check_head(history, 0 if mark is None else mark.position)
+        if row is not None:
+            self._check_history(row, history)
+        head = await self._check_head(history, 0 if row is None else row.position)
         return ProjectionStatus(
             self._name,
             self._origin.id,
-            0 if mark is None else mark.position,
+            0 if row is None else row.position,
             head,
-            "" if mark is None else mark.owner,
+            "" if row is None else row.owner,
         )
 
     async def wait_for(self, position: int | None, timeout: pyesdb.Duration) -> None:
@@ -244,11 +244,11 @@ class Work(ModelAccess):
         self._history = await self._origin.history()
         needed = 0  # the checkpoint must reach this position before another check can succeed
         while True:
-            mark = await self._do(self._read_mark())
-            if mark is not None:
-                self._check_history(mark, self._history)
-                if mark.position >= needed:
-                    missing = await self._first_missing(mark.position, position)
+            row = await self._do(self._read_checkpoint())
+            if row is not None:
+                self._check_history(row, self._history)
+                if row.position >= needed:
+                    missing = await self._first_missing(row.position, position)
                     if missing is None:
                         return
                     needed = missing
@@ -256,7 +256,7 @@ class Work(ModelAccess):
             if remaining_s <= 0:
                 raise pyesdb.DeadlineExceeded(
                     f"Projection {self._name!r} of store {self._origin.id!r} "
-                    f"{'has not started' if mark is None else f'is at {mark.position}'}, and did "
+                    f"{'has not started' if row is None else f'is at {row.position}'}, and did "
                     f"not reach position {position} within {limit:g} s. Check that it runs, or "
                     "wait again."
                 )
@@ -306,42 +306,42 @@ class Work(ModelAccess):
         has_lock = await self._shield(model.lock(self._name, self._origin.id))
         if not has_lock and not rebuilding:
             raise checkpoint.busy("another projector runs it", await self._owner())
-        if not await self._shield(model.begin(self._stops_waiting)):
-            mark = await self._select_mark()
-            self._position = 0 if mark is None else mark.position
+        if not await self._shield(model.begin(self._stop_if_overdue)):
+            row = await self._select_checkpoint()
+            self._position = 0 if row is None else row.position
             return
         try:
-            mark = await self._set_up_and_take(rebuilding=rebuilding)
+            row = await self._set_up_and_take(rebuilding=rebuilding)
             await self._shield(model.commit(lambda: self.stopped))
         except BaseException:
             await self._shield(model.rollback())
             raise
-        self._position = 0 if mark is None else mark.position
+        self._position = 0 if row is None else row.position
 
     async def _set_up_and_take(self, *, rebuilding: bool) -> CheckpointRow | None:
         """Run `setup` and take the checkpoint, in the open transaction. Returns the old row."""
         checkpoint = self._checkpoint
-        mark = await checkpoint.read(lock=True) if self._declared.resumes else None
-        needs_setup = mark is None
+        row = await checkpoint.read(lock=True) if self._declared.resumes else None
+        needs_setup = row is None
         if needs_setup:
             await self._make_table()
-            mark = await checkpoint.read(lock=not rebuilding)
+            row = await checkpoint.read(lock=not rebuilding)
         # a new store shares the tables of the other stores, so their release applies to it
-        release = mark.release if mark else await checkpoint.newest_release()
+        release = row.release if row else await checkpoint.newest_release()
         if rebuilding:
             self._setup_error = await self._try_setup()
         else:
             self._check_version(release)
             if needs_setup:
                 await self._run_setup()
-        if mark is None:
+        if row is None:
             await checkpoint.take(self._history, None)
             await self._record(release, 0)
         elif not rebuilding:  # a rebuild takes it in its own transaction
-            self._check_history(mark, self._history)
-            await checkpoint.take(self._history, mark)
+            self._check_history(row, self._history)
+            await checkpoint.take(self._history, row)
             self._previous_release = release if checkpoint.records_releases else None
-        return mark
+        return row
 
     async def _reclaim(self) -> bool:
         """Take the checkpoint back after a rebuild. Returns False if another owner has it.
@@ -350,29 +350,29 @@ class Work(ModelAccess):
         any other owner means that locks do not work here.
         """
         model = self._model
-        if not await self._shield(model.begin(self._stops_waiting)):
+        if not await self._shield(model.begin(self._stop_if_overdue)):
             return True
         try:
-            mark = await self._checkpoint.read(lock=True)
-            if mark is None or not mark.owner.startswith(REBUILD):
+            row = await self._checkpoint.read(lock=True)
+            if row is None or not row.owner.startswith(REBUILD_PREFIX):
                 await self._shield(model.rollback())
                 return False
-            self._check_history(mark, self._history)
-            self._check_version(mark.release)
-            await self._checkpoint.take(self._history, mark)
+            self._check_history(row, self._history)
+            self._check_version(row.release)
+            await self._checkpoint.take(self._history, row)
             await self._shield(model.commit(lambda: False))
         except BaseException:
             await self._shield(model.rollback())
             raise
-        self._position, self._previous_release = mark.position, mark.release
+        self._position, self._previous_release = row.position, row.release
         return True
 
     @property
     def _label(self) -> str:
         return f"The checkpoint of projection {self._name!r} of store {self._origin.id!r}"
 
-    def _check_history(self, mark: CheckpointRow, history: History) -> None:
-        if mark.history != history:
+    def _check_history(self, row: CheckpointRow, history: History) -> None:
+        if row.history != history:
             raise pyesdb.HistoryChanged(
                 f"{self._label} belongs to another history of the store (it was restored, copied "
                 "or created again): rebuild() the projection."
@@ -433,7 +433,7 @@ class Work(ModelAccess):
 
     async def _commit_release(self, previous: Release) -> None:
         model = self._model
-        if not await self._shield(model.begin(self._stops_waiting)):
+        if not await self._shield(model.begin(self._stop_if_overdue)):
             return
         try:
             await self._checkpoint.claim(self._position)
@@ -444,7 +444,7 @@ class Work(ModelAccess):
             raise
 
     async def _record(self, previous: Release, position: int) -> None:
-        uses = continue_with(previous.uses, self._selection, position)
+        uses = switch_selection(previous.uses, self._selection, position)
         await self._checkpoint.record(self._declared.version, uses)
 
     # -- events
@@ -540,7 +540,7 @@ class Work(ModelAccess):
 
     async def _try_batch(self, batch: ProjectionBatch) -> None:
         model = self._model
-        if not await self._shield(model.begin(self._stops_waiting)):
+        if not await self._shield(model.begin(self._stop_if_overdue)):
             return
         try:
             await self._checkpoint.claim(self._position)
@@ -558,10 +558,10 @@ class Work(ModelAccess):
         if self.stopped or not await self._shield(model.begin(lambda: self.stopped)):
             raise self._rebuild_stopped()
         try:
-            mark = await self._checkpoint.read(lock=True)  # as the running projector has left it
-            await self._checkpoint.take(self._history, mark)
-            self._position = 0 if mark is None else mark.position
-            await self._record(mark.release if mark else Release(), 0)
+            row = await self._checkpoint.read(lock=True)  # as the running projector has left it
+            await self._checkpoint.take(self._history, row)
+            self._position = 0 if row is None else row.position
+            await self._record(row.release if row else Release(), 0)
             await self._empty_tables()
         except BaseException:
             await self._shield(model.rollback())

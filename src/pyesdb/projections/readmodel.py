@@ -19,7 +19,7 @@ class Dialect:
     """The aggregate function that joins texts with a separator."""
     lock_row: str = ""
     """Makes a SELECT wait for other writers of its row, and lock it."""
-    before_table: str = ""
+    lock_schema: str = ""
     """Prevents other projections from creating tables until the transaction ends."""
 
 
@@ -37,7 +37,7 @@ POSTGRES = Dialect(
     "WHERE oid = to_regclass('pyesdb_checkpoint')",
     join_texts="string_agg",
     lock_row=" FOR UPDATE",
-    before_table="SELECT pg_advisory_xact_lock(3489274010291457)",
+    lock_schema="SELECT pg_advisory_xact_lock(3489274010291457)",
 )
 
 

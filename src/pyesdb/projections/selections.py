@@ -59,7 +59,7 @@ def encode_uses(uses: Uses) -> str:
     return msgspec.json.encode(uses, order="deterministic").decode()
 
 
-def continue_with(uses: Uses, selection: Selection, position: int) -> Uses:
+def switch_selection(uses: Uses, selection: Selection, position: int) -> Uses:
     """Return `uses` with `selection` as the current one from `position` on (0 in a rebuild)."""
     others = [
         Use(use.selection, position if use.until is None else min(use.until, position))

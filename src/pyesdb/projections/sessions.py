@@ -20,18 +20,18 @@ _mutex = new_lock()
 _sessions: dict[object, "LockSession"] = {}
 
 
-def session_for(place: object, connect: Callable[[], Awaitable[Any]]) -> "LockSession":
-    """The session for one database, identified by `place`."""
+def session_for(database_key: object, connect: Callable[[], Awaitable[Any]]) -> "LockSession":
+    """The session for one database, identified by `database_key`."""
     inherited.detect_fork()
     with _mutex:
-        return _sessions.setdefault(place, LockSession(place, connect))
+        return _sessions.setdefault(database_key, LockSession(database_key, connect))
 
 
 class LockSession:
     """Connects for its first lock, and disconnects after its last one, unless it is kept."""
 
-    def __init__(self, place: object, connect: Callable[[], Awaitable[Any]]) -> None:
-        self._place = place
+    def __init__(self, database_key: object, connect: Callable[[], Awaitable[Any]]) -> None:
+        self._database_key = database_key
         self._connect = connect
         self._connection: Any = None
         self._owners: dict[int, object] = {}
@@ -41,7 +41,7 @@ class LockSession:
         """Stay connected without locks, until `release`. A worker takes a lock for each turn."""
         with _mutex:
             self._keepers.add(keeper)
-            _sessions[self._place] = self
+            _sessions[self._database_key] = self
 
     async def release(self, keeper: object) -> None:
         """Undo `keep`."""
@@ -56,7 +56,7 @@ class LockSession:
         with _mutex:
             if self._owners.setdefault(key, owner) is not owner:
                 return None
-            _sessions[self._place] = self
+            _sessions[self._database_key] = self
         connection = await self._get_connection()
         try:
             is_taken = await _fetch_value(connection, _TRY_LOCK, key)
@@ -103,7 +103,7 @@ class LockSession:
             if self._owners or self._keepers:
                 return
             connection, self._connection = self._connection, None
-            _sessions.pop(self._place, None)
+            _sessions.pop(self._database_key, None)
         if connection is not None:
             with suppress(Exception):
                 await resolve(connection.close())

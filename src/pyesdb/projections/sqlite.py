@@ -125,7 +125,7 @@ class SqliteModel:
         """Attached databases that statements of handlers write to."""
         self._is_set_up = isinstance(target, sqlite3.Connection)
         self._readers = ReaderWarning()
-        self._place = FileIdentity()
+        self._file_identity = FileIdentity()
 
     @property
     def tx(self) -> sqlite3.Connection:
@@ -177,7 +177,7 @@ class SqliteModel:
         if not file:
             return True
         refuse_store_file(file)
-        self._place = FileIdentity(file)
+        self._file_identity = FileIdentity(file)
         self._lock = locks.FileLock(file, locks.lock_key(name, store))
         if self._lock.take():
             return True
@@ -188,7 +188,7 @@ class SqliteModel:
         """See `ReadModel.begin`. It waits for other users of the file, including rebuilds."""
         if self.tx.in_transaction:
             raise pyesdb.RequestError(IN_USE)
-        self._place.check()
+        self._file_identity.check()
         while True:
             self._begun = True
             try:
@@ -263,7 +263,7 @@ class SqliteModel:
 
     def check_file(self) -> None:
         """See `ReadModel.check_file`."""
-        self._place.check()
+        self._file_identity.check()
 
     def connection_error(self, error: BaseException | None) -> BaseException | None:
         """See `ReadModel.connection_error`: a file has no connection to lose."""

@@ -45,11 +45,11 @@ def _answer(worker: BaseWorker, path: str) -> tuple[HTTPStatus, str]:
         case "/metrics":
             return HTTPStatus.OK, worker.metrics()
         case "/health/live":
-            is_well = len(worker.status().abandoned) < calls.ABANDONED_MAX
+            is_healthy = len(worker.status().abandoned) < calls.ABANDONED_MAX
             reason = "Too many handlers cannot be stopped. Restart the worker."
         case "/health/ready":
             status = worker.status()
-            is_well = status.ready
+            is_healthy = status.ready
             reason = (
                 "The database does not answer."
                 if status.unreachable
@@ -57,7 +57,9 @@ def _answer(worker: BaseWorker, path: str) -> tuple[HTTPStatus, str]:
             )
         case _:
             return HTTPStatus.NOT_FOUND, "Use /health/live, /health/ready or /metrics.\n"
-    return (HTTPStatus.OK, "ok\n") if is_well else (HTTPStatus.SERVICE_UNAVAILABLE, reason + "\n")
+    return (
+        (HTTPStatus.OK, "ok\n") if is_healthy else (HTTPStatus.SERVICE_UNAVAILABLE, reason + "\n")
+    )
 
 
 class _Server(ThreadingTCPServer):

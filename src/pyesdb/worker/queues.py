@@ -44,20 +44,20 @@ class Queue(Generic[J]):
     """One FIFO queue of jobs for each plan. The plans take turns, so that none starves."""
 
     def __init__(self, names: list[str], shares: Shares) -> None:
-        self.lines = {name: OrderedDict[J, None]() for name in names}
+        self.by_plan = {name: OrderedDict[J, None]() for name in names}
         self._order = deque(names)
         self._shares = shares
 
     def __iter__(self) -> Iterator[J]:
-        return (job for line in self.lines.values() for job in line)
+        return (job for jobs in self.by_plan.values() for job in jobs)
 
     def __bool__(self) -> bool:
-        return any(self.lines.values())
+        return any(self.by_plan.values())
 
     def next_name(self) -> str | None:
         """Return the next plan that has a job and may take a thread."""
         for name in self._order:
-            if self.lines[name] and self._shares.allows(name):
+            if self.by_plan[name] and self._shares.allows(name):
                 return name
         return None
 
@@ -67,4 +67,4 @@ class Queue(Generic[J]):
             return None
         self._order.remove(name)
         self._order.append(name)
-        return self.lines[name].popitem(last=False)[0]
+        return self.by_plan[name].popitem(last=False)[0]

@@ -145,7 +145,7 @@ class Schedule:
             elif not job.paused:
                 self._queue(job, self._backlog if complete else self._fresh)
                 if is_new and not complete:
-                    self._fresh.lines[job.plan.name].move_to_end(job, last=False)
+                    self._fresh.by_plan[job.plan.name].move_to_end(job, last=False)
 
     def _remove(self, store_id: str) -> None:
         """Drop a tenant. Each job gets a last turn, in which it closes its consumer."""
@@ -158,10 +158,10 @@ class Schedule:
 
     def _queue(self, job: Job, queue: Queue[Job]) -> None:
         name = job.plan.name
-        if job not in self._fresh.lines[name]:
+        if job not in self._fresh.by_plan[name]:
             if queue is self._fresh:
-                self._backlog.lines[name].pop(job, None)
-            queue.lines[name][job] = None
+                self._backlog.by_plan[name].pop(job, None)
+            queue.by_plan[name][job] = None
 
     def take(self, now: float) -> Job | Tenant | None:
         """Return a job whose turn begins, a tenant whose store must be closed, or None."""

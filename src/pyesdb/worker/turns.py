@@ -218,7 +218,9 @@ class Turns:
         handling, late_defer = consumer.handling(event), job.late_defers.pop(event.position, None)
         try:
             result = (
-                late_defer or _delay_of(plan, event) or await self._call(turn, plan, store, event)
+                late_defer
+                or _defer_if_early(plan, event)
+                or await self._call(turn, plan, store, event)
             )
             if isinstance(result, Defer):
                 consumer.defer(event, until=result.until)
@@ -320,7 +322,7 @@ class Turns:
                 await self._close(job, cause)
 
 
-def _delay_of(plan: ConsumerPlan, event: DeliveredEvent) -> Defer | None:
+def _defer_if_early(plan: ConsumerPlan, event: DeliveredEvent) -> Defer | None:
     """Return `Defer` for an event whose delay has not passed.
 
     The store's clock decides when a deferred event is due. If this process's clock is slower,

@@ -36,7 +36,7 @@ def test_tenants_share_connections(
     kind: str,
 ) -> None:
     """A pool of four is enough, and an address is connected to while there is something to do."""
-    monkeypatch.setattr(projector, "MARK_S", 0.01)
+    monkeypatch.setattr(projector, "IDLE_S", 0.01)
     kit = kit_of(kind, tmp_path, request)
     kit.pool = ThreadPoolExecutor(TENANTS + 1)
     counting = kit.projection()

@@ -83,7 +83,7 @@ def test_positions_that_select_nothing_are_written_too(kit: Kit) -> None:
 def test_a_run_writes_now_and_then_what_it_examined(
     kit: Kit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(engine, "MARK_S", 0.01)
+    monkeypatch.setattr(engine, "IDLE_S", 0.01)
     counting = kit.projection()
     with kit.running(counting.projector(kit.store, kit.target)) as future:
         kit.append("a", *range(40), type="Other")

@@ -45,8 +45,8 @@ def outages(monkeypatch: pytest.MonkeyPatch) -> list[BaseException]:
     found: list[BaseException] = []
     is_away = projector._is_unreachable
     monkeypatch.setattr(projector, "_is_unreachable", lambda e: is_away(e) and not found.append(e))
-    monkeypatch.setattr(projector, "MARK_S", 0.01)
-    monkeypatch.setattr(projector, "MARK_MAX_S", 0.01)
+    monkeypatch.setattr(projector, "IDLE_S", 0.01)
+    monkeypatch.setattr(projector, "IDLE_MAX_S", 0.01)
     return found
 
 

@@ -34,8 +34,8 @@ def test_a_blocked_read_model_leaves_threads_for_the_others(
 def test_plans_alternate_while_their_shares_allow_it() -> None:
     shares = Shares({"counts": "pool", "notes": CONSUMERS}, 2)
     queue = Queue[str](["counts", "notes"], shares)
-    queue.lines["counts"].update(dict.fromkeys("abc"))
-    queue.lines["notes"].update(dict.fromkeys("xy"))
+    queue.by_plan["counts"].update(dict.fromkeys("abc"))
+    queue.by_plan["notes"].update(dict.fromkeys("xy"))
     assert [queue.pop(), queue.pop(), queue.pop()] == ["a", "x", "b"]
     shares.add("counts", 1)
     assert [queue.pop(), queue.pop(), list(queue)] == ["y", None, ["c"]]
