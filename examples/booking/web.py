@@ -42,10 +42,10 @@ Text = Annotated[str, Body(min_length=1)]
 
 @app.put("/halls/{hall}", status_code=204)
 def open_hall(request: Request, hall: str) -> None:
-    """Create the hall's store. The worker finds it by itself."""
-    request.app.state.db.create_store(
-        f"hall-{hall}", exist_ok=True, allow_redaction=True, record_traceparent=True
-    )
+    """Create the hall's store, or update its settings. The worker finds it by itself."""
+    db, store_id = request.app.state.db, f"hall-{hall}"
+    db.create_store(store_id, exist_ok=True)
+    db.update_store(store_id, allow_redaction=True, record_traceparent=True)
 
 
 @app.delete("/halls/{hall}", status_code=204)

@@ -99,3 +99,9 @@ def test_an_erased_customers_payment_stays_without_the_name(bern: TestClient) ->
     paid = app.state.db.store("hall-bern").read_all().to_list()[-1]
     assert (paid.json()["payment"], paid.json()["payer"]) == ("payment-1", "")
     assert paid.redacted == ("data.payer",)
+
+
+def test_opening_an_older_hall_updates_its_settings(bern: TestClient) -> None:
+    store = app.state.db.create_store("hall-basel")
+    bern.put("http://testserver/halls/basel").raise_for_status()
+    assert store.info().config.allow_redaction
