@@ -19,11 +19,10 @@ from pyesdb.deciders.folding import Fold
 from pyesdb.deciders.queueing import Ticket
 from pyesdb.deciders.snapshots import SnapshotCodec
 from pyesdb.model import errors as e
-from pyesdb.model.commands import RecordSnapshot, recompute_digest
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.names import EVENTS
 from pyesdb.model.results import AppendManyResult, AppendResult
-from pyesdb.model.selectors import Selector
+from pyesdb.model.selectors import Selector, select
 from pyesdb.model.states import StreamVersion
 from pyesdb.runtime.telemetry.log import logger
 
@@ -231,18 +230,20 @@ class DecisionRunner(ABC, Generic[S]):
             return
         if fold.stored_count != part.count:  # a scavenge removed events, so the state is incomplete
             return
+        can_be_deleted = fold.has_old_events
+        if not can_be_deleted:
+            fold.loaded_at = part.position or 0
         try:
-            if (
-                fold.has_old_events
-                and isinstance(version, int)
-                and await self._is_deleted(fold, version)
-            ):
-                return  # a deleted state must not return as a snapshot
-            metadata, data = codec.metadata(fold.types), codec.data(fold.state)
-            command = requests.snapshot(codec.source, stream, part.version, data, metadata)
-            await self._submit_snapshot(
-                command, fold.loaded_at if fold.has_old_events else part.position or 0
-            )
+            for _ in range(_LOADS):
+                if (
+                    can_be_deleted
+                    and isinstance(version, int)
+                    and await self._is_deleted(fold, version)
+                ):
+                    return  # a deleted state must not return as a snapshot
+                if await self._submit_snapshot(codec, fold, stream, part.version):
+                    return
+                fold = await self._fold_again(fold, stream, part.version)
         except Exception as error:  # noqa: BLE001  (the command has succeeded in any case)
             logger.warning(
                 "No snapshot was stored for stream %r at version %d: %s",
@@ -251,15 +252,39 @@ class DecisionRunner(ABC, Generic[S]):
                 error,
             )
 
-    async def _submit_snapshot(self, command: RecordSnapshot, loaded_at: int) -> None:
-        """Store a snapshot, unless a redaction has changed the store since the load."""
-        guarded = replace(command, loaded_at=loaded_at)
+    async def _submit_snapshot(
+        self, codec: SnapshotCodec[S], fold: Fold[S], stream: str, version: int
+    ) -> bool:
+        """Store a snapshot. False if a redaction may have changed the store since the load."""
+        metadata, data = codec.metadata(fold.types), codec.data(fold.state)
+        command = requests.snapshot(codec.source, stream, version, data, metadata)
+        guarded = replace(command, loaded_at=fold.loaded_at)
         try:
-            await self._result(
-                self._store._submit(replace(guarded, digest=recompute_digest(guarded)))
-            )
+            outcome = await self._result(self._store._submit(guarded))
         except (e.RequestError, e.NewerFormat):  # an earlier release, which cannot redact
-            await self._result(self._store._submit(command))
+            outcome = await self._result(self._store._submit(command))
+        return outcome.value is not None
+
+    async def _fold_again(self, old: Fold[S], stream: str, version: int) -> Fold[S]:
+        """Fold the same events with their current values.
+
+        A load would not do: retention may have hidden events that only this snapshot can cover.
+        """
+        store, fold = self._store, Fold(self._order.decider, self._codec)
+        if old.base >= 0:
+            fold.start(await self._result(store.read_snapshot(old.source, stream, old.base)))
+        versions = range(version + 1 - old.stored_count - old.loaded_count, version + 1)
+
+        def add(event: RecordedEvent) -> None:
+            if event.version in versions:
+                fold.add_next(event)
+
+        events = store.read_all(select=select.stream(stream))
+        await self._for_each(events, add)
+        if (fold.base, fold.loaded_count) != (old.base, len(versions)) or fold.has_gap(version):
+            raise e.NotFound("A part of the stream's history was removed after the decision.")
+        fold.loaded_at = events.head
+        return fold
 
     async def _is_deleted(self, fold: Fold[S], version: int) -> bool:
         """True if the stream was deleted since the load. Deletion also drops its snapshots."""

@@ -126,6 +126,11 @@ class Fold(Generic[S]):
         return self._has_gap or (self._next is not None and self._next - 1 != at)
 
     @property
+    def loaded_count(self) -> int:
+        """How many versions of a stream were loaded after its snapshot."""
+        return (self._next or 0) - (self._first or 0)
+
+    @property
     def has_old_events(self) -> bool:
         """Whether the state contains events from before this call."""
         return self.base >= 0 or self._next is not None

@@ -561,6 +561,8 @@ def recompute_digest(command: Command) -> bytes:
     if isinstance(command, AppendEvents):
         content = command.appends, command.condition, command.tracking
         return append_events(command.id, *content, many=command.many, begins=command.begins).digest
+    if isinstance(command, RecordSnapshot):  # a repair computes this digest from the stored row
+        command = msgspec.structs.replace(command, loaded_at=UNSET)
     return digest_of(msgspec.structs.replace(command, id=b"", digest=b"", expires=0))
 
 

@@ -31,28 +31,47 @@ def find_values(text: bytes, paths: Sequence[str]) -> list[Span]:
     Dots separate keys and indexes of arrays, and `*` matches any of them. A key may contain dots,
     and may occur twice.
     """
-    start = len(text) - len(text.lstrip())
+    start, matcher = len(text) - len(text.lstrip()), _Matcher(paths)
     try:
-        return list(_find(text, start, {(path, path) for path in paths}))
+        return list(matcher.find(text, start, matcher.starts))
     except ValueError:
         return []
 
 
-def _find(text: bytes, offset: int, paths: set[tuple[str, str]]) -> Iterator[Span]:
-    """Each item of `paths` pairs a full path with its unmatched remainder."""
-    if not paths or not text.startswith((b"{", b"["), offset):
-        return
-    for key, start, end in _members(text, offset):
-        if complete := [path for path, rest in paths if rest in (key, "*")]:
-            yield Span(start, end, min(complete, key=lambda path: (path.count("*"), path)))
-            continue
-        deeper = {
-            (path, rest.removeprefix(prefix))
-            for path, rest in paths
-            for prefix in (key + ".", "*.")
-            if rest.startswith(prefix)
-        }
-        yield from _find(text, start, deeper)
+class _Matcher:
+    """Matches all paths at once, so that their number does not multiply the time of a scan.
+
+    Each key of a path has a bit, and so has its end. A set bit means that the earlier keys match.
+    """
+
+    def __init__(self, paths: Sequence[str]) -> None:
+        self.starts = 0
+        self._bits_by_key: dict[str, int] = {}
+        self._path_by_end: dict[int, str] = {}
+        bit = 1
+        for path in sorted(paths, key=lambda path: (path.count("*"), path)):
+            self.starts |= bit
+            for key in path.split("."):
+                self._bits_by_key[key] = self._bits_by_key.get(key, 0) | bit
+                bit <<= 1
+            self._path_by_end[bit] = path
+            bit <<= 1
+        self._ends = sum(self._path_by_end)
+
+    def find(self, text: bytes, offset: int, bits: int) -> Iterator[Span]:
+        """Yield the matches inside a value. The path with the fewest wildcards names a match."""
+        if not bits or not text.startswith((b"{", b"["), offset):
+            return
+        by_wildcard = (bits & self._bits_by_key.get("*", 0)) << 1
+        for key, start, end in _members(text, offset):
+            matched = bits
+            for part in key.split("."):
+                matched = (matched & self._bits_by_key.get(part, 0)) << 1
+            matched |= by_wildcard
+            if ends := matched & self._ends:
+                yield Span(start, end, self._path_by_end[ends & -ends])  # the lowest bit
+            else:
+                yield from self.find(text, start, matched)
 
 
 def _members(text: bytes, offset: int) -> Iterator[tuple[str, int, int]]:

@@ -63,11 +63,21 @@ def redact(data: bytes, metadata: bytes, replacements: Replacements) -> Redacted
     result = _replace(data, metadata, replacements)
     if not result.old_values:
         return None
-    paths = {*redacted_paths(metadata), *(path for path, _ in result.old_values)}
+    replaced = {path for path, _ in result.old_values}
     # A key inside a replaced value may be personal data, so its path must not stay.
-    outer = tuple(path + "." for path, _ in result.old_values)
-    mark = sorted(path for path in paths if not path.startswith(outer))
+    earlier = [
+        path
+        for path in redacted_paths(metadata)
+        if not any(_is_inside(path, outer) for outer in replaced)
+    ]
+    mark = sorted(replaced.union(earlier))
     return result._replace(metadata=_with_mark(result.metadata, mark))
+
+
+def _is_inside(path: str, outer: str) -> bool:
+    keys, patterns = path.split("."), outer.split(".")
+    pairs = zip(keys, patterns, strict=False)
+    return len(keys) > len(patterns) and all(pattern in (key, "*") for key, pattern in pairs)
 
 
 def redacted_paths(metadata: bytes) -> tuple[str, ...]:

@@ -51,6 +51,12 @@ def test_the_mark_lists_the_outermost_paths_and_is_never_replaced() -> None:
     assert redacted_paths(b'{"$redacted":true}') == ()
 
 
+def test_the_mark_loses_a_key_that_a_wildcard_has_erased() -> None:
+    result = redact(b'{"users":{"ada":0}}', b'{"$redacted":["data.users.ada"]}', {"data.*": b"0"})
+    assert result is not None
+    assert redacted_paths(result.metadata) == ("data.*",)
+
+
 def test_a_wildcard_cannot_inflate_an_event() -> None:
     with pytest.raises(LimitExceeded):
         redact(b"[%b0]" % (b"0," * 100), b"", {"data.*": b'"%b"' % (b"x" * 20_000)})

@@ -1,6 +1,8 @@
 """A redaction beside other work: checks, decisions, consumers, copies and imports."""
 
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -54,9 +56,43 @@ def test_a_state_from_before_the_redaction_is_not_stored(shop: pyesdb.Store) -> 
 
     decider = Decider(initial=str, evolve=first_name)
     assert shop.handle(decider, "a", decide, snapshot_every=1).state == MARKER
-    assert shop.list_snapshots() == []
     assert shop.handle(decider, "a", decide, snapshot_every=1).state == "***"
-    assert len(shop.list_snapshots()) == 1
+    assert [snapshot.version for snapshot in shop.list_snapshots()] == [3, 4]
+
+
+@pytest.mark.parametrize(("stream", "max_count"), [("a", 3), ("other", 1)])
+def test_the_state_of_a_stream_with_retention_survives(
+    database: pyesdb.Database, stream: str, max_count: int
+) -> None:
+    store = database.create_store("capped", allow_redaction=True, max_count=max_count)
+    named = {"name": MARKER}
+    store.append("other", NewEvent("Named", named))
+    counter = Decider[int](initial=int, evolve=lambda count, _: count + 1)
+    for count in range(1, 8):
+        handled = store.handle(counter, "a", lambda _: NewEvent("Named", named), snapshot_every=1)
+        assert handled.state == count
+        if count == 3:
+            store.redact(select.stream(stream), **MASK)
+
+
+def test_a_file_with_a_deciders_snapshot_can_be_repaired(
+    database: pyesdb.Database, shop: pyesdb.Store, tmp_path: Path
+) -> None:
+    decider = Decider(initial=str, evolve=first_name)
+    shop.handle(decider, "a", lambda _: NewEvent("Seen"), snapshot_every=1)
+    database.close()
+    with closing(sqlite3.connect(next(tmp_path.rglob("shop/*.db")))) as other_program:
+        other_program.execute("VACUUM")
+    with pyesdb.open(tmp_path / "db") as reopened:
+        assert reopened.store("shop").verify().ok
+
+
+def test_a_writers_own_mark_hides_no_difference(shop: pyesdb.Store) -> None:
+    mark, new = {"$redacted": ["data.n"]}, pyesdb.StreamState.NO_STREAM
+    first = NewEvent("E", {"n": 1}, metadata=mark)
+    shop.append("b", first, expected=new)
+    with pytest.raises(pyesdb.ConflictError):
+        shop.append("b", NewEvent("E", {"n": 2}, metadata=mark, id=first.id), expected=new)
 
 
 def test_a_truncation_after_the_search_keeps_the_snapshot(shop: pyesdb.Store) -> None:

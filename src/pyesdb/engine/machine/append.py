@@ -25,6 +25,7 @@ from pyesdb.engine.machine.state import (
     ACTIVE,
     DELETED,
     ERASING_PAST_DEFERRED_SINCE,
+    REDACTED_AT,
     TOMBSTONED,
     Stream,
 )
@@ -34,7 +35,7 @@ from pyesdb.model.encoding import decode_json, deeper_than, encode_tags, is_json
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import Record, record_bytes
 from pyesdb.model.outcomes import Appended, Refused, encode_outcome
-from pyesdb.model.redaction import REDACTION_SINCE, is_original
+from pyesdb.model.redaction import is_original
 from pyesdb.model.traceparents import traceparent_in, with_traceparent
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
@@ -307,10 +308,15 @@ def _content(
     """The columns of `stored_content` for an event, without the version.
 
     Values that were redacted in the stored event count as equal, so a repetition stores nothing.
+    Any writer can set the mark, so it counts only in a store that has had a redaction.
     """
     kind, _, time, content_type, data, metadata, tags = event
     stored = stored_data, stored_metadata
-    if tx.meta["machine"] >= REDACTION_SINCE and is_original(*stored, data, metadata):
+    if (
+        REDACTED_AT in tx.meta
+        and stored != (data, metadata)
+        and is_original(*stored, data, metadata)
+    ):
         data, metadata = stored
     return kind, time, content_type, data, metadata, encode_tags(tags)
 

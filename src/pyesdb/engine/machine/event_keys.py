@@ -16,7 +16,7 @@ from pyesdb.engine.machine import deduplication
 from pyesdb.engine.machine.append import append
 from pyesdb.engine.machine.parts import Result
 from pyesdb.engine.machine.refusals import refuse, stream_deleted, stream_tombstoned, wrong_version
-from pyesdb.engine.machine.state import DELETED, TOMBSTONED, Stream
+from pyesdb.engine.machine.state import DELETED, REDACTED_AT, TOMBSTONED, Stream
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.commands import AppendEvents, Command, EventKeys, stream_append, weight
 from pyesdb.model.events import Record
@@ -117,7 +117,10 @@ def _find_at_version(tx: Tx, events: Sequence[_Event], stream: int, first: int) 
         return False
     for event, row in zip(events, tx.all("stored_content", *span), strict=True):
         kind, data = event.record[0], event.record[4]
-        if kind != row[1] or not (data == row[4] or is_original(row[4], row[5], data, row[5])):
+        has_same_data = data == row[4] or (
+            REDACTED_AT in tx.meta and is_original(row[4], row[5], data, row[5])
+        )
+        if kind != row[1] or not has_same_data:
             return False
     for event, (version, _, position) in zip(events, rows, strict=True):
         event.place = _Location(stream, version, position)

@@ -11,6 +11,7 @@ from pyesdb.engine.machine.append import index_payload
 from pyesdb.engine.machine.deferring import REASON
 from pyesdb.engine.machine.forgetting import count_removals
 from pyesdb.engine.machine.refusals import over_limit, refuse
+from pyesdb.engine.machine.state import REDACTED_AT
 from pyesdb.engine.machine.stored_appends import (
     Row,
     append_around,
@@ -25,8 +26,6 @@ from pyesdb.model.commands import Redact, RedactEvents, encoded_bytes
 from pyesdb.model.errors import LimitExceeded
 from pyesdb.model.outcomes import Done, Refused
 
-REDACTED_AT = "redacted_at"
-"""The row of `meta` with the store's position at the time of its last redaction."""
 _STEP_BYTES = 512 << 10
 """A step ends after the append with which it has hashed this many bytes."""
 _APPEND_BYTES_MAX = 4 * limits.APPEND_BYTES_MAX

@@ -1,7 +1,7 @@
 """Snapshots: stored by stream, source and version. A snapshot is deleted with its stream."""
 
-from pyesdb.engine.machine.redacting import REDACTED_AT
 from pyesdb.engine.machine.refusals import refuse
+from pyesdb.engine.machine.state import REDACTED_AT
 from pyesdb.engine.machine.streams import get_active
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.commands import DeleteSnapshot, RecordSnapshot

@@ -15,6 +15,8 @@ cluster, and to the cluster's version inside one.
 """
 DEFERS_SINCE = 3
 """The first version with deferred events."""
+REDACTED_AT = "redacted_at"
+"""The row of `meta` with the store's position at the time of its last redaction."""
 REVISIONS_SINCE = 3
 """The first version that counts the changes of a stream's metadata."""
 TRANSIENT_LIMITS_SINCE = 4

@@ -17,10 +17,10 @@ from typing import Any
 
 from pyesdb.engine.machine import Tx
 from pyesdb.engine.machine.append import stored_digest
-from pyesdb.engine.machine.redacting import REDACTED_AT
 from pyesdb.engine.machine.state import (
     DELETED,
     ERASING_PAST_DEFERRED_SINCE,
+    REDACTED_AT,
     REVISIONS_SINCE,
     State,
     decode_state,
