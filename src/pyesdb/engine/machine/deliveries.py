@@ -17,8 +17,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from pyesdb.engine.machine.deferring import defer, wake
-from pyesdb.engine.machine.redacting import REDACTED_AT
 from pyesdb.engine.machine.refusals import over_limit, refuse
+from pyesdb.engine.machine.state import REDACTED_AT
 from pyesdb.engine.machine.subscriptions import (
     DUE,
     IN_FLIGHT,
