@@ -13,6 +13,15 @@ from tests.support.contract.tools import everything, head, new_events, one, type
 MIB = 1 << 20
 
 
+def test_names_may_be_subclasses_of_str(store: Any) -> None:
+    class Text(str):
+        __slots__ = ()
+
+    store.append(Text("s"), NewEvent(Text("T"), b"1", content_type=Text("a/b"), tags=[Text("t")]))
+    [event] = store.read("s").to_list()
+    assert (event.stream, event.type, event.content_type, *event.tags) == ("s", "T", "a/b", "t")
+
+
 def test_events_is_one_event_or_any_iterable(store: Any) -> None:
     store.append("s", one("One"))
     store.append("s", [one("Two"), one("Three")])

@@ -100,6 +100,7 @@ def encode_data(data: Any, content_type: str | None, what: str = "data") -> tupl
     """The stored bytes and content type of event or snapshot data; raises InvalidEvent."""
     if content_type is not None:
         check_content_type(content_type)
+        content_type = str.__str__(content_type)  # a subclass cannot be encoded
     if isinstance(data, (bytes, bytearray, memoryview)):
         raw = bytes(data)  # pyright: ignore[reportUnknownArgumentType]
         if content_type is not None and is_json(content_type):

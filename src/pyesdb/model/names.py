@@ -71,7 +71,7 @@ def check_target(name: object) -> str:
 def _check_type(name: str) -> str:
     if problem := _problem(name, limits.TYPE_BYTES_MAX):
         raise InvalidEvent(f"Event type {name!r:.80} {problem}")
-    return name
+    return str.__str__(name)  # a subclass, such as numpy's, cannot be encoded
 
 
 def check_type(name: object) -> str:
@@ -85,7 +85,7 @@ def check_type(name: object) -> str:
 def _check_tag(name: str) -> str:
     if problem := _problem(name, limits.TAG_BYTES_MAX):
         raise InvalidEvent(f"Tag {name!r:.80} {problem}")
-    return name
+    return str.__str__(name)
 
 
 def check_tags(tags: object) -> tuple[str, ...]:
@@ -103,8 +103,7 @@ def check_tags(tags: object) -> tuple[str, ...]:
     for tag in unique:
         if not isinstance(tag, str):
             raise InvalidEvent(f"tags must be strings, not {type(tag).__name__}.")
-        _check_tag(tag)
-    return unique
+    return tuple(map(_check_tag, unique))
 
 
 def check_label(name: object, what: str) -> str:
@@ -121,7 +120,7 @@ def check_store_id(store_id: object) -> str:
     if store_id.startswith("$"):
         raise InvalidStoreId(f"Store ids that start with $ are reserved: {store_id!r:.80}")
     if _STORE_ID.match(store_id) and store_id not in _DEVICES:
-        return store_id
+        return str.__str__(store_id)
     raise InvalidStoreId(
         f"Store id {store_id!r:.80} must match [a-z][a-z0-9_-]{{0,62}} and must not be a device "
         f"name; the nearest valid id is {nearest_store_id(store_id)!r}."
