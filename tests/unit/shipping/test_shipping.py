@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from datetime import timedelta
 from itertools import product
 from pathlib import Path
@@ -128,6 +129,20 @@ def test_a_full_journal_causes_a_gap_that_restores_refuse(
     with pytest.raises(pyesdb.RequestError, match=f"{first:%T}Z or .*{times[-1]:%T}Z"):
         site.restored("acme", times[9])
     assert (len(site.restored("acme", first)), len(site.restored("acme"))) == (1, 31)
+
+
+@pytest.mark.parametrize(("outage_s", "free", "gaps"), [(-1, 9, 1), (-1, 11, 0), (600, 9, 0)])
+def test_journals_leave_the_last_tenth_of_the_disk_during_an_outage(
+    site: Site, monkeypatch: pytest.MonkeyPatch, outage_s: int, free: int, gaps: int
+) -> None:
+    disk = shutil.disk_usage(site.data)._replace(total=100 << 30, free=free << 30)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: disk)
+    monkeypatch.setattr(journal, "FILE_BYTES", 1)
+    monkeypatch.setattr(journal, "OUTAGE_S", outage_s)
+    for number in range(4):
+        site.write("acme", f"e{number}", ship=not number)
+    site.shipper.ship()
+    assert len(site.window("acme").gaps) == gaps
 
 
 def test_expiry_keeps_the_newest_base_before_the_window(site: Site) -> None:

@@ -34,6 +34,11 @@ FILE_BYTES = 1 << 20
 """A file is closed at this size, so that it can be deleted while the store is written."""
 LIMIT_BYTES = 512 << 20
 """A journal is dropped above this size, or above a quarter of the free disk space."""
+OUTAGE_S = 600.0
+"""A journal that has waited this long for the bucket may not use the last tenth of the disk.
+
+Otherwise the journals of thousands of stores could fill the disk, each within its own limit.
+"""
 
 _MAGIC = b"\xffjr1"
 _FRAME = Layout(">4sII")
@@ -162,9 +167,9 @@ class Journal:
         self.close()
         folder = self._path.parent
         older = closed_files(folder)
-        os.rename(self._name, f"{self._name}.{seq}.{self._size}")
+        newest = Path(self._name).rename(f"{self._name}.{seq}.{self._size}")
         self._size = 0
-        if sum(file.size for file in older) > min(LIMIT_BYTES, shutil.disk_usage(folder).free // 4):
+        if older and _is_over_limit(older, newest):
             for file in older:
                 file.path.unlink(missing_ok=True)
 
@@ -191,6 +196,17 @@ def closed_files(folder: Path) -> list[ClosedFile]:
     """The closed files in a store's folder, the oldest first."""
     matches = filter(None, map(_CLOSED.fullmatch, os.listdir(folder)))
     return sorted(ClosedFile(int(match[1]), int(match[2]), folder / match[0]) for match in matches)
+
+
+def _is_over_limit(older: list[ClosedFile], newest: Path) -> bool:
+    disk = shutil.disk_usage(newest)
+    if sum(file.size for file in older) > min(LIMIT_BYTES, disk.free // 4):
+        return True
+    try:
+        waited_s = newest.stat().st_mtime - older[0].path.stat().st_mtime
+    except FileNotFoundError:  # it was shipped just now
+        return False
+    return waited_s > OUTAGE_S and disk.free < disk.total // 10
 
 
 def open_size(folder: Path) -> int:
