@@ -6,10 +6,13 @@ Invariants:
 """
 
 import json
+import logging
 import os
 import shutil
 import sys
 import textwrap
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
 from io import StringIO
 from typing import Any
 from uuid import UUID
@@ -100,6 +103,31 @@ def report_warning(
         _print_error("warning", str(message), "")
 
 
+class _WarningPrinter(logging.Handler):
+    """Prints a log record like a warning of any command: on one line, without a traceback."""
+
+    def __init__(self, *, as_json: bool) -> None:
+        super().__init__(logging.WARNING)
+        self._as_json = as_json
+
+    def emit(self, record: logging.LogRecord) -> None:
+        cause = f": {record.exc_info[1]}" if record.exc_info else ""
+        with suppress(OSError):  # a closed stderr must not stop the command
+            message = f"{record.getMessage()}{cause}"
+            report_warning(message, RuntimeWarning, as_json=self._as_json)
+
+
+@contextmanager
+def print_log_warnings() -> Generator[None]:
+    """Print the warnings and errors that the library logs during a block."""
+    logger, printer = logging.getLogger("pyesdb"), _WarningPrinter(as_json=current().json)
+    logger.addHandler(printer)
+    try:
+        yield
+    finally:
+        logger.removeHandler(printer)
+
+
 def _print_error(name: str, message: str, advice: str) -> None:
     """Print one line; on a terminal with colours, and wrapped between words."""
     message = mask_secrets(message)
@@ -126,6 +154,10 @@ def _wrap(text: str) -> str:
 def _next_step(error: pyesdb.PyesdbError) -> str:
     if message_of(error).get("recover_store"):
         return "`pyesdb store recover` brings it back, `pyesdb store list` shows the stores"
+    if message_of(error).get("bucket_url"):
+        return "use the URL that the shipper was given, with the same prefix"
+    if message_of(error).get("store_in_bucket"):
+        return "`pyesdb backup list` shows the stores and times in the bucket"
     if vars(error).keys() & {"replaced_by", "continued_by", "beside"}:  # --exist-ok would not help
         return NEXT["SubscriptionNotFound"]
     names = (kind.__name__ for kind in type(error).__mro__)

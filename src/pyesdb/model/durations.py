@@ -44,6 +44,11 @@ def time_us(value: object, what: str, now_us: int) -> int:
     return max(0, to_us(value, what))
 
 
+def next_second(moment: datetime) -> datetime:
+    """Round a time up to a whole second."""
+    return moment + timedelta(microseconds=-moment.microsecond % 1_000_000)
+
+
 def to_datetime(us: int) -> datetime:
     """The UTC datetime of microseconds since 1970."""
     return _EPOCH + timedelta(microseconds=us)

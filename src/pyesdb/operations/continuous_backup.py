@@ -37,6 +37,7 @@ from pyesdb.model.continuous_backup import (
     RestoredStore,
 )
 from pyesdb.model.durations import seconds, to_datetime, to_us
+from pyesdb.model.error_text import named
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.operations.catalog_record import CatalogRecord
 from pyesdb.operations.restoring import CatalogRestore, Outcome
@@ -269,7 +270,11 @@ def _new_report(source: replay.Source) -> RestoreReport:
     with _collecting(report, SYSTEM):
         source.check_complete()
     if not (report.errors or source.existing()):
-        raise pyesdb.StoreNotFound("The continuous backup has no store that existed at that time.")
+        raise pyesdb.StoreNotFound(
+            "The continuous backup has "
+            + named("store_in_bucket", "no store")
+            + " that existed at that time."
+        )
     return report
 
 

@@ -72,6 +72,17 @@ def test_a_server_ships_for_all_processes_and_restores_a_store(url: str) -> None
     assert restored(url) == ["last"]
 
 
+def test_the_shipper_prints_a_failure_while_it_runs(
+    url: str, capfd: pytest.CaptureFixture[str]
+) -> None:
+    Path("bucket").rename("aside")
+    Path("bucket").touch()
+    with running("backup", "ship", url):
+        until(lambda: "Continuous backup fails" in capfd.readouterr().err)
+        Path("bucket").unlink()
+        until(lambda: run_here("backup", "status", "--data", "data").code == 0)
+
+
 def test_a_scavenge_lets_the_shipper_of_another_process_run_first(url: str) -> None:
     with running("backup", "ship", url), pyesdb.open("data") as db:
         until(lambda: operations.backup_status(db).running)

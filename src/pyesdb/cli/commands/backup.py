@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from pyesdb.cli import exits
-from pyesdb.cli.failures import Failures, report_warning
+from pyesdb.cli.failures import Failures, print_log_warnings, report_warning
 from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.settings import current, database, database_options, directory_options
 from pyesdb.cli.options.values import DURATION, Moment
@@ -19,6 +19,7 @@ from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import BackupErased, BackupState, BackupTested, BackupWindow
 from pyesdb.cli.output.progress import progress
 from pyesdb.config.load import load
+from pyesdb.model.durations import next_second
 
 if TYPE_CHECKING:
     from pyesdb.operations import BackupStatus, RestoredStore, RestoreReport
@@ -65,7 +66,10 @@ def ship(bucket: str, once: bool, every: float | None, window: float | None) -> 
             operations.ship(db, bucket, window=window_s)
         else:
             round_s: float = settings.process("backup_round") if every is None else every
-            with operations.shipping(db, bucket, every=round_s, window=window_s):
+            with (
+                print_log_warnings(),
+                operations.shipping(db, bucket, every=round_s, window=window_s),
+            ):
                 _wait_for_signal()
         state = operations.backup_status(db)
     has_failed = bool(state.error or state.waiting)
@@ -122,8 +126,13 @@ def list_(store_id: str | None, bucket: str | None, database_id: str | None) -> 
         return
     rows: list[tuple[object, ...]] = []
     for window in windows:
-        gaps = [f"{formats.when(start)} to {formats.when(end)}" for start, end in window.gaps]
-        times = window.since, window.until, ", ".join(gaps), window.removed
+        # Starts are rounded up, because a restore refuses a time just before a base.
+        since = window.since and next_second(window.since)
+        gaps = [
+            f"{formats.when(start)} to {formats.when(next_second(end))}"
+            for start, end in window.gaps
+        ]
+        times = since, window.until, ", ".join(gaps), window.removed
         rows.append((window.store_id, *times, window.problem))
     show.table(("store", "since", "last change", "gaps", "removed", "problem"), rows)
 

@@ -1,10 +1,9 @@
 """`pyesdb sub push`: a consumer that posts the events of a subscription to an HTTP endpoint."""
 
-import logging
 import os
 import signal
 from collections.abc import Callable, Generator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 
 import click
 
@@ -70,7 +69,7 @@ def push(
     with closing(endpoint), database() as db:
         store = db.store(current().store)
         pusher = Pusher(store, name, endpoint, hidden=not no_hidden, stop_on_gone=stop_on_gone)
-        with _stop_on_signals(pusher.stop), _print_warnings():
+        with _stop_on_signals(pusher.stop), failures.print_log_warnings():
             started = Pushing(store=store.id, subscription=name, host=endpoint.name)
             show.print_result(
                 f"posting the events of {name} to {endpoint.name}; Ctrl-C ends it", started
@@ -101,27 +100,3 @@ def _stop_on_signals(stop: Callable[[], None]) -> Generator[None]:
     finally:
         for number, handler in zip(numbers, previous_handlers, strict=True):
             signal.signal(number, handler)
-
-
-class _WarningPrinter(logging.Handler):
-    """Prints a log record like a warning of any command: on one line, without a traceback."""
-
-    def __init__(self, *, as_json: bool) -> None:
-        super().__init__(logging.WARNING)
-        self._as_json = as_json
-
-    def emit(self, record: logging.LogRecord) -> None:
-        cause = f": {record.exc_info[1]}" if record.exc_info else ""
-        with suppress(OSError):  # a closed stderr must not stop the deliveries
-            message = f"{record.getMessage()}{cause}"
-            failures.report_warning(message, RuntimeWarning, as_json=self._as_json)
-
-
-@contextmanager
-def _print_warnings() -> Generator[None]:
-    logger, printer = logging.getLogger("pyesdb"), _WarningPrinter(as_json=current().json)
-    logger.addHandler(printer)
-    try:
-        yield
-    finally:
-        logger.removeHandler(printer)

@@ -198,6 +198,10 @@ class CloudBucket:
                 self._label + f" denies access ({reason}). Check the credentials, and their rights "
                 "to list, read, write and delete."
             )
+        if code and code[1] == "NoSuchBucket":
+            return Unavailable(
+                self._label + f" does not exist ({reason}). Check the URL, or create the bucket."
+            )
         if reason:
             return Unavailable(self._label + f" refuses a request ({reason}).")
         return Unavailable(

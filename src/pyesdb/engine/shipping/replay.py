@@ -28,6 +28,7 @@ from pyesdb.engine.store.writing import journal
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model.continuous_backup import RestoredStore
 from pyesdb.model.durations import to_datetime
+from pyesdb.model.error_text import named
 from pyesdb.model.errors import Corrupt, DatabaseNotFound, RequestError, StoreNotFound
 from pyesdb.model.keys import Key
 from pyesdb.runtime.telemetry.clock import now_us
@@ -51,7 +52,9 @@ def list_databases(url: str) -> list[str]:
     """The ids of the databases at a URL. Raises DatabaseNotFound if there is none."""
     if ids := sorted(filter(_DATABASE.fullmatch, open_bucket(url).folders())):
         return ids
-    raise DatabaseNotFound(f"There is no continuous backup at {url}. Check the URL.")
+    raise DatabaseNotFound(
+        "There is no continuous backup at " + named("bucket_url", url) + ". Check the URL."
+    )
 
 
 def choose_database(url: str, wanted: str | None, own: str = "") -> str:
@@ -124,7 +127,7 @@ class Source:
         }
         if not created:
             self.check_complete()
-            raise StoreNotFound(f"The continuous backup has no store {store_id!r}.")
+            raise StoreNotFound("The continuous backup has no store " + _in_bucket(store_id) + ".")
         earlier = [key for key, time in created.items() if self._at is None or time <= self._at]
         return max(earlier, default=min(created))
 
@@ -140,9 +143,16 @@ class Source:
 
     @contextmanager
     def rebuilt(
-        self, incarnation: int, keys_of: Callable[..., cipher.Keys], on_progress: Progress | None
+        self,
+        incarnation: int,
+        keys_of: Callable[..., cipher.Keys],
+        on_progress: Progress | None,
+        live_chain: bytes | None = None,
     ) -> Generator[Rebuilt]:
-        """Write a backup for the duration of a block. `keys_of(*ids)` provides the store's keys."""
+        """Write a backup for the duration of a block. `keys_of(*ids)` provides the store's keys.
+
+        `live_chain` is the original store's chain. It can prove that the bucket lacks nothing.
+        """
         history = self._stores[incarnation]
         record = history.described_at(self._at)
         span = _choose_span(history, record.store_id, self._at)
@@ -164,7 +174,7 @@ class Source:
                     if replay.reached:
                         break
                     continue
-                warnings = self._warnings(history, span, record.store_id) + tuple(
+                warnings = self._warnings(history, span, record.store_id, live_chain) + tuple(
                     f"The object {name} is missing or damaged. An older base has replaced it."
                     for _, name in failures
                 )
@@ -199,7 +209,9 @@ class Source:
             if seq == start:
                 raise DamagedObjectError(name)
 
-    def _warnings(self, history: History, span: Span, store_id: str) -> tuple[str, ...]:
+    def _warnings(
+        self, history: History, span: Span, store_id: str, live_chain: bytes | None
+    ) -> tuple[str, ...]:
         at, written = self._at, self.view.index.time
         warnings: list[str] = []
         if at is not None and at < history.redacted:
@@ -221,14 +233,21 @@ class Source:
                 f"A clock was ahead, so changes of {store_id} have times up to "
                 f"{format_time(span.until)}. To include them, restore without a time."
             )
-        if at is not None and at > written:
-            warnings.append(f"The bucket has received no changes after {format_time(written)}.")
+        if at is not None and at > written and span.end.chain != live_chain:
+            warnings.append(
+                f"The bucket was last written at {format_time(written)}. That is normal for an "
+                "idle database. Later changes, if any, are not included."
+            )
         return tuple(warnings)
+
+
+def _in_bucket(store_id: str) -> str:
+    return named("store_in_bucket", repr(store_id))
 
 
 def _choose_span(history: History, store_id: str, at: int | None) -> Span:
     if not history.spans:
-        raise StoreNotFound(f"The bucket has no base of store {store_id!r} yet.")
+        raise StoreNotFound("The bucket has no base of store " + _in_bucket(store_id) + " yet.")
     earlier = [span for span in history.spans if at is None or span.since <= at]
     later = history.spans[len(earlier) :]
     if earlier:

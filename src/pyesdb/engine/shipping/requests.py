@@ -19,6 +19,7 @@ from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.history import PURGED
 from pyesdb.engine.shipping.shipper import Shipper
 from pyesdb.engine.shipping.view import BucketView
+from pyesdb.engine.store.reading import progress
 from pyesdb.model import administration as a
 from pyesdb.model.continuous_backup import BackupWindow, RestoredStore
 from pyesdb.model.durations import to_us
@@ -27,6 +28,7 @@ from pyesdb.runtime.telemetry.log import logger
 
 ERASURE_WAIT_S = 45.0
 """How long a request waits for an erasure, which takes up to three rounds in a cluster."""
+_LIVE_STORE_WAIT_S = 2.0
 _POLL_S = 0.5
 _FOREVER_S = 1e10
 
@@ -59,10 +61,21 @@ def restore_to_time(context: RequestContext, request: a.RestoreToTime) -> Restor
         ):
             raise StoreNotFound(f"The backups of store {request.store_id!r} are being erased.")
         keys_of = partial(node.keys.of, target)
-        with source.rebuilt(incarnation, keys_of, context.on_progress) as rebuilt:
+        is_recent = at is not None and at > source.view.index.time
+        chain = _read_live_chain(node, request.store_id) if is_recent else None
+        with source.rebuilt(incarnation, keys_of, context.on_progress, chain) as rebuilt:
             context = context._replace(on_progress=replay.second_half(context.on_progress))
             restore_backup(context, a.RestoreBackup(rebuilt.path, target))
     return replace(rebuilt.store, store_id=target)
+
+
+def _read_live_chain(node: Node, store_id: str) -> bytes | None:
+    """The current chain of a store; None if it is missing, damaged or unavailable."""
+    with suppress(PyesdbError, OSError):
+        runtime = node.runtime(store_id, _LIVE_STORE_WAIT_S)
+        runtime.catch_up(_LIVE_STORE_WAIT_S)
+        return runtime.peek(progress.state, is_brief=True).chain
+    return None
 
 
 def request_erasure(node: Node, store_id: str) -> None:

@@ -148,6 +148,7 @@ class Shipper:
         """Order the bases and the fold that are due."""
         view, options = self._view, self._options
         if abs(now - self._aged_at) >= FOLD_EVERY_US:  # idle stores age, too
+            self._rounds.must_refresh |= bool(self._aged_at)  # the bucket may have been emptied
             self._aged_at = now
             for store in self._rounds.stores.all.values():
                 self._rounds.order_if_due(store, now)

@@ -18,6 +18,7 @@ from pyesdb.engine.shipping.history import History, Part, Span
 from pyesdb.engine.shipping.objects import Index, Pack
 from pyesdb.model.continuous_backup import BackupWindow
 from pyesdb.model.errors import Corrupt
+from pyesdb.runtime.telemetry.log import logger
 
 _HEADER_BYTES = 64 << 10
 """The first frame of most packs fits into this size."""
@@ -90,10 +91,17 @@ class BucketView:
 
     def refresh(self) -> "BucketView":
         """Read what is new in the bucket. Raises Corrupt if the index is lost."""
+        known_packs = sum(self.index.packs.values())  # includes the folded packs
         while True:
             with suppress(_FoldedError):
                 self._refresh()
-                return self
+                break
+        if sum(self.index.packs.values()) < known_packs:
+            logger.warning(
+                "Backup data has disappeared from the bucket. Check its lifecycle rules. "
+                "`pyesdb backup list` shows the times that can still be restored."
+            )
+        return self
 
     def _refresh(self) -> None:
         number = self._list()

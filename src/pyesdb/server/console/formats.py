@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta, tzinfo
 
 from markupsafe import Markup, escape
 
+from pyesdb.model.durations import next_second as next_second  # noqa: PLC0414  (for templates)
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.monitoring import Curve
 from pyesdb.model.wording import printable
@@ -107,11 +108,6 @@ def ago(moment: datetime | None) -> str:
         return "never"
     seconds = age_s(moment)
     return "just now" if seconds < 1 else f"{duration(seconds)} ago"
-
-
-def next_second(moment: datetime) -> datetime:
-    """Round a time up to a whole second."""
-    return moment + timedelta(microseconds=-moment.microsecond % 1_000_000)
 
 
 def in_zone(moment: datetime, zone: tzinfo) -> datetime:
