@@ -145,6 +145,16 @@ def test_journals_leave_the_last_tenth_of_the_disk_during_an_outage(
     assert len(site.window("acme").gaps) == gaps
 
 
+def test_closed_files_of_a_journal_are_deleted_after_their_round(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(journal, "FILE_BYTES", 1000)
+    for number in range(14):
+        site.write("acme", f"e{number}")
+        assert not journal.closed_files(site.data / "stores" / "acme")
+    assert (site.window("acme").gaps, len(site.restored("acme"))) == ((), 14)
+
+
 def test_expiry_keeps_the_newest_base_before_the_window(site: Site) -> None:
     site.write("idle", "only")
     times = []

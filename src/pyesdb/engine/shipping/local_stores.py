@@ -29,6 +29,9 @@ from pyesdb.model.errors import StoreRemoved, Unavailable
 _LOCK_S = 1.0
 _FIRST_READ_BYTES = 64 << 10
 
+_Records = Iterator[tuple[journal.Record, int]]
+"""Records of a journal, each with the file offset after it."""
+
 
 @dataclass(slots=True, eq=False)
 class LocalStore:
@@ -53,6 +56,8 @@ class LocalStore:
     """The stamp and the state of its closed file, so that the file is opened only once."""
     cursor: tuple[int, int] = (-1, 0)
     """The last entry that was read, and the file offset after its record."""
+    trimmed_to: int = -1
+    """An entry up to which the journal has no closed file, so that rounds need not list them."""
     missing_link: bytes = b""
     """A chain that no record continues, so later rounds need not read the journal again."""
 
@@ -79,17 +84,24 @@ class LocalStore:
         if end.chain == self.missing_link or state.seq <= end.seq:
             return []
         offset = self.cursor[1] if self.cursor[0] == end.seq else 0
+        if offset and self.trimmed_to == end.seq:
+            in_open_file = _records_of(f"{self.folder}/{journal.NAME}", offset)
+            if records := self._follow(end, state, size, in_open_file):
+                self.trimmed_to = records[-1].seq
+                return records
         for start in (offset, 0, 0):  # a writer may close a file during a read
-            if records := self._follow(end, state, size, start):
+            if records := self._follow(end, state, size, self._records(end.seq, start)):
                 return records
         self.missing_link = end.chain
         return []
 
-    def _follow(self, end: Point, state: Point, size: int, start: int) -> list[journal.Record]:
+    def _follow(
+        self, end: Point, state: Point, size: int, source: _Records
+    ) -> list[journal.Record]:
         """A record is committed if `state` or a later record continues its chain."""
         committed: list[journal.Record] = []
         chain, candidates = end.chain, dict[bytes, tuple[journal.Record, int]]()
-        for record, offset in self._records(end.seq, start):
+        for record, offset in source:
             if record.before in candidates:
                 previous, previous_end = candidates[record.before]
                 committed.append(previous)
@@ -104,19 +116,21 @@ class LocalStore:
                 candidates[record.after] = record, offset
         return committed
 
-    def _records(self, after: int, start: int) -> Iterator[tuple[journal.Record, int]]:
+    def _records(self, after: int, start: int) -> _Records:
         closed = [file.path for file in journal.closed_files(self.folder) if file.seq > after]
         for path in (*closed, f"{self.folder}/{journal.NAME}"):
-            for record, offset in journal.records_in(_read_from(path, start)):
-                yield record, start + offset
+            yield from _records_of(path, start)
             start = 0
 
     def trim_journal(self, seq: int) -> None:
         """Delete the closed files of the journal up to an entry that the bucket has."""
+        if seq == self.trimmed_to:
+            return
         with suppress(FileNotFoundError):
             for file in journal.closed_files(self.folder):
                 if file.seq <= seq:
                     file.path.unlink(missing_ok=True)
+        self.trimmed_to = seq
 
     def clear_journal(self, end: Point) -> None:
         """Under the write lock: empty the journal, unless a record follows `end`."""
@@ -124,6 +138,11 @@ class LocalStore:
             journal.clear(self.folder)
             self.cursor = end.seq, 0
         self.stamp = self.read_stamp()
+
+
+def _records_of(path: Path | str, start: int) -> _Records:
+    for record, offset in journal.records_in(_read_from(path, start)):
+        yield record, start + offset
 
 
 def _read_from(path: Path | str, start: int) -> bytes:
