@@ -32,7 +32,7 @@ _TIMEOUT_S = 15.0
 _SOON_S = 2.0
 _POLL_S = 0.05
 _SKIP_FACTOR = 3
-"""After a failed request, a node is skipped for this many times as long as the request took."""
+"""After a failed request, skip the node for the request's duration times this factor."""
 SILENT = f"it does not answer: {Remedy.START_NODE}"
 
 
@@ -90,7 +90,7 @@ class Peers:
         return self.ask(member, wanted)
 
     def catalogs(self) -> dict[str, CopyState]:
-        """Return the usable catalog of each other node that answers soon, by node."""
+        """Return the catalog state of each peer that has a usable one and replies in time."""
         answers = answers_of(self, self._cluster.others, ListCopies(SYSTEM), _SOON_S)
         return {
             name: copy for name, copies in answers.items() for copy in copies if not copy.problem
@@ -113,7 +113,7 @@ class Peers:
         return None
 
     def fetch_removed(self, store_id: str, incarnation: int, least: int, path: Path) -> None:
-        """Like `fetch`, for a replica in the trash that has the entry `least`."""
+        """Like `fetch`, but copy a trashed replica that has applied at least entry `least`."""
         members = self._nodes_with_replica(store_id, incarnation, least, removed=True)
         self._fetch(members, store_id, path, incarnation)
 
@@ -239,7 +239,7 @@ class Peers:
         return [(members[name].host.lower(), members[name].port) for name in hosts]
 
     def close(self) -> None:
-        """Close all connections. One that is still being opened is closed once it opens."""
+        """Close all connections. A pending connection is closed as soon as it opens."""
         self._closed = True
         for database in list(self._open.values()):
             database.close()

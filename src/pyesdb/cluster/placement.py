@@ -119,7 +119,7 @@ class Placement:
         return max(*copies, self.log_replicas_min)
 
     def shared_replicas(self, wanted: int) -> int:
-        """Return the replica count of a stream that stores with `wanted` replicas share."""
+        """Return a shared stream's replica count, for stores with `wanted` replicas."""
         count = wanted if wanted == self.replicas else self._cap_replicas(wanted)
         return max(count, self.log_replicas_min)
 
@@ -139,7 +139,7 @@ class Placement:
         return (ranked if order is None else self._spread(sorted(ranked, key=order)))[:count]
 
     def is_crowded(self, nodes: Collection[str], count: int) -> bool:
-        """True if a zone contains more of `nodes` than a log with `count` replicas needs there."""
+        """Whether `nodes` are more concentrated in one zone than `count` replicas need to be."""
         return self._fullest_zone(nodes)[1] > self._fullest_zone(self.log_hosts(0, count))[1]
 
     def _fullest_zone(self, nodes: Iterable[str]) -> tuple[str, int]:

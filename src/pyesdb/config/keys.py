@@ -41,7 +41,7 @@ class KeySource:
         self._required = required
         self._setting = lookup if given is None else given
         self.fault = fault
-        """Why this source has no key for any store (a typo, a missing directory), or ""."""
+        """Returns why the source is misconfigured (a typo, a missing directory), or ""."""
 
     def __eq__(self, other: object) -> bool:
         """Compare by configuration. An application may open a database once per request."""
@@ -81,15 +81,15 @@ class KeySource:
         return cls(lookup, location, required=required, given=value, fault=fault)
 
     def keys(self, store_id: str) -> tuple[Key, ...]:
-        """The keys of a store, the current one first; empty: it is not encrypted.
+        """Return a store's keys, current key first, or () if the source has none.
 
-        Raises AccessDenied if they cannot be read, InvalidConfig if they are invalid.
+        Raises AccessDenied if the keys cannot be read, and InvalidConfig if they are invalid.
         """
         try:
             value = self._lookup(store_id)
         except PyesdbError:
             raise
-        except Exception as error:  # a function of the user may raise anything
+        except Exception as error:  # a user-supplied function may raise anything
             raise AccessDenied(
                 f"The key of store {store_id!r} could not be read from {self._location} "
                 f"({type(error).__name__}): correct the cause, then try again."
@@ -97,7 +97,7 @@ class KeySource:
         return _parse_keys(value, f"The value from {self._location} for store {store_id!r}")
 
     def private_paths(self) -> tuple[str, ...]:
-        """The forms in which messages may mention the paths of the key files."""
+        """Return every spelling of the key files' location that may appear in a message."""
         location = self._location.removeprefix(_FILE)
         if location == self._location:
             return ()
@@ -116,7 +116,7 @@ class KeySource:
     def for_new(self, store_id: str) -> Key | None:
         """The key for a new store, or None if it is to be unencrypted.
 
-        Raises AccessDenied, and InvalidConfig if this source has no key for any store.
+        Raises InvalidConfig for a misconfigured source, AccessDenied for an unavailable key.
         """
         keys = self.keys(store_id)
         if keys:
@@ -152,7 +152,7 @@ def _parse_keys(value: object, location: str) -> tuple[Key, ...]:
 
 
 def _split_keys(value: str | bytes | bytearray) -> Iterable[object]:
-    """A text may have several keys, separated by white space; 32 bytes are one key."""
+    """Split a value into whitespace-separated keys. Exactly 32 raw bytes are a single key."""
     if isinstance(value, str):
         return value.split() or [value]
     raw = bytes(value)

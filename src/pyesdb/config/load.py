@@ -1,4 +1,4 @@
-"""Settings from `open(config=)`, a TOML file and the environment, combined, each with its origin.
+"""Merges settings from `open(config=)`, a TOML file and the environment, and tracks origins.
 
 Later layers override earlier ones: default < file < PYESDB_* < mapping given in code. The store
 settings among them form the layer "server": they apply to new stores, never to existing ones. Only
@@ -37,29 +37,29 @@ OTHER_VARIABLES = {
 
 ENCRYPTION = "encryption"
 CODE = "config="
-"""The origin of values from a mapping."""
+"""The origin label for settings passed as a mapping in code."""
 
 
 class SettingValue(NamedTuple):
-    """A given value in its stored form, and its origin: a file, a variable, `config=`."""
+    """A setting's normalized value and its origin: a file, a variable or `config=`."""
 
     value: Any
     origin: str
 
 
 class LoadedConfig(NamedTuple):
-    """All given settings. The others have their defaults."""
+    """The explicitly configured settings. Omitted settings use their defaults."""
 
     given: dict[str, SettingValue]
     encryption: Mapping[str, Any] | None = None
 
     def server(self) -> dict[str, Any]:
-        """The settings of stores: the layer "server" of new stores."""
+        """Return the configured defaults for new stores (the "server" layer)."""
         stored = [name for name in BY_NAME if name in self.given and name != "raft_group"]
         return {name: self.given[name].value for name in stored}
 
     def process(self, name: str) -> Any:
-        """A setting of this process, or its default."""
+        """Return the value of a process-wide setting, or its default."""
         return self.effective(name).value
 
     def effective(self, name: str) -> SettingValue:
@@ -73,7 +73,7 @@ def variable(name: str) -> str:
 
 
 def load(config: Config | None, environ: Mapping[str, str]) -> LoadedConfig:
-    """Settings from `config` (a mapping, a path, or None: PYESDB_CONFIG) and `environ`.
+    """Load settings from `environ` and `config`: a mapping, a path, or None for PYESDB_CONFIG.
 
     Raises InvalidConfig, which names the origin of the invalid value.
     """
@@ -90,7 +90,7 @@ def load(config: Config | None, environ: Mapping[str, str]) -> LoadedConfig:
 
 
 def _from_environ(environ: Mapping[str, str]) -> dict[str, SettingValue]:
-    """Settings from variables. An empty variable counts as missing."""
+    """Read settings from environment variables. An empty variable counts as unset."""
     settings: dict[str, SettingValue] = {}
     for name in SETTINGS:
         origin = variable(name)

@@ -10,18 +10,18 @@ import re
 from pyesdb.model.errors import InvalidTarget, RequestError
 
 _WRAPPING = r"""\A(?:[\s\ufeff\u200b"'`\u2018\u2019\u201c\u201d<(\\=]|[A-Z_]+=)+"""
-"""What a copied or badly quoted value may begin with."""
+"""Matches stray leading characters left by copying or bad quoting."""
 _HOST = r"(?:[\w.-]+|\[[0-9a-f:.]+\])"
 _THIS_OR_IP = r"(?:localhost|\d{1,3}(?:\.\d{1,3}){3}|\[[0-9a-f:.]+\])"
 _PORT = r"(?:80|\d{3,5})"
-"""Other two-digit numbers are excluded, because they may be the minutes of a time."""
+"""Matches a port. 80 is the only two-digit port, because others may be the minutes of a time."""
 _END = r"""(?:[,/?\s"'`]|\Z)"""
 _RELATIVE = r"(?![./~])"
 _SLASHES = r"(?:pyesdb;?/+|:?//)?"
-"""What may be left of the scheme."""
+"""Matches the remains of a mistyped scheme."""
 
 _CERTAIN = r"(?i)\A[a-z][\w+.:-]*://|(?<![\w.-])pyesdb:[/\\]|pyesdb_[\w-]{43}@"
-"""A scheme at the start. Our scheme or a token anywhere, because the path may have been joined."""
+"""Matches a leading scheme, or `pyesdb:/` or a token anywhere, since paths may be joined."""
 _LIKELY = "(?i)" + "|".join(
     (
         r"[a-z][a-z0-9+.-]+:/",  # pathlib has merged the slashes of a scheme
@@ -86,7 +86,7 @@ def check_local_file(path: str) -> None:
 
 
 def _describe_mistake(path: str, text: str) -> str:
-    """Describe what is wrong with a path. `text` is the path without its wrapping."""
+    """Describe what is wrong with a path. `text` is the path with `_WRAPPING` stripped."""
     scheme = re.match(_SCHEME, text)
     if scheme and scheme[1].lower() != "pyesdb":
         return (

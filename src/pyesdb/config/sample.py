@@ -28,7 +28,7 @@ _UNITS = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 
 
 def format_duration(seconds: float) -> str:
-    """Format seconds for people: "15min". A fraction stays in seconds."""
+    """Format a duration in the largest unit that divides it, such as "15min", or else seconds."""
     for size, unit in _UNITS:
         if seconds >= size and seconds % size == 0:
             return f"{seconds // size:.0f}{unit}"

@@ -79,7 +79,7 @@ def _check_trash_keep(value: object) -> float:
 
 
 def _check_kurrent(value: object) -> str:
-    if isinstance(value, bool):  # as people write it in a TOML file
+    if isinstance(value, bool):  # TOML users tend to write true or false
         return "on" if value else "off"
     if value not in ("on", "off"):
         raise InvalidConfig(f'kurrent must be "on" or "off", not {value!r:.60}.')
@@ -234,7 +234,7 @@ TABLE = (
 """The settings of a store."""
 
 CLUSTER_SINCE = {"replicas": 0, "raft_group": 4}
-"""The settings of a store that only a cluster has, with the machine version that each needs."""
+"""The minimum machine version of each cluster-only store setting."""
 
 SINCE = CLUSTER_SINCE | {"allow_redaction": 4, "record_traceparent": 4}
 """The minimum machine version at which a cluster accepts each of these settings."""
@@ -341,7 +341,7 @@ def available_settings(*, is_cluster: bool) -> dict[str, Setting]:
 
 
 def explain_unknown(name: object, known: Iterable[str]) -> str:
-    """The message for an unknown setting, with the most similar known one."""
+    """Return the error message for an unknown setting, suggesting the closest known name."""
     known = list(known)
     similar = get_close_matches(str(name), known, 1, 0.5)
     hint = f"did you mean {similar[0]!r}?" if similar else f"the settings are {', '.join(known)}"
@@ -351,7 +351,7 @@ def explain_unknown(name: object, known: Iterable[str]) -> str:
 def check_settings(settings: Mapping[str, Any], *, clearing: bool = False) -> dict[str, Any]:
     """Convert settings into their stored form. Raises InvalidConfig.
 
-    `clearing`: None is allowed, and resets a setting to the layer below.
+    If `clearing` is true, None is allowed and resets a setting to its inherited value.
     """
     values: dict[str, Any] = {}
     for name, value in settings.items():
@@ -415,11 +415,11 @@ MACHINE = (
     "max_events", "max_bytes", "max_streams", "max_event_bytes", "max_append_events",
     "max_append_bytes", "max_age", "max_count", "snapshots_keep", "dedup_window", "indexed_payload",
 )  # fmt: skip
-"""Settings that the machine needs. They are in a store's file."""
+"""The settings that the state machine needs, which are kept in the store's file."""
 
 
 def for_machine(config: StoreConfig) -> dict[str, Any]:
-    """The part of a store's settings that enters its log, in the machine's units."""
+    """Return the settings that the state machine needs, with durations in microseconds."""
     values: dict[str, Any] = {name: getattr(config, name) for name in MACHINE}
     for name in _MICROSECONDS:
         values[name] = None if values[name] is None else round(values[name] * 1e6)

@@ -37,7 +37,7 @@ _INT = re.compile(r"[+-]?[0-9]{1,20}")
 
 
 def duration(text: str, what: str) -> float:
-    """Seconds of "90", "30d", "1h 30min" or ISO 8601 like "PT15M". Raises InvalidConfig.
+    """Parse "90", "30d", "1h 30min" or ISO 8601 ("PT15M") into seconds. Raises InvalidConfig.
 
     Months and years are not allowed, because their length varies.
     """
@@ -65,7 +65,7 @@ _SIZE = re.compile(rf"({_NUMBER}) ?([a-z]*)")
 
 
 def size(text: str, what: str) -> int:
-    """Bytes of "1000000", "10MB" (a thousand kB) or "10MiB" (1024 KiB); raises InvalidConfig."""
+    """Parse a size such as "1000000", "10MB" or "10MiB" into bytes. Raises InvalidConfig."""
     value = text.strip().lower()
     if _INT.fullmatch(value):
         return int(value)
@@ -99,7 +99,7 @@ KINDS: dict[str, Kind] = {name: _kind(name, hint) for name, hint in _HINTS.items
 
 
 def choices(name: str) -> tuple[str, ...]:
-    """The allowed words of a setting, () if it accepts other values."""
+    """Return a setting's allowed values, or () if it is not an enumeration or a flag."""
     hint = _HINTS[name]
     if hint is bool:
         return "false", "true"

@@ -1,4 +1,4 @@
-"""`Decider`: how a state is computed from events; the results of `handle` and `state`."""
+"""Defines `Decider`, and the result types of `Store.handle` and `Store.state`."""
 
 import inspect
 from collections.abc import Callable

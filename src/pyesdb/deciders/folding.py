@@ -24,11 +24,11 @@ class Fold(Generic[S]):
         self.base = -1
         """The version of the snapshot that the fold started from, or -1."""
         self.source = "" if codec is None else codec.source
-        """The source of that snapshot."""
+        """The source name of the snapshot that the fold started from."""
         self.types: set[str] | None = set()
         """The types of all folded events, or None if the snapshot does not record them."""
         self.stored_count = 0
-        """How many of the events this call has stored."""
+        """The number of folded events that the current call appended."""
         self.loaded_at = 0
         """The store's position when the events of a stream were read."""
         self._count = self._position = 0
@@ -38,7 +38,7 @@ class Fold(Generic[S]):
         self._has_gap = False
 
     def start(self, snapshot: Snapshot | None) -> bool:
-        """Start from a snapshot. Returns False if it cannot be used; then start without it."""
+        """Load the state from a snapshot. Return False if the caller must fold without it."""
         codec = self._codec
         if snapshot is None or codec is None:
             return True
@@ -98,16 +98,16 @@ class Fold(Generic[S]):
         self.state = self._decider.evolve(self.state, body_or_event(event))
 
     def add_selected(self, event: RecordedEvent) -> None:
-        """Fold the next event of a selector. Its state has no snapshots, so it needs no `types`."""
+        """Fold a selector's next event. Skips `types`, which only snapshots need."""
         self.state = self._decider.evolve(self.state, body_or_event(event))
         self._count += 1
         self._position = event.position
 
     @property
     def extent(self) -> tuple[int | None, ...]:
-        """Identifies the folded events.
+        """A value that identifies which events were folded.
 
-        A version would not: deletion keeps a stream's version; any append moves a selector's head.
+        A version is not enough: deletion leaves it unchanged; any append moves a selector's head.
         """
         return self.base, self._first, self._next, self._count, self._position
 

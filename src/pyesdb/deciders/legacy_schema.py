@@ -15,7 +15,7 @@ from msgspec import inspect
 
 
 def legacy_schema(kind: Any) -> dict[str, Any]:
-    """Return the schema of a type without what later releases of msgspec have added or changed."""
+    """Return a type's JSON schema as msgspec 0.22 generated it."""
     classes = list(_classes_in(inspect.type_info(kind), set()))
     kinds = [kind, *[info.cls for info in classes]]
     (schema, *references), definitions = msgspec.json.schema_components(kinds)
@@ -57,7 +57,7 @@ def _restore(definition: dict[str, Any], info: Any) -> None:
 
 
 def _drop_listed_keys(part: Any) -> None:
-    """Remove the allowed keys of each dictionary whose keys are literals or members of an enum."""
+    """Recursively remove `propertyNames` from schemas of dicts with literal or enum keys."""
     if isinstance(part, dict):
         schema = cast("dict[str, Any]", part)
         if schema.get("type") == "object" and {"enum", "$ref", "anyOf"}.intersection(

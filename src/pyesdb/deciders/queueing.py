@@ -17,7 +17,7 @@ _current_ticket: ContextVar["Ticket | None"] = ContextVar("joined", default=None
 
 
 class Ticket:
-    """One call's place in the queue `key`. `new_event` makes an Event of threading or asyncio."""
+    """A call's place in the queue for `key`. `new_event` creates a threading or asyncio Event."""
 
     def __init__(self, key: Hashable, new_event: Callable[[], Any]) -> None:
         self._key = key

@@ -84,7 +84,7 @@ class SnapshotCodec(Generic[S]):
         return legacy_sources(self._evolve, self._kinds)
 
     def metadata(self, types: Iterable[str] | None) -> dict[str, Any]:
-        """Return the metadata for a state folded from these event types, which may be unknown."""
+        """Return snapshot metadata for these event types, or {} if the types are unknown."""
         if types is None:
             return {}
         names = sorted(types)

@@ -1,4 +1,4 @@
-"""A directory in this process, for the tasks of one event loop.
+"""The asyncio backend for a database directory that this process has opened.
 
 Commands are queued from the event loop and awaited. Everything else runs in the node's small pool
 of threads, so that it never blocks the loop. Long work runs on threads of the loop's own pool.
@@ -61,7 +61,7 @@ class PooledRead:
 
 
 class AsyncEmbeddedStore(LocalStore):
-    """A running store, for one handle; see `api.backend.AsyncStoreBackend`."""
+    """The async backend for a local store; see `api.backend.AsyncStoreBackend`."""
 
     def __init__(self, database: "AsyncEmbeddedDatabase", store: EmbeddedStore) -> None:
         super().__init__(store.node, store.runtime)
@@ -69,7 +69,7 @@ class AsyncEmbeddedStore(LocalStore):
         self._store = store
 
     def submit(self, command: Command, timeout_s: float | None = None) -> Awaitable[Outcome]:
-        """Store a command; returns its outcome, or raises its refusal."""
+        """Submit a command and return its outcome. Raises an error if the store refuses it."""
         loop = self._database.loop.check()
         self.node.check_writable()
         limit = self.runtime.config.timeout if timeout_s is None else timeout_s
@@ -115,7 +115,7 @@ class AsyncEmbeddedStore(LocalStore):
 
 
 class AsyncEmbeddedDatabase:
-    """One handle of a node; see `api.backend.AsyncDatabaseBackend`."""
+    """The async backend for a local database; see `api.backend.AsyncDatabaseBackend`."""
 
     def __init__(self, database: EmbeddedDatabase, loop: Loop) -> None:
         self._database = database
@@ -133,7 +133,7 @@ class AsyncEmbeddedDatabase:
 
     @property
     def node(self) -> Node:
-        """The node; raises DatabaseClosed, Forked."""
+        """The open node. Raises DatabaseClosed after `close`, and Forked in a forked child."""
         return self._database.node
 
     async def in_pool(self, function: Callable[[], T]) -> T:
@@ -148,7 +148,7 @@ class AsyncEmbeddedDatabase:
     async def find(
         self, store_id: str, types: Types | None, timeout_s: float | None
     ) -> AsyncEmbeddedStore:
-        """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting."""
+        """Look up a store by id. Raises StoreNotFound, StoreFailed or StoreStarting."""
         store = await self.in_pool(lambda: self._database.find(store_id, types, timeout_s))
         return AsyncEmbeddedStore(self, store)
 
@@ -163,5 +163,5 @@ class AsyncEmbeddedDatabase:
         await self.in_pool(lambda: self._database.close_files(store_id))
 
     async def close(self) -> None:
-        """Release the node; its last handle closes it."""
+        """Release this handle, and close the node if no other handle is open."""
         await on_thread(asyncio.get_running_loop(), None, self._database.close)

@@ -53,7 +53,7 @@ class EmbeddedDatabase:
         self._node: Node | None = opened.node
         """None after this handle was closed."""
         self._shared = opened.node
-        """The same node. Stores of a closed handle use it as long as another handle is open."""
+        """The node, kept after `close` so that stores work while another handle is open."""
         self._keys = opened.keys
         self._server = opened.server
         self._max_stores = opened.max_stores
@@ -69,22 +69,22 @@ class EmbeddedDatabase:
 
     @property
     def node(self) -> Node:
-        """The node; raises DatabaseClosed, Forked."""
+        """The open node. Raises DatabaseClosed after `close`, and Forked in a forked child."""
         if self._node is None:
             raise DatabaseClosed
         self._node.check()
         return self._node
 
     def check(self) -> None:
-        """Raise DatabaseClosed or Forked, unless it is open."""
+        """Raise DatabaseClosed after `close`, and Forked in a forked child."""
         _ = self.node
 
     def check_writable(self) -> None:
-        """Raise AccessDenied if it was opened read-only."""
+        """Raise AccessDenied if the database was opened read-only."""
         self._shared.check_writable()
 
     def start(self) -> None:
-        """Create the default store, which exists from the first start on."""
+        """Create the default store if it is missing, unless the database is read-only."""
         if self.node.read_only:
             return
         try:
@@ -95,7 +95,7 @@ class EmbeddedDatabase:
             raise
 
     def find(self, store_id: str, types: Types | None, timeout_s: float | None) -> EmbeddedStore:
-        """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting."""
+        """Look up a store by id. Raises StoreNotFound, StoreFailed or StoreStarting."""
         node = self._shared
         return EmbeddedStore(node, node.runtime(store_id, timeout_s), types)
 
@@ -116,13 +116,13 @@ class EmbeddedDatabase:
         request = validate(request)
         skips_barrier = handler.skips_barrier and handler.skips_barrier(context, request)
         if request.needs_newest_catalog() and not skips_barrier:
-            # A lagging node would refuse the change, or find nothing to do.
+            # Catch up first: a lagging node would refuse the change, or find nothing to do.
             system = self.node.system
             system.catch_up(system.config.timeout)
         return cast(T, handler.run(context, request))
 
     def context(self, on_progress: OnProgress | None, visible: Visible) -> RequestContext:
-        """The context of a request through this handle."""
+        """Build a request context with this handle's defaults."""
         options = self.default, self._server, self._max_stores
         return RequestContext(self.node, *options, on_progress, visible)
 
@@ -137,7 +137,7 @@ class EmbeddedDatabase:
             node.open_stores.close(runtime)
 
     def close(self) -> None:
-        """Release the node; its last handle closes it. May be called again."""
+        """Release this handle, and close the node if no other handle is open. Idempotent."""
         if (
             self._node is not None
             and self._node.ended is None
@@ -152,7 +152,7 @@ class EmbeddedDatabase:
             release(node, self._keys)
 
     def warn_if_open(self) -> None:
-        """Warn that the database was not closed, and close it. No data is damaged."""
+        """If the database is still open, emit a ResourceWarning and close it safely."""
         if self._node is not None and self._node.ended is None:
             warnings.warn(
                 f"Unclosed database {self._node.base}: use `with`, or call close().",

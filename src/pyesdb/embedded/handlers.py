@@ -1,4 +1,4 @@
-"""Collects the handlers of a directory, and handles the requests about the node itself."""
+"""Collects a local database's request handlers, and implements the node-level ones."""
 
 from typing import Any, NoReturn
 
@@ -20,7 +20,7 @@ from pyesdb.runtime.telemetry.clock import now_us
 
 
 def refuse_without_cluster() -> NoReturn:
-    """Refuse a request that only a node of a cluster has a handler for."""
+    """Raise RequestError for a cluster-only request to a standalone database."""
     raise RequestError(
         "This database does not belong to a cluster: use the address of a node, pyesdb://HOST"
     )

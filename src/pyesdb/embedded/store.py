@@ -36,7 +36,7 @@ T = TypeVar("T")
 
 
 class TypedSource:
-    """A store, for reads whose events have bodies of registered types."""
+    """A read source that attaches the registered event types to a store's events."""
 
     def __init__(self, runtime: StoreRuntime, types: "Types") -> None:
         self._runtime = runtime
@@ -74,7 +74,7 @@ class LocalStore:
 
     @property
     def may_lag(self) -> bool:
-        """True on a node of a cluster."""
+        """Whether reads may be stale, which is the case on any cluster node."""
         return self.node.replication is not None
 
     def token(self, applied: int = 0) -> Token:
@@ -82,7 +82,7 @@ class LocalStore:
         return Token(self.incarnation, max(applied, self.runtime.applier.newest))
 
     def on_submitted(self, command: Command) -> None:
-        """Called after a command that may give a stream a max_age."""
+        """Set `has_max_age` if the command may have given a stream a `max_age`."""
         if isinstance(command, SetStreamMetadata):
             self.runtime.has_max_age = True
 
@@ -102,7 +102,7 @@ class LocalStore:
         self.runtime.post(PostedCall(command, lambda call: on_answer(call.outcome, call.error)))
 
     def blocked_by(self) -> str:
-        """The other process that holds the store's lock file, as text; "" if there is none."""
+        """Describe the other process that holds the store's lock file, or return ""."""
         return self.runtime.queue.lock_holder()
 
     def is_unreachable(self, error: BaseException) -> bool:
@@ -111,14 +111,14 @@ class LocalStore:
 
 
 class EmbeddedStore(LocalStore):
-    """A running store, for one handle; see `api.backend.StoreBackend`."""
+    """The sync backend for a local store; see `api.backend.StoreBackend`."""
 
     def __init__(self, node: Node, runtime: StoreRuntime, types: "Types | None") -> None:
         super().__init__(node, runtime)
         self._source: Source = runtime if types is None else TypedSource(runtime, types)
 
     def submit(self, command: Command, timeout_s: float | None = None) -> Outcome:
-        """Store a command; returns its outcome, or raises its refusal."""
+        """Submit a command and return its outcome. Raises an error if the store refuses it."""
         node = self.node
         detect_fork()  # first: a thread of the parent may have held a lock that the call needs
         if node.ended is not None or node.read_only:

@@ -29,7 +29,7 @@ _VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)\}?(?:/|$)")
 
 
 def parse(target: str | PathLike[str] | None) -> str:
-    """The directory, or ":memory:"; raises InvalidTarget, NoTarget."""
+    """Resolve a target to a directory path or ":memory:". Raises InvalidTarget or NoTarget."""
     if target is None:
         target = os.environ.get("PYESDB_URL") or os.environ.get("PYESDB_DATA_DIR")
         if not target:
@@ -51,7 +51,7 @@ class OpenNode(NamedTuple):
 
     node: Node
     keys: KeySource | None
-    """Released together with the handle."""
+    """The handle's key source, which is released when the handle closes."""
     server: dict[str, Any]
     """Default settings that are written into stores created through this handle."""
     max_stores: int | None
@@ -69,7 +69,7 @@ def open_target(
     replication: Replication | None = None,
     taking_over: bool = False,
 ) -> OpenNode:
-    """The node of a target, and the defaults for stores that are created through this handle.
+    """Open a target's node, and return it with this handle's defaults for new stores.
 
     `taking_over`: the settings belong to a cluster that is about to take over the directory.
     """
@@ -134,9 +134,9 @@ def closed_target(
 
 
 def directory(place: str, depth: int = 1) -> Path:
-    """The directory of a target; `~` is the home directory, as in a shell.
+    """Resolve a target to an absolute directory, expanding `~` as a shell does.
 
-    `depth`: how many functions are between this one and the caller that a warning names.
+    `depth` is the number of stack frames to skip, so that a warning points at the user's code.
 
     Early releases took `~` for an ordinary name, so a database in a directory of that name is still
     opened. Raises InvalidTarget if both places have a database.

@@ -38,7 +38,7 @@ from pyesdb.runtime.telemetry.log import logger
 LIFE_US = 120_000_000
 """How long the catalog may take to record a new stream."""
 CREATING_MAX = 8
-"""A node has at most this many requests in flight. More would only time out on busy servers."""
+"""The maximum number of concurrent create requests. More would time out on busy servers."""
 STUCK_S = 1.0
 """A request that takes longer no longer counts as in flight. For some time after a crash,
 JetStream still chooses the dead server to lead new streams, and these wait for an election."""
@@ -52,7 +52,7 @@ _KEY = re.compile(r"[sm]([0-9a-f]+)x[0-9a-f]{16}(r\d+)?")
 
 
 def recordable_until(key: str) -> int | None:
-    """The last time (us) at which a stream can be recorded; None if its key has no such time."""
+    """Return the deadline (us) for recording a stream in the catalog, if its key encodes one."""
     match = _KEY.fullmatch(key)
     return match and int(match[1], 16) * 1_000_000
 
@@ -87,7 +87,7 @@ class NewStreams:
         try:
             await request
         except Unavailable:
-            self.discard(stream.key)  # only the answer may have been lost
+            self.discard(stream.key)  # the stream may exist even though the request failed
             raise
         return stream
 

@@ -1,4 +1,4 @@
-"""Asks the nodes about their stores and versions. This works before they accept connections."""
+"""Asks the nodes for their stores and versions over NATS, even before they accept connections."""
 
 from __future__ import annotations
 

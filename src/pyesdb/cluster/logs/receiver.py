@@ -64,7 +64,7 @@ class Receiver:
         self.last_entries: dict[int, int] = {}
         """Each log's last entry by incarnation, including stores that this node does not host."""
         self._unrecorded: dict[str, int] = {}
-        """The last message of each stream whose record has not reached this node yet, by key."""
+        """The last message number of each stream that the local catalog lacks, by stream name."""
         self.entry_listeners: list[Callable[[int], None]] = []
         self._check_at = 0.0
         """When the logs are next checked for missed entries (monotonic seconds)."""
@@ -74,7 +74,7 @@ class Receiver:
         """The logs that had no majority at the last check, by stream name."""
 
     def start(self) -> None:
-        """Subscribe to the entries, and start the periodic check. Call it from another thread."""
+        """Subscribe to entries and start the periodic check. Call off the connection's thread."""
         self._connection.on_connected = self._on_reconnected
         for subject, handler in (
             (f"{self._streams.prefix}.new.*", self._on_message),
@@ -94,7 +94,7 @@ class Receiver:
             listener(incarnation)
 
     def _report_message(self, name: str, message: int) -> None:
-        """Report a message of a stream, if it is a new entry of an open period."""
+        """Notify the listeners if this message is an entry of an open period."""
         incarnation, period = self._streams.owner_of(name) or (0, None)
         if period is None:
             if len(self._unrecorded) >= _UNRECORDED_MAX:

@@ -32,7 +32,7 @@ def retire_streams(records: LogRecords, keys: Collection[str]) -> None:
 def write_records(
     records: LogRecords, changes: Mapping[int, LogRecord], until: int = POSITION_MAX
 ) -> list[int]:
-    """Send records together, by incarnation; returns the incarnations that are confirmed.
+    """Write log records concurrently, and return the incarnations whose write was confirmed.
 
     See `LogRecords.write`. One catalog entry can hold many records.
     """

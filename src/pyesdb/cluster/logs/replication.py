@@ -54,7 +54,7 @@ class CopySource(Protocol):
         ...
 
     def catalogs(self) -> dict[str, CopyState]:
-        """Return the usable catalog of each other node that answers soon, by node."""
+        """Return the catalog state of each peer that has a usable one and replies in time."""
         ...
 
     def are_caught_up(self, copy: CopyState, hosts: Collection[str]) -> bool:
@@ -82,7 +82,7 @@ class Replication:
         self._read_progress: Callable[[str, int], Progress] | None = None
         self._pool = Relay("pyesdb-apply")
         self._catalog_pool = Relay("pyesdb-apply-catalog")
-        """Waking stores wait for the catalog, so its entries do not queue with theirs."""
+        """A separate pool, so that the catalog never queues behind stores that wait for it."""
         node = StreamContext(
             connection, self._roll_call, prefix, self._pool.submit_all, self._receiver.report_entry
         )
@@ -95,7 +95,7 @@ class Replication:
         self._connection.call(self.shared.listen(), API_S)
 
     def close(self) -> None:
-        """End the threads. The logs must already be closed."""
+        """Shut down the thread pools. The logs must already be closed."""
         self.shared.close()
         self._pool.shutdown()
         self._catalog_pool.shutdown()

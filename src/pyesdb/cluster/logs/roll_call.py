@@ -74,7 +74,7 @@ class RollCall:
         await self.serve(_TOPIC, Question, self._describe)
 
     async def ask(self, question: Question) -> dict[str, Progress]:
-        """Return the answers of the other nodes. A node that is not a voter may have a replica."""
+        """Return each peer's progress. Non-voters are asked too, as they may have a replica."""
         nodes, voters = self._placement.nodes, self.voters(question.incarnation)
         answers = await self.gather(_TOPIC, question, Progress, () if question.missing else voters)
         if not is_majority([self.own_name, *answers], voters):

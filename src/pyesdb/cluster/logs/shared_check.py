@@ -35,7 +35,7 @@ class SharedQuestion(msgspec.Struct, frozen=True):
 
     key: str
     periods: list[tuple[PeriodKey, str, dict[str, Progress]]]
-    """The periods, each with the id of its store and with `Question.missing`."""
+    """One tuple per period: its key, its store's id, and a value like `Question.missing`."""
 
 
 class _UnconfirmedPeriod:
@@ -45,9 +45,9 @@ class _UnconfirmedPeriod:
         self.has_verdict = False
         """Whether the period has been judged under the current leader."""
         self.short_since: float | None = None
-        """Since when every check has found the period short (monotonic seconds)."""
+        """When the current run of SHORT verdicts began (monotonic seconds)."""
         self.is_lost = False
-        """Whether the period has been short for so long that it must be ended."""
+        """Whether the period has lacked entries for so long that it must be ended."""
 
 
 class SharedCheck:
@@ -79,12 +79,12 @@ class SharedCheck:
         return doubt.since if doubt else None
 
     def interrupt(self) -> None:
-        """Record that the leader may have changed, so that its successor is judged afresh."""
+        """Reset all verdicts, because the stream's leader may have changed."""
         for doubt in self._doubts.values():
             doubt.has_verdict, doubt.short_since, doubt.is_lost = False, None, False
 
     def take_warnings(self, question: SharedQuestion) -> bool:
-        """Return whether another node reports lost entries in a period that is confirmed here."""
+        """Record a peer's reports of lost entries in confirmed periods. Return True if any."""
         is_warned = False
         for period, _, missing in question.periods:
             if missing and (log := self._logs.started.get(period)) and not log.is_held:
@@ -126,7 +126,7 @@ class SharedCheck:
             self._decide(log, progress, verdict, info)
 
     async def _ask(self, logs: list[PartLog]) -> dict[str, dict[PeriodKey, Progress]]:
-        """Ask all nodes. Only a repeated question waits for slow ones, as some stores need them."""
+        """Collect the peers' progress. Only a retry waits for slow nodes that a store may need."""
         is_repeated = all(self._unconfirmed_period(log.period).has_verdict for log in logs)
         question = SharedQuestion(self._key, [])
         for log in logs:

@@ -38,11 +38,11 @@ _FETCHES_MAX = 8
 _FETCHED_BYTES = 64 << 10
 """A lagging store stops fetching and applies its batches after this many bytes."""
 _SPAN_MAX = 32
-"""Messages that are this close together are read with one request."""
+"""One read request spans at most this many messages."""
 
 
 class StreamContext(NamedTuple):
-    """What the shared streams of a node have in common."""
+    """The dependencies that all shared streams of a node use."""
 
     connection: NatsConnection
     roll_call: RollCall
@@ -50,7 +50,7 @@ class StreamContext(NamedTuple):
     apply: Callable[[Sequence[Job]], None]
     """Runs jobs on the applying thread. Raises RuntimeError if the node is closing."""
     on_entry: Callable[[int], None]
-    """Called with the incarnation of each part."""
+    """Called with the store's incarnation for each newly indexed entry."""
 
 
 class SharedStream(StreamLink[Flight]):
@@ -64,7 +64,7 @@ class SharedStream(StreamLink[Flight]):
         self.logs = PartLogs(self)
         self.check = SharedCheck(key, self.logs, node.roll_call, recorded_end)
         self.indexed_since: float | None = None
-        """Since when the index has had all messages of the current leader (monotonic seconds)."""
+        """When the index caught up with the current leader (monotonic seconds), or None."""
         self._next = 1
         self._may_send = asyncio.Event()
         self._has_new_log = asyncio.Event()
@@ -76,7 +76,7 @@ class SharedStream(StreamLink[Flight]):
         self._gap = 0
         """The number of a message that no server could supply when this node needed it next."""
         self._unreadable: dict[int, float] = {}
-        """Since when no server has supplied an indexed message (monotonic seconds), by number."""
+        """When rereading an indexed message first failed (monotonic seconds), by its number."""
 
     # -- from any thread
 
@@ -139,7 +139,7 @@ class SharedStream(StreamLink[Flight]):
         return self.logs.sender.encode(batch, self.logs.index.prefix())
 
     async def _reread_from_leader(self, messages: list[StreamMessage]) -> list[StreamMessage]:
-        """Reread only what a sender had not indexed, if the leader confirms the indexed prefix."""
+        """Skip rereading the prefix that the last sender had indexed, if the leader agrees."""
         if not messages:
             return []
         prefix = prefix_in(messages[-1].body)
@@ -233,7 +233,7 @@ class SharedStream(StreamLink[Flight]):
         return message is not None and message.time == index.time_of(index.messages)
 
     async def _read_from_leader(self, number: int) -> StreamMessage | None:
-        """Return None if the leader lacks the message. Raises Unavailable."""
+        """Read a message from the leader; None if the leader lacks it. Raises Unavailable."""
         try:
             return await self._read_one(number)
         except StreamError as error:
@@ -242,7 +242,7 @@ class SharedStream(StreamLink[Flight]):
             return None
 
     async def _judge_held_logs(self, info: Info) -> None:
-        """Judge the held logs, and those that start later, for as long as the leader stays."""
+        """Keep checking whether held logs may resume, until the leader changes."""
         await self._wait_for_index(info)
         self.indexed_since = time.monotonic()
         pause = _RETRY_S

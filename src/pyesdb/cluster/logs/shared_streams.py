@@ -22,7 +22,7 @@ from pyesdb.engine.node.log_records import LogRecords
 from pyesdb.model.errors import PyesdbError, Unavailable
 
 _FILES_S = 0.15
-"""How long a node reads files for one roll call. A repeated roll call covers further files."""
+"""The time budget for reading store files in one roll call. Retries cover the remaining files."""
 
 
 class SharedStreams:
@@ -38,7 +38,7 @@ class SharedStreams:
         self._records: LogRecords | None = None
         self._streams: dict[str, SharedStream] = {}
         self.read_progress: Callable[[str, int], Progress] | None = None
-        """Reads the file of a store, given its id and incarnation. Raises PyesdbError."""
+        """Reads a replica's progress from disk, by store id and incarnation. Raises PyesdbError."""
 
     async def listen(self) -> None:
         """Start answering roll calls."""
@@ -56,7 +56,7 @@ class SharedStreams:
         self._reconcile()
 
     def log(self, store_id: str, incarnation: int, period: Period) -> PartLog:
-        """Return the log of a period, which is not started. Raises Unavailable."""
+        """Return a new, unstarted log for a period. Raises Unavailable."""
         if period.stream not in self._streams:  # another listener may be called first
             self._reconcile()
         if (stream := self._streams.get(period.stream)) is None:
@@ -142,7 +142,7 @@ class SharedStreams:
     def _read_files(
         self, periods: list[tuple[PeriodKey, str]], answer: Answer, is_read: asyncio.Event
     ) -> None:
-        """Add replicas to an answer. The order is random, so that repeated questions reach all."""
+        """Add on-disk progress to `answer`, in random order so that retries cover every store."""
         read, deadline = self.read_progress, time.monotonic() + _FILES_S
         try:
             for period, store_id in random.sample(periods, len(periods)):

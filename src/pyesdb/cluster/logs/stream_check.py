@@ -50,7 +50,7 @@ class PeriodCheck:
         return self._roll_call.own_name in self.missing
 
     def warning(self) -> dict[str, Progress]:
-        """The value for `Question.missing`."""
+        """Return `Question.missing`: this node's progress, if the stream seems to have lost it."""
         name = self._roll_call.own_name
         return {name: self.missing[name]} if self.is_suspect and name in self.missing else {}
 
@@ -94,9 +94,9 @@ class PeriodCheck:
         return verdict
 
     def _needs_leaders_node(self, info: Mapping[str, Any]) -> bool:
-        """Whether an entry is older than the clock of a replica, and nothing explains that yet.
+        """Whether a replica's clock matches no checked entry, and the leader's node is silent.
 
-        It may be an old entry of the leader's server. The replica on that node would show this.
+        The leader may hold a stale entry, which the replica on its node would reveal.
         """
         unexplained = any(
             self._times.get(replica.entry) and replica.clock not in (0, *self._times.values())

@@ -46,7 +46,7 @@ from pyesdb.runtime.telemetry.log import logger
 _ACK_TIMEOUT_S = 1.0
 """How long to wait for an acknowledgement before a batch is sent again."""
 _READ_S = 1.0
-"""How long to wait for a replica before reading again. It may be on a server that is cut off."""
+"""Timeout for a read, which is then retried: the chosen replica may be partitioned."""
 _RETRY_S, _RETRY_MAX_S = 0.05, 0.5
 """The first and the maximum delay before a batch is resent. The delay doubles each time."""
 _LATE_S = 0.05
@@ -59,8 +59,8 @@ _REREAD_MAX = 16
 _PAIR = 2
 _SKEW_US = 5_000_000
 _OLD_ANSWERS_S = 4.0
-"""How long a stream must be short before that counts. A deposed leader reports an old last entry,
-but notices sooner that it has no majority."""
+"""How long entries must be missing to count as lost. A deposed leader reports a stale last entry,
+but notices within this time that it has no majority."""
 _WAITING_MAX = 2048
 """The maximum number of entries buffered for a store that applies them slower than they arrive."""
 _MISFITS = State.BEHIND, State.SHORT, State.DIVERGED
@@ -108,7 +108,7 @@ class StreamLink(ABC, Generic[_Sent]):
         self._leadership: tuple[str, str] | None = None
         """The leader under which the stream was last confirmed."""
         self._short_since: float | None = None
-        """Since when every check has found the stream short (monotonic seconds)."""
+        """When the checks began to find entries missing (monotonic seconds), or None."""
         self._reading: asyncio.Task[None] | None = None
         self._sending: dict[_Sent, asyncio.Task[None]] = {}
         self._may_be_alone = True
@@ -132,7 +132,7 @@ class StreamLink(ABC, Generic[_Sent]):
 
     @abstractmethod
     def _dispatch(self) -> None:
-        """Take the entries in `_ready`, now or later."""
+        """Consume the entries in `_ready`, or schedule their delivery."""
 
     @abstractmethod
     def _notify(self) -> None:
@@ -145,7 +145,7 @@ class StreamLink(ABC, Generic[_Sent]):
     # -- confirmation
 
     def expect_election(self) -> None:
-        """Record that the leader is unreachable. The notice of an election may come too late."""
+        """Reconfirm now, because the leader is unreachable and an election notice may be late."""
         if self._confirmed.is_set():
             self._reconfirm()
 
@@ -183,7 +183,7 @@ class StreamLink(ABC, Generic[_Sent]):
         self._advance()
 
     def on_info(self, info: Mapping[str, Any]) -> None:
-        """Use a periodic report of the stream, in case an election or an entry was missed."""
+        """Check the polled stream info for a missed election or missed entries."""
         if not self._confirmed.is_set():
             return
         leadership, last = leadership_of(info), self.after + info["state"]["last_seq"]
@@ -575,7 +575,7 @@ class StreamLog(StreamLink[Batch]):
         deliver = self._deliver
         if self._delivering or deliver is None or not (self._ready or self._must_notify):
             return
-        # Limited, because entries that must be delivered again would otherwise pile up.
+        # Cap the delivery's size, or entries awaiting redelivery would pile up.
         messages, self._ready = self._ready[:_WAITING_MAX], self._ready[_WAITING_MAX:]
         self._must_notify = False
         self._delivering = True
@@ -634,7 +634,7 @@ class StreamLog(StreamLink[Batch]):
 
 
 def is_lasting(since: float) -> bool:
-    """Whether entries have been missing for too long to blame the answers of a deposed leader."""
+    """Whether entries have been missing longer than a deposed leader's stale info can explain."""
     return time.monotonic() - since >= _OLD_ANSWERS_S
 
 

@@ -98,7 +98,7 @@ class Streams:
         return self.records.of(incarnation) if self.records else ONLY_FIRST
 
     def newest_period(self, incarnation: int) -> Period:
-        """The newest period of a log that has a stream."""
+        """Return a log's newest recorded period, or FIRST if it has none."""
         return (FIRST, *self.record_of(incarnation).periods)[-1]
 
     def stream_of(self, incarnation: int, period: Period = FIRST) -> str:
@@ -106,7 +106,7 @@ class Streams:
         return f"{self.prefix}-{period.stream or incarnation}"
 
     def owner_of(self, name: str) -> tuple[int, Period] | None:
-        """The incarnation and the period that a stream is recorded for."""
+        """Return the incarnation and period that own a stream, or None."""
         prefix, _, key = name.rpartition("-")
         if prefix != self.prefix:
             return None
@@ -125,7 +125,7 @@ class Streams:
         return dict(info["config"].get("metadata", {}))
 
     def begins_after(self, incarnation: int, period: Period) -> int:
-        """Return the entry before the first one that a period's stream has. Raises Unavailable."""
+        """Return the number of a period's first retained entry, minus 1. Raises Unavailable."""
         request = ask_leader(self._connection, self.stream_of(incarnation, period))
         info = self._connection.call(request, 2 * API_S)
         if is_shared(period.stream):  # it is never truncated
@@ -211,7 +211,7 @@ class Streams:
         return sizes
 
     def size_of(self, stream: Mapping[str, Any]) -> LogSize:
-        """Describe a stream in message numbers. A shared stream gets the incarnation -1."""
+        """Return a stream's size, with message numbers as bounds. If shared, incarnation is -1."""
         config, state, group = stream["config"], stream["state"], stream.get("cluster", {})
         nodes, shares = nodes_of(stream), is_shared(key_of(stream))
         return LogSize(
@@ -262,7 +262,7 @@ class Streams:
     def truncate(self, incarnation: int, first: int) -> None:
         """Remove the entries before number `first` from an open period in a store's own stream."""
         period = self.record_of(incarnation).current
-        if period is None or is_shared(period.stream):  # the store may have begun to share just now
+        if period is None or is_shared(period.stream):  # it may have just moved to a shared stream
             return
         if first > period.after + 1:  # 0 would remove all messages
             self._ask("PURGE", self.stream_of(incarnation, period), {"seq": first - period.after})
@@ -272,7 +272,7 @@ class Streams:
         self._connection.call(self.request_deletion(key), 2 * API_S)
 
     def delete_periods(self, periods: Mapping[int, Iterable[Period]]) -> list[int]:
-        """Delete the streams of periods, by incarnation; returns the incarnations that are done."""
+        """Delete these periods' streams. Return the incarnations whose deletions all succeeded."""
 
         async def delete(incarnation: int) -> bool:
             try:

@@ -24,7 +24,7 @@ def remove_server(settings: NatsSettings, peer: str) -> str:
 
 
 def step_down(settings: NatsSettings, successor: str) -> str:
-    """Make a server the leader of the group of all servers. Returns as `remove_server` does."""
+    """Transfer JetStream's meta leadership to `successor`. Return an error message, or ""."""
     return _request_change(
         settings, "META.LEADER.STEPDOWN", {"placement": {"preferred": successor}}
     )
@@ -70,7 +70,7 @@ async def _read_clock_offsets(settings: NatsSettings, count: int) -> dict[str, f
 
 async def _connect(settings: NatsSettings) -> Any:
     async def on_error(error: Exception) -> None:
-        """Replace the NATS client's default, which logs a traceback for each attempt."""
+        """Log at debug level. The NATS client's default callback logs a traceback per attempt."""
         logger.debug("The system user's connection to the log server failed: %r", error)
 
     return await nats.connect(  # pyright: ignore[reportUnknownMemberType]

@@ -35,7 +35,7 @@ NO_STREAM = 10059
 NO_SERVERS = 10005
 """The error code for too few available servers for the replicas of a stream."""
 LOG_FULL = 10023
-"""The leader's server has reached its size limit. Streams and the account have no limits."""
+"""The error code for a full leader. Only servers have size limits, not streams or the account."""
 
 
 class StreamError(Unavailable):

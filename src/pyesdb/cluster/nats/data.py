@@ -139,14 +139,14 @@ class ServerData:
         return self._folder / ("streams" if generation == 1 else f"streams-{generation}")
 
     def find_damage(self, start: int) -> str:
-        """Return the damage that stopped the server or a replica after offset `start`, or "".
+        """Return the last corruption error that the server logged after offset `start`, or "".
 
         Only the server's log reports damage. If its wording changes, no data is discarded.
         """
         return next(reversed(_DAMAGE.findall(self.log_tail(start))), "")
 
     def discard_streams(self) -> None:
-        """Discard all streams atomically. The server must have stopped; `load` then renames it."""
+        """Discard a stopped server's streams atomically. `load` then assigns a new server name."""
         (self.streams / "jetstream").rename(self.streams / _DISCARDED)
 
     def make_room(self, settings: NatsSettings) -> None:

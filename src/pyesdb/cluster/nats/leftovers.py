@@ -35,7 +35,7 @@ def find(server: LogServer, existing: Collection[str]) -> dict[int, Path] | None
 
 
 def written_streams(server: LogServer) -> list[str]:
-    """Return the names of the server's streams that have had a message."""
+    """Return the names of the server's streams that have ever been written to."""
     return [stream["name"] for stream in _list_streams(server) if stream["state"]["last_seq"]]
 
 
@@ -50,7 +50,7 @@ def _walk_files(folder: Path, skipped: Collection[str]) -> Iterator[os.DirEntry[
 
 
 def _names_in_use(server: LogServer, existing: Collection[str]) -> set[str]:
-    """The names of the server's streams among `existing`, and of the Raft groups that it needs."""
+    """Return the stream and Raft group names whose folders are still in use."""
     streams, groups = _list_streams(server), server.monitor.ask("/raftz")
     if groups is None and server.cluster.others:
         raise Unavailable("The log server does not answer.")

@@ -33,7 +33,7 @@ def process_of(folder: Path) -> int | None:
 
 
 def runs_in(folder: Path, pid: int) -> bool:
-    """Whether a process is the server whose files are in a folder."""
+    """Whether `pid` is the nats-server that uses the configuration in `folder`."""
     return os.fsencode(folder / CONFIGURATION) in _read_command_line(pid)
 
 

@@ -51,7 +51,7 @@ STATE_S = 2.0
 The server starts an election no earlier than 3 s after losing its peers.
 """
 _DISABLED_CHECKS = 2
-"""This many checks in a row must find the server disabled, since it briefly is at every start."""
+"""Require this many consecutive "disabled" reports: every start briefly reports that state."""
 ROOM_BYTES = 64 << 20
 """The free disk space required to restart a server that a full disk has disabled."""
 CATCH_UP_S = 15.0
@@ -91,7 +91,7 @@ class LogServer:
         self._stopping = threading.Event()
         self._watcher: threading.Thread | None = None
         self._process_lock = threading.Lock()
-        """Held while the process is replaced."""
+        """Held while nats-server is reconfigured or restarted."""
         self.is_full = False
         """True if the logs have reached the server's size limit, so that it accepts no entries."""
         self._disabled = 0
@@ -105,7 +105,7 @@ class LogServer:
         self._launch_offset = 0
         """The size of the server's log file when its process was started."""
         self._damage = ""
-        """The message about damage that could not be repaired."""
+        """The last error logged about corruption that could not be repaired, or ""."""
 
     def start(self, check: Callable[[], None] = lambda: None) -> None:
         """Start the server, or adopt a server that an earlier process of this node left running.
@@ -292,7 +292,7 @@ class LogServer:
                     )
                 time.sleep(POLL_S)
             if self.data.find_damage(log_offset):
-                return  # `_watch` repairs it, as if the server had answered before it ended
+                return  # treat it as started; `_watch` repairs the damage
             reason = self.data.reason(log_offset)
             if not _PORT_TAKEN.search(reason):  # another program may have just taken the port
                 break
@@ -335,7 +335,7 @@ class LogServer:
                 logger.exception("Monitoring nats-server failed.")
 
     def _restart_replicas(self) -> None:
-        """Restart the server. If a restart cannot help, only stop it, and leave it to `_repair`."""
+        """Restart the server. If its data is corrupt, only stop it, so that `_repair` runs."""
         with self._process_lock:
             if self.data.find_damage(self._launch_offset):
                 self._stop_process()

@@ -43,12 +43,12 @@ class CatalogPeriods:
         self._others = others
         self._mutex = threading.Lock()
         self._done = 0, 0
-        """The last erasure and the last `Close` for which nothing was left to do."""
+        """The last erasure and `Close` entry whose cleanup is complete."""
         self._waiting_since: dict[int, float] = {}
-        """Since when (monotonic seconds) the streams before a `Close` have waited for a node."""
+        """When the wait for nodes to sync a `Close` began (monotonic seconds), by its entry."""
 
     def drop_erased_texts(self) -> bool:
-        """Take the next step; returns whether no stream has texts of erased stores.
+        """Advance the cleanup. Return True once no stream holds metadata of erased stores.
 
         While a former stream waits for a node, no further period ends, so streams do not pile up.
         """
@@ -67,7 +67,7 @@ class CatalogPeriods:
     def _end_period(self, closed: int) -> None:
         """End the period that began after entry `closed`, unless another node was faster.
 
-        The first barrier keeps a node that cannot follow the log from making a successor each time.
+        Catch up first, or a node that cannot follow the log would create a stream on every call.
         """
         self._node.system.catch_up(_ASK_S)
         if self._log.end.entry == closed:
@@ -75,7 +75,7 @@ class CatalogPeriods:
             self._node.system.catch_up(_ASK_S)
 
     def _is_synced(self, entry: int) -> bool:
-        """Whether enough nodes have synced a `Close`, by the rule for the streams of stores."""
+        """Whether enough nodes have synced the `Close` at `entry`; see `sleeping.is_safe`."""
         request, placement = (
             ListCopies(SYSTEM, durable=True, marks=True),
             self._replication.placement,

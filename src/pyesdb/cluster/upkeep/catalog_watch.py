@@ -60,7 +60,7 @@ class CatalogWatch:
         If an error requires the node to exit, raises that error before the node serves any client.
         """
         if has_log and not self._try_catch_up_at_start():
-            self._catalogs = self._peers.catalogs()  # they may have deleted this node's stream
+            self._catalogs = self._peers.catalogs()  # peers may have deleted this node's stream
         if reason := self._find_fatal_error():
             raise reason
         with run_periodic(self.check, "pyesdb-catalog", EVERY_S, level=logging.WARNING):

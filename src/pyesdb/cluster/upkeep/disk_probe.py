@@ -27,7 +27,7 @@ class DiskProbe:
         self._began: int | None = None
         """The beat at which the sync in progress began."""
         self._longest = 0
-        """The longest sync since the last round in which all syncs were quick."""
+        """The longest sync, in heartbeats. Reset by a round without slow syncs."""
 
     def probe(self) -> None:
         """Sync once in each folder. This blocks while a disk hangs."""

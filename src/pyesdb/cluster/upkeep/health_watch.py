@@ -41,7 +41,7 @@ class HealthWatch:
         self._disk = disk_probe.DiskProbe(folders, lambda: self.heartbeats.beats)
         self._missing: MissingReplicas | None = None
         self._majority_at = -inf
-        """The last beat at which the node has reached a majority."""
+        """The heartbeat count when this node last reached a majority."""
         self._notify: Callable[[NodeHealth], None] = lambda _: None
 
     @contextmanager

@@ -81,9 +81,9 @@ class Heartbeats:
         return max(self._missed.values()) <= MISSED_MAX
 
     def better_connected(self) -> frozenset[str]:
-        """The nodes that hear from all nodes, while this node does not.
+        """Return the nodes that reach all nodes. Empty if this node reaches all nodes too.
 
-        If a node has stopped, the other nodes end that announcement before this node misses it.
+        If a node stops, its peers stop sending `_HEARS_ALL` before it counts as unreachable here.
         """
         if self.reaches_all() or self.beats <= MISSED_MAX:  # this node may have just started
             return frozenset()

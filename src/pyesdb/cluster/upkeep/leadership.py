@@ -21,8 +21,8 @@ from pyesdb.runtime.concurrency.background import run_periodic
 from pyesdb.runtime.telemetry.log import logger
 
 EVERY_S = 0.25
-"""An election begins four seconds after a link has failed, at the earliest. Heartbeats take three
-seconds to show that."""
+"""Poll often: heartbeats take three seconds to reveal a failed link, and an election can begin
+after four."""
 _ANSWER_S = 1.0
 
 
@@ -39,7 +39,7 @@ class Leadership:
         self._has_warned = False
 
     def running(self) -> AbstractContextManager[None]:
-        """Hand over whenever that is necessary, for the duration of a block."""
+        """Call `hand_over_if_cut_off` periodically, for the duration of a block."""
         return run_periodic(self.hand_over_if_cut_off, "pyesdb-leadership", EVERY_S)
 
     def hand_over_if_cut_off(self) -> None:
@@ -73,7 +73,7 @@ class Leadership:
         wait([self._step_down({stream["name"]: {} for stream in led})], API_S)
 
     def _state(self) -> dict[str, Any]:
-        """Query only the local server: listing all streams would wait for the unreachable one."""
+        """Fetch local stream state. A cluster-wide listing would wait for the unreachable node."""
         return self._server.monitor.ask("/jsz?streams=true") or {}
 
     def _followers(self, group: dict[str, Any] | None) -> list[str]:
@@ -91,7 +91,7 @@ class Leadership:
         return next((name for name in followers if node_of(name) in self._better_nodes), None)
 
     def _step_down(self, requests: dict[str, dict[str, Any]]) -> Future[None]:
-        """Send a request for each stream. The next round repeats those that fail."""
+        """Send a step-down request for each stream. The next round retries any failures."""
 
         async def send_all() -> None:
             calls = [

@@ -103,7 +103,7 @@ class LogScrubber:
                 )
 
     def _last_gap(self, key: str, log: LogSize) -> int:
-        """Return the last message that is missing in the middle of a stream's replica, or 0."""
+        """Return the highest message number that a replica skips when read, or 0."""
         gap, first, read_s = 0, max(1, log.first), 0.0
         replicas = max(1, len(log.nodes))  # a single-node cluster's log lists no nodes
         while first <= log.last:

@@ -15,7 +15,7 @@ _ASK_S = 2.0
 
 
 class MissingReplicas:
-    """Visits all stores twice: at the start, and when the catalog has caught up.
+    """Scans for missing replicas twice: at startup, and once the catalog has caught up.
 
     Stores that are created or moved later do not count, because they concern all nodes at once.
     `is_new` means that the node has started with an empty directory.
@@ -61,7 +61,7 @@ class MissingReplicas:
             return False
 
     def _may_arrive(self, store_id: str, is_reachable: Callable[[str], bool]) -> bool:
-        """False if the running nodes are a majority, and each reports no usable replica."""
+        """Whether a peer may supply the store. False if a majority is up and none has a replica."""
         answers = answers_of(self._peers, self._others, ListCopies(store_id), _ASK_S)
         silent = [member.name for member in self._others if member.name not in answers]
         if len(silent) > len(answers) or any(map(is_reachable, silent)):

@@ -1,4 +1,4 @@
-"""Retires shared streams that are large or old, and deletes them once their periods have left.
+"""Retires shared streams that are large or old, and deletes them once no period uses them.
 
 This replaces truncation, because the entries of a shared stream are counted from its first message.
 `sleeping` closes the periods of a retired stream. Any node may take each step, and repeat it.
@@ -17,7 +17,7 @@ from pyesdb.runtime.telemetry.log import logger
 
 BYTES_MAX = 64 << 20
 MESSAGES_MAX = 50_000
-"""These limit what a starting node must read, and the size of its index."""
+"""A stream is retired at either limit, which bounds a node's startup reads and its index."""
 AGE_S = 600.0
 """A stream is retired at this age, so deleted data disappears even without an erasure."""
 STALLED_S = 30.0
@@ -61,7 +61,7 @@ class Rotation:
         return messages >= MESSAGES_MAX or size >= BYTES_MAX
 
     def _is_old(self, key: str) -> bool:
-        """A stream from the future is old, too, because its creator's clock was wrong."""
+        """Whether a stream is older than AGE_S, or dated that far ahead by a wrong clock."""
         created = (recordable_until(key) or 0) - LIFE_US
         return abs(self._records.now() - created) >= AGE_S * 1e6
 

@@ -41,19 +41,19 @@ EVERY_S = 0.1
 CALM_S = 1.0
 """The time between two rounds while there is nothing to do."""
 _VISITED_PER_S = 500
-"""A round visits each log that needs upkeep, so rounds are further apart if there are many."""
+"""Rounds are spaced out to visit about this many logs per second."""
 _PERIODS_PER_S = 5_000
-"""Ended periods space out the rounds too. Thousands of them may wait for a node that is down."""
+"""Rounds scan at most this many periods per second. Thousands pile up while a node is down."""
 TURN_S = 2.0
-"""How long each node of a store waits for the node before it."""
+"""A store's nodes attempt each step in turn, this many seconds apart."""
 IDLE_S = 2.0
-"""A store that was written more recently stays awake, because it would wake again at once."""
+"""The minimum idle time before a store sleeps. A busier store would wake again at once."""
 EMPTY_S = 15.0
 """How long a period waits for its first entry. The call that woke the store may wait for an
 election, and would otherwise land after the `Close` and have to wake the store again.
 """
 AWAY_S = 3600.0
-"""How long a stream waits for all nodes of its store. Then a majority is enough."""
+"""How long a stream's deletion waits for all of its store's nodes before a majority suffices."""
 WAITING_MAX = 200
 """At most this many streams wait for all nodes. For older streams, a majority is enough."""
 SHARED_WAITING_MAX = 16
@@ -63,8 +63,8 @@ CLOSED_MAX = 24
 CLOSE_RETRY_S = 5.0
 """The pause before another attempt to close the same period, because its store may be stuck."""
 WAKING_S = 5.0
-"""While many periods close, their ends are recorded this much later. A busy store wakes sooner,
-which saves that change of the catalog, and a conflict with it."""
+"""The delay before recording a period's end while many periods close. A busy store wakes within
+this time, which avoids both the catalog write and a conflict with that write."""
 CLOSING_S = 20.0
 """While many periods close, a period is dropped this much later, because the calls that wake
 stores would wait behind those changes of the catalog."""
@@ -75,15 +75,15 @@ change of the catalog causes a survey.
 SWEEP_S = 30.0
 """How often to search for streams that the catalog has not recorded."""
 _DELETE_TURNS = 15
-"""A deletion makes all nodes sync a file, so a busy node gets more time before others repeat it."""
+"""Multiplies TURN_S for deletions, which are costly to repeat: every node must sync a file."""
 _SYNCED_MAX = 64
 """A round examines at most this many stores for deletion. Nodes must sync them within `_ASK_S`."""
 _DELETED_MAX = 16
-"""At most this many of those stores may have their own streams, whose deletion takes far longer."""
+"""A round deletes the unshared streams of at most this many stores, because that is slow."""
 _ASK_S = 5.0
 _RETRY_MAX_S = 10.0
 _ERASED = LogRecord(last=-1)
-"""No replica ends with this entry, so no replica can begin a period."""
+"""The record of an erased store. No replica ends at entry -1, so none can begin a period."""
 
 _Step = tuple[str, int, int]
 """The action, the store's incarnation, and the entry after which its period began."""
@@ -130,7 +130,7 @@ def correct_chains(
 
 
 def _waiting_for_all(newest_first: Sequence[str | int]) -> set[str | int]:
-    """Select the streams that may wait for all nodes."""
+    """Select the streams whose deletion may wait for all nodes instead of a majority."""
     shared = [key for key in newest_first if is_shared(str(key))]
     return set(newest_first[:WAITING_MAX]).difference(shared[SHARED_WAITING_MAX:])
 
@@ -152,18 +152,18 @@ class PeriodCloser:
         """The last entry of each awake store, and when it was first seen (monotonic seconds)."""
         self._since: dict[_Step, float] = {}
         self._due: dict[_Step, float] = {}
-        """Since when each step has been due: in the previous round, and in this round."""
+        """When each step of this round became due. `_since` holds the previous round's times."""
         self._retry_at: dict[int, float] = {}
         """When to ask again for the replicas of a store whose streams are still needed."""
         self._closed_at: dict[tuple[int, Period, bool], float] = {}
-        """When a period last had its turn to be closed, with or without a runtime."""
+        """The time of the last close attempt, by (incarnation, period, has a runtime)."""
         self._closes_many = False
         self._silent: set[str] = set()
         """The nodes that did not answer the last request for replicas."""
         self._unfit: set[int] = set()
         """The stores that must leave a listed stream, or were erased, at the last survey."""
         self._surveyed: tuple[int, int] | None = None
-        """The position of the catalog and the version of its records at that time."""
+        """The catalog position and the log records' version at the last survey."""
         self._next_survey = 0.0
         self.rotation = Rotation(node, replication)
         self._writing: set[int] = set()
@@ -232,7 +232,7 @@ class PeriodCloser:
         return self._waited_s(step) >= self._rank(step[1]) * turn_s
 
     def _rank(self, incarnation: int) -> int:
-        """How many nodes of a store come before this node."""
+        """Return this node's index among a store's hosts. A non-host ranks last."""
         placement = self._replication.placement
         return (*placement.hosts(incarnation), placement.own).index(placement.own)
 
@@ -243,7 +243,7 @@ class PeriodCloser:
     # -- ending periods
 
     def _end_periods(self, periods: Mapping[int, Period]) -> None:
-        """Record ended periods. Close those that must leave their stream, or are idle longest."""
+        """Record the ends of closed periods, then close misplaced and idle periods."""
         now, awake = time.monotonic(), dict[int, tuple[int, float]]()
         unfit: dict[int, int] = {}  # with the number of entries in the period
         closed: dict[StoreRuntime, float] = {}
@@ -302,7 +302,7 @@ class PeriodCloser:
         return max(1, CLOSED_MAX // (1 + len(self._others)))
 
     def _close(self, periods: Mapping[int, Period]) -> None:
-        """Close some of these periods. A store without a runtime gets one for the next round."""
+        """Close a limited number of periods. Start missing runtimes for the next round."""
         now, turns = time.monotonic(), {True: self._closed_max, False: self._closed_max}
         recent = self._closed_at = {
             key: at for key, at in self._closed_at.items() if now - at < CLOSE_RETRY_S
@@ -321,7 +321,7 @@ class PeriodCloser:
                     self._node.reconciler.recheck(self._node.catalog.id_of(incarnation))
 
     def _may_sleep(self, incarnation: int) -> bool:
-        """A store with one replica stays awake, because its stream is its only other copy."""
+        """Whether a store is ready and replicated. A sole replica needs its stream as a backup."""
         replicas = self._replication.placement.replicas_of(incarnation)
         return replicas > 1 and self._node.catalog.is_ready(incarnation)
 
@@ -410,7 +410,7 @@ class PeriodCloser:
         return [*own[:_DELETED_MAX], *shared, *waiting[:1]][:_SYNCED_MAX]
 
     def _delete_own(self, periods: Mapping[int, Sequence[Period]]) -> list[int]:
-        """Delete these periods' unshared streams; returns the incarnations that are done."""
+        """Delete these periods' unshared streams. Return the incarnations that succeeded."""
         own = {
             store: [period for period in periods[store] if not is_shared(period.stream)]
             for store in periods

@@ -88,7 +88,7 @@ class Trash:
         )
 
     def check(self) -> None:
-        """Check the replicas that are due. Nodes of an earlier machine version cannot send any."""
+        """Check the due replicas, unless the machine version is too old for peers to send any."""
         if not self._periods.is_on:
             return
         _, position = self._node.catalog.count()

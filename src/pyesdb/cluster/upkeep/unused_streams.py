@@ -19,7 +19,7 @@ _CATALOG_S = 5.0
 def unused_streams(node: Context, streams: Collection[str], *, were_recorded: bool) -> list[str]:
     """Select the unused streams among keys that were listed before this call. Raises Unavailable.
 
-    A stream that has messages was recorded, so it does not wait for the time in its key.
+    `were_recorded` skips the wait for a key to expire. Any stream with messages was recorded.
     """
     assert node.periods is not None
     records = node.periods.records

@@ -1,1 +1,1 @@
-"""Logs: they put the commands of a store in order, as numbered entries. See DESIGN.md."""
+"""Logs that order a store's commands as numbered entries. See DESIGN.md."""

@@ -48,7 +48,7 @@ def period_of(end: End) -> Period:
 
 
 def record_of(end: End) -> LogRecord:
-    """Describe the catalog's log as the catalog describes the log of a store."""
+    """Build a `LogRecord` for the catalog's own log."""
     return LogRecord(periods=(period_of(end),), last=None)
 
 
@@ -65,7 +65,7 @@ def preceding_close(stream: str) -> int:
 
 
 def has_missed_close(applied: int, closed_elsewhere: Iterable[int]) -> bool:
-    """Whether a catalog lacks the end of a period, so that its stream may be deleted."""
+    """Whether a peer has applied a later `Close`, so this node's stream may have been deleted."""
     return any(applied < closed for closed in closed_elsewhere)
 
 

@@ -1,4 +1,4 @@
-"""The clock that gives log entries their time. It never goes back, and never stops for long."""
+"""The clock that timestamps log entries. It never runs backward, and never stalls for long."""
 
 from collections.abc import Callable
 
@@ -17,10 +17,10 @@ class LogClock:
         self.since: tuple[int, int] | None = None
         """The machine's time and the log's time when half speed began; None at full speed."""
         self._seen = 0
-        """The machine's time at the last call that found it slow or set back."""
+        """The system time at the last call made while the system clock was behind the log."""
 
     def after(self, last: int) -> int:
-        """The time of an entry made now, in microseconds; `last` is the last entry's time."""
+        """Return the timestamp (us) for a new entry, given the previous entry's timestamp."""
         now = self._machine()
         if now >= last and self.since is None:
             return now
@@ -36,5 +36,5 @@ class LogClock:
         return slowed_time
 
     def wait_us(self, now: int, moment: int) -> int:
-        """How long to wait from `now`, which `after` returned, until a later moment (us)."""
+        """Return the real time (us) until this clock advances from `now` to `moment`."""
         return max(0, min(2 * (moment - now), moment - self._machine()))

@@ -27,11 +27,11 @@ class NotYetError(Exception):
 
 
 class Batch(msgspec.Struct, frozen=True, eq=False):
-    """Commands that become one entry. The same batch may become several entries."""
+    """Commands proposed as one log entry. A resent batch may appear in the log more than once."""
 
     commands: list[Command]
     expires: int
-    """The log's time (us) from which the machine refuses all of the commands."""
+    """The log time (us) at which the state machine starts refusing these commands."""
     on_current: Callable[[int], None] | None = None
     """Set if the batch has only barriers. Instead of making an entry, the log may call this with
     the number of the last delivered entry, if no later entry existed when the batch was proposed.
@@ -101,5 +101,5 @@ class Log(Protocol):
         ...
 
     def close(self) -> None:
-        """Stop delivering entries. Returns after a delivery in progress, unless called from it."""
+        """Stop deliveries, and wait for a running delivery unless called from within it."""
         ...

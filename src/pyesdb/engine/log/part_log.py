@@ -43,7 +43,7 @@ class Carrier(Transport, Protocol):
         ...
 
     def fetch(self, log: PartLog, index: PartIndex, locations: Sequence[Location]) -> None:
-        """Read some of these batches again, and call `log.on_fetched`, even after a failure."""
+        """Try to reread a prefix of these batches. Call `log.on_fetched` even on failure."""
         ...
 
 
@@ -59,7 +59,7 @@ class PartLogs:
         """Guards the state of all logs. It is never held during a delivery."""
         self.delivered = threading.Condition(self.mutex)
         self.started = WeakValueDictionary[PeriodKey, "PartLog"]()
-        """Weak, so that the runtime of an idle store can end while its period is open."""
+        """The started logs, held weakly so that an idle store's runtime can end mid-period."""
         self.unconfirmed: dict[PartLog, None] = {}
 
     def add(self, time_us: int, body: bytes) -> list[PeriodKey]:
@@ -122,7 +122,7 @@ class PartLog:
         """Whether `run` is queued or running, or the store has asked for a pause."""
         self._is_fetching = False
         self._fetched: dict[Location, bytes] = {}
-        """Batches for the next delivery, which the cache may drop before it begins."""
+        """Fetched batches, kept here because the cache may evict them before their delivery."""
         self._deliverer = 0
         """The thread that is delivering entries, or 0."""
         self._reminder: object = None
@@ -225,7 +225,7 @@ class PartLog:
         self._logs.schedule([self])
 
     def claim(self, *, notify: bool = False) -> bool:
-        """Return whether the caller, which holds the mutex, must schedule `run`."""
+        """Claim a due delivery; if True, the caller must schedule `run`. Requires the mutex."""
         self._must_notify |= notify
         if self._is_scheduled or self._deliver is None:
             return False
@@ -268,7 +268,7 @@ class PartLog:
             logs.carrier.apply([self.run])
 
     def _take(self) -> list[tuple[int, bytes]]:
-        """Return the times and batches of the next entries, or else request them."""
+        """Return the next cached (time, batch) pairs. If none is cached, start a fetch."""
         index, fetched, self._fetched = self._logs.index, self._fetched, {}
         due = range(self._applied + 1, self._last_due() + 1)[:_DELIVERED_MAX]
         locations = [index.locate(self.period, entry) for entry in due]
@@ -299,7 +299,7 @@ class PartLog:
 
 
 def _decode(first: int, batches: list[tuple[int, bytes]]) -> tuple[list[Entry], PyesdbError | None]:
-    """Return the entries before the first one that cannot be decoded, and its error."""
+    """Decode batches up to the first failure. Return the entries, and the error or None."""
     entries: list[Entry] = []
     for number, (time_us, batch) in enumerate(batches, first):
         try:
