@@ -162,7 +162,7 @@ def _split_keys(value: str | bytes | bytearray) -> Iterable[object]:
 Reader = tuple[Lookup, str, Callable[[], str]]
 
 
-def _unknown_placeholder(pattern: str, valid: str, name: str) -> str:
+def _placeholder_error(pattern: str, valid: str, name: str) -> str:
     for used in _PLACEHOLDER.findall(pattern):
         if used != valid:
             return (
@@ -184,7 +184,7 @@ def _file_reader(pattern: Any) -> Reader:
             return None
 
     def fault() -> str:
-        if problem := _unknown_placeholder(setting, "{store}", "key_file"):
+        if problem := _placeholder_error(setting, "{store}", "key_file"):
             return problem
         folder = os.path.dirname(path.partition("{store}")[0])
         if os.path.isdir(folder):
@@ -205,7 +205,7 @@ def _variable_reader(pattern: Any) -> Reader:
     return (
         lookup,
         f"the variable {pattern}",
-        lambda: _unknown_placeholder(pattern, "{STORE}", "key_env"),
+        lambda: _placeholder_error(pattern, "{STORE}", "key_env"),
     )
 
 

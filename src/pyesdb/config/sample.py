@@ -45,7 +45,7 @@ def default(setting: Setting) -> str:
     return json.dumps(value)
 
 
-def _lines() -> Iterator[str]:
+def _render_settings() -> Iterator[str]:
     for setting in SETTINGS.values():
         yield f"# {setting.about}"
         value = default(setting)
@@ -58,4 +58,4 @@ def _lines() -> Iterator[str]:
 
 def sample() -> str:
     """The text of the file, with every setting commented out."""
-    return "\n".join([_HEAD, *_lines()])
+    return "\n".join([_HEAD, *_render_settings()])

@@ -70,7 +70,7 @@ def _number(name: str, least: int, most: int) -> Callable[[object], int]:
     return lambda value: int_setting(value, name, least, most)
 
 
-def _duration(name: str) -> Callable[[object], float]:
+def _duration_check(name: str) -> Callable[[object], float]:
     return lambda value: seconds(value, name)
 
 
@@ -86,7 +86,7 @@ def _check_kurrent(value: object) -> str:
     return str(value)
 
 
-def _flag(name: str) -> Callable[[object], bool]:
+def _bool_check(name: str) -> Callable[[object], bool]:
     def check(value: object) -> bool:
         if not isinstance(value, bool):
             raise InvalidConfig(f"The setting {name} must be true or false, not {value!r:.60}.")
@@ -183,7 +183,7 @@ TABLE = (
     ),
     Setting(
         "max_age",
-        _duration("max_age"),
+        _duration_check("max_age"),
         None,
         "how long events are kept, in streams without their own max_age",
     ),
@@ -207,7 +207,7 @@ TABLE = (
     ),
     Setting(
         "idle_close_after",
-        _duration("idle_close_after"),
+        _duration_check("idle_close_after"),
         300.0,
         "how long a store can be idle before its files are closed; the next call opens them",
     ),
@@ -216,13 +216,13 @@ TABLE = (
     ),
     Setting(
         "allow_redaction",
-        _flag("allow_redaction"),
+        _bool_check("allow_redaction"),
         default=False,
         about="whether values inside stored events may be replaced",
     ),
     Setting(
         "record_traceparent",
-        _flag("record_traceparent"),
+        _bool_check("record_traceparent"),
         default=False,
         about="whether an append's span is added to its events' metadata, so that handlers "
         "continue its trace",
@@ -286,26 +286,26 @@ SERVER = (
     ),
     Setting(
         "backup_every",
-        _duration("backup_every"),
+        _duration_check("backup_every"),
         86400.0,
         "how old the newest backup of a store may get",
     ),
     Setting("backup_keep", _number("backup_keep", 1, 10_000), 7, "backups of each store to keep"),
     Setting(
         "backup_round",
-        _duration("backup_round"),
+        _duration_check("backup_round"),
         ROUND_S,
         "continuous backup: how often changes are shipped",
     ),
     Setting(
         "backup_window",
-        _duration("backup_window"),
+        _duration_check("backup_window"),
         WINDOW_S,
         "continuous backup: how far back a store can be restored",
     ),
     Setting(
         "scavenge_every",
-        _duration("scavenge_every"),
+        _duration_check("scavenge_every"),
         None,
         "interval between scavenges of all stores; without it, there are no scheduled scavenges",
     ),

@@ -83,7 +83,7 @@ def decode_file(data: bytes) -> str:
     return data.decode("utf-16" if utf16 else "utf-8-sig").replace("\r\n", "\n")
 
 
-def _kind(name: str, hint: Any) -> Kind:
+def _infer_kind(name: str, hint: Any) -> Kind:
     if hint == Duration:
         return "duration"
     if hint is bool:
@@ -94,7 +94,7 @@ def _kind(name: str, hint: Any) -> Kind:
 
 
 _HINTS = get_type_hints(ServerSettings)
-KINDS: dict[str, Kind] = {name: _kind(name, hint) for name, hint in _HINTS.items()}
+KINDS: dict[str, Kind] = {name: _infer_kind(name, hint) for name, hint in _HINTS.items()}
 """The text format of each setting, from its type in ServerSettings."""
 
 

@@ -27,22 +27,22 @@ def legacy_sources(evolve: Callable[..., Any], kinds: dict[str, Any]) -> list[st
 
     The first source assumes msgspec 0.22, and the second assumes the installed msgspec.
     """
-    return [_source(evolve, kinds, schema) for schema in (legacy_schema, msgspec.json.schema)]
+    return [_source_name(evolve, kinds, schema) for schema in (legacy_schema, msgspec.json.schema)]
 
 
-def _source(evolve: Callable[..., Any], kinds: dict[str, Any], schema_of: _SchemaOf) -> str:
+def _source_name(evolve: Callable[..., Any], kinds: dict[str, Any], schema_of: _SchemaOf) -> str:
     function = function_of(evolve)
     name = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '')}"
     digest = blake2b(digest_size=8)
-    for part in (*_parts(function, kinds, schema_of), *_layer_parts(evolve, function)):
+    for part in (*_digest_parts(function, kinds, schema_of), *_layer_parts(evolve, function)):
         digest.update(part + b"\x00")
     return f"{name[-_NAME_MAX:]}/{digest.hexdigest()}"
 
 
-def _parts(function: Any, kinds: dict[str, Any], schema_of: _SchemaOf) -> Iterator[bytes]:
+def _digest_parts(function: Any, kinds: dict[str, Any], schema_of: _SchemaOf) -> Iterator[bytes]:
     for name, kind in sorted(kinds.items()):
         yield name.encode()
-        yield _shape(kind, schema_of).encode()
+        yield _schema_text(kind, schema_of).encode()
     code = getattr(function, "__code__", None)
     if isinstance(code, CodeType):
         yield from bytecode(code)
@@ -54,31 +54,31 @@ def _layer_parts(evolve: Any, function: Any) -> Iterator[bytes]:
     The inputs are a bound object, defaults, the arguments of a partial, closure values, and the
     functions of a singledispatch.
     """
-    for layer in _layers(evolve):
+    for layer in _unwrap_layers(evolve):
         if isinstance(layer, partial):
             wrapper = cast("partial[Any]", layer)
-            yield from _values([*wrapper.args, *sorted(wrapper.keywords.items())])
+            yield from _encode_values([*wrapper.args, *sorted(wrapper.keywords.items())])
             continue
         call = _underlying_function(layer)
         if call is not function:
-            yield from _values([call])
+            yield from _encode_values([call])
         yield from _attribute_parts(
             getattr(layer, "__self__", None if layer is function else layer)
         )
-        yield from _values(getattr(call, "__defaults__", None) or ())
+        yield from _encode_values(getattr(call, "__defaults__", None) or ())
         keyword_defaults: dict[str, Any] = getattr(call, "__kwdefaults__", None) or {}
-        yield from _values(sorted(keyword_defaults.items()))
-        cells = _cells(call)
-        yield from _values(cells)
+        yield from _encode_values(sorted(keyword_defaults.items()))
+        cells = _closure_values(call)
+        yield from _encode_values(cells)
         yield from _dispatch_parts(layer, cells)
 
 
 def _attribute_parts(owner: Any) -> Iterator[bytes]:
     attributes: dict[str, Any] = getattr(owner, "__dict__", {})
-    yield from _values(sorted((k, v) for k, v in attributes.items() if k[:2] != "__"))
+    yield from _encode_values(sorted((k, v) for k, v in attributes.items() if k[:2] != "__"))
 
 
-def _cells(function: Any) -> list[Any]:
+def _closure_values(function: Any) -> list[Any]:
     """Return the values in a function's closure."""
     values: list[Any] = []
     for cell in getattr(function, "__closure__", None) or ():
@@ -102,22 +102,22 @@ def _dispatch_parts(layer: Any, cells: list[Any]) -> Iterator[bytes]:
     for cls in sorted(functions, key=name_of):
         function = function_of(functions[cls])
         yield name_of(cls).encode()
-        yield from _values([function, *_cells(function)])
+        yield from _encode_values([function, *_closure_values(function)])
 
 
-def _values(values: Iterable[Any]) -> Iterator[bytes]:
+def _encode_values(values: Iterable[Any]) -> Iterator[bytes]:
     """Yield plain values, and the bytecode of functions. Other objects have no stable form."""
     for value in values:
         code = getattr(value, "__code__", None)
         if isinstance(value, tuple):
-            yield from _values(cast("tuple[Any, ...]", value))
+            yield from _encode_values(cast("tuple[Any, ...]", value))
         elif isinstance(code, CodeType):
             yield from bytecode(code)
         elif value is None or isinstance(value, (str, bytes, int, float)):
             yield repr(value).encode()
 
 
-def _shape(kind: Any, schema_of: _SchemaOf) -> str:
+def _schema_text(kind: Any, schema_of: _SchemaOf) -> str:
     schema = getattr(kind, "model_json_schema", None)
     try:
         document: Any = schema() if callable(schema) else schema_of(kind)
@@ -126,7 +126,7 @@ def _shape(kind: Any, schema_of: _SchemaOf) -> str:
     return encoding.encode(document, "the schema").decode()
 
 
-def _layers(evolve: Any) -> Iterator[Any]:
+def _unwrap_layers(evolve: Any) -> Iterator[Any]:
     """Yield `evolve` and the functions that it wraps (partials, decorators), outermost first."""
     while True:
         yield evolve
@@ -140,7 +140,7 @@ def _layers(evolve: Any) -> Iterator[Any]:
 
 def function_of(evolve: Any) -> Any:
     """Return the function inside partials, decorators, a bound method or a callable object."""
-    *_, inner = _layers(evolve)
+    *_, inner = _unwrap_layers(evolve)
     return _underlying_function(inner)
 
 

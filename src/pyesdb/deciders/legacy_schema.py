@@ -20,10 +20,10 @@ def legacy_schema(kind: Any) -> dict[str, Any]:
     kinds = [kind, *[info.cls for info in classes]]
     (schema, *references), definitions = msgspec.json.schema_components(kinds)
     for info, reference in zip(classes, references, strict=True):
-        _restore(definitions[reference["$ref"].rpartition("/")[2]], info)
+        _downgrade_definition(definitions[reference["$ref"].rpartition("/")[2]], info)
     if definitions:
         schema["$defs"] = definitions
-    _drop_listed_keys(schema)
+    _drop_enum_property_names(schema)
     return schema
 
 
@@ -41,7 +41,7 @@ def _classes_in(part: object, seen: set[int]) -> Iterator[Any]:
                     yield from _classes_in(inner, seen)
 
 
-def _restore(definition: dict[str, Any], info: Any) -> None:
+def _downgrade_definition(definition: dict[str, Any], info: Any) -> None:
     if "description" in definition:
         text = getattr(info.cls, "__origin__", info.cls).__doc__ or ""
         definition["description"] = textwrap.dedent(text).strip("\r\n")
@@ -56,7 +56,7 @@ def _restore(definition: dict[str, Any], info: Any) -> None:
         definition |= {"prefixItems": []} | {key: definition.pop(key) for key in later}
 
 
-def _drop_listed_keys(part: Any) -> None:
+def _drop_enum_property_names(part: Any) -> None:
     """Recursively remove `propertyNames` from schemas of dicts with literal or enum keys."""
     if isinstance(part, dict):
         schema = cast("dict[str, Any]", part)
@@ -66,4 +66,4 @@ def _drop_listed_keys(part: Any) -> None:
             del schema["propertyNames"]
         part = list(schema.values())
     for inner in cast("list[Any]", part if isinstance(part, list) else []):
-        _drop_listed_keys(inner)
+        _drop_enum_property_names(inner)

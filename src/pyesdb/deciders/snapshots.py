@@ -57,7 +57,7 @@ class SnapshotCodec(Generic[S]):
         self._base_digest = digest(
             of_value(evolve, code=code),
             *(f"{name} {of_shape(kind, code=code)}" for name, kind in sorted(self._kinds.items())),
-            self._initial_text(initial_state, initial()),
+            self._encode_initial_state(initial_state, initial()),
         )
         self._shapes: Mapping[str, str] = {} if types is None else types.shapes(code=code)
         function = function_of(evolve)
@@ -65,7 +65,7 @@ class SnapshotCodec(Generic[S]):
         self._name = name[-_NAME_MAX:] + ("" if version is None else f"@{version}")
         self.source = f"{self._name}/{self._digest_for(self._shapes)}"
 
-    def _initial_text(self, first: S, second: S) -> str:
+    def _encode_initial_state(self, first: S, second: S) -> str:
         """Return the initial state as text, or "" if it differs from call to call."""
         text, other = (encoding.encode([state], "the initial state") for state in (first, second))
         return text.decode() if text == other else ""

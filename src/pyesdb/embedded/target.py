@@ -95,7 +95,7 @@ def open_target(
         base = directory(location, depth=3)
         exists = is_database(base)
         if not exists:
-            _refuse_variable(location)
+            _reject_unexpanded_variable(location)
         file_systems.check(base, exists=exists, allowed=_allows_any_file_system(loaded))
         if exists and keys is not None and (fault := keys.fault()):
             warnings.warn(f"{fault}: encrypted stores cannot be opened.", UserWarning, stacklevel=4)
@@ -161,7 +161,7 @@ def directory(place: str, depth: int = 1) -> Path:
     return literal
 
 
-def _refuse_variable(target: str) -> None:
+def _reject_unexpanded_variable(target: str) -> None:
     """Raise InvalidTarget for `$HOME/shop`: systemd and env files do not expand variables."""
     match = _VARIABLE.match(target)
     if match and match[1] in os.environ:

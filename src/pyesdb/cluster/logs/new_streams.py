@@ -155,7 +155,7 @@ class NewStreams:
 
     async def _create_placed(self, config: dict[str, Any]) -> dict[str, Any]:
         if "placement" in config:
-            if info := await self._request(config):
+            if info := await self._try_create(config):
                 return info
             # some chosen nodes are down: use any nodes, and let `moving_logs` spread the log later
             config = {**config, "placement": None}
@@ -168,13 +168,13 @@ class NewStreams:
         since it started. `moving_logs` adds the other replicas later.
         """
         count = config["num_replicas"]
-        if info := await self._request(config):
+        if info := await self._try_create(config):
             self._refused_since.pop(count, None)
             return info
         now = time.monotonic()
         if now - self._refused_since.setdefault(count, now) >= _SERVERS_S:
             for fewer in range(count - 1, count // 2, -1):
-                if info := await self._request({**config, "num_replicas": fewer}):
+                if info := await self._try_create({**config, "num_replicas": fewer}):
                     logger.log(
                         logging.WARNING if "metadata" in config else logging.DEBUG,
                         "%s has %d of its %d replicas until the missing nodes are back.",
@@ -188,7 +188,7 @@ class NewStreams:
             f"{count // 2 + 1} that are not drained. Start the nodes that are down."
         )
 
-    async def _request(self, config: dict[str, Any]) -> dict[str, Any] | None:
+    async def _try_create(self, config: dict[str, Any]) -> dict[str, Any] | None:
         """Create a stream; returns None if JetStream has too few servers for it."""
         try:
             return await self._connection.ask(f"STREAM.CREATE.{config['name']}", config)

@@ -78,7 +78,7 @@ class Replication:
         self.streams = Streams(connection, placement, prefix, self.last_entry)
         self._new_streams = NewStreams(connection, placement, self.streams)
         self._receiver = Receiver(connection, self.streams, self.last_entry)
-        self._roll_call = RollCall(connection, placement, prefix, self._describe)
+        self._roll_call = RollCall(connection, placement, prefix, self._answer_roll_call)
         self._read_progress: Callable[[str, int], Progress] | None = None
         self._pool = Relay("pyesdb-apply")
         self._catalog_pool = Relay("pyesdb-apply-catalog")
@@ -297,7 +297,7 @@ class Replication:
             if not is_shared(period.stream):
                 self.streams.delete_stream(period.stream or str(incarnation))
 
-    async def _describe(self, question: Question) -> Progress:
+    async def _answer_roll_call(self, question: Question) -> Progress:
         """Answer another node's roll call. Raises PyesdbError."""
         log = self._receiver.logs.get(question.stream)
         if isinstance(log, StreamLog) and (progress := log.answer(question)):

@@ -111,7 +111,7 @@ class SharedCheck:
                     log.decide(held.pop(log), State.OPEN)
         if not held:
             return
-        answers, is_outdated = await self._ask(list(held)), False
+        answers, is_outdated = await self._collect_progress(list(held)), False
         for log, progress in held.items():
             period, check = log.period, self._doubts[log.period].check
             replicas = {
@@ -123,9 +123,9 @@ class SharedCheck:
             info = await catch_up()
         for log, progress in held.items():
             verdict = await self._doubts[log.period].check.judge(self._extent(log.period), info)
-            self._decide(log, progress, verdict, info)
+            self._apply_verdict(log, progress, verdict, info)
 
-    async def _ask(self, logs: list[PartLog]) -> dict[str, dict[PeriodKey, Progress]]:
+    async def _collect_progress(self, logs: list[PartLog]) -> dict[str, dict[PeriodKey, Progress]]:
         """Collect the peers' progress. Only a retry waits for slow nodes that a store may need."""
         is_repeated = all(self._unconfirmed_period(log.period).has_verdict for log in logs)
         question = SharedQuestion(self._key, [])
@@ -145,7 +145,7 @@ class SharedCheck:
 
         return Extent(period[1] + 1, index.last_entry(period), time_of)
 
-    def _decide(self, log: PartLog, own: Progress, verdict: Verdict, info: Info) -> None:
+    def _apply_verdict(self, log: PartLog, own: Progress, verdict: Verdict, info: Info) -> None:
         doubt, state, error = self._doubts[log.period], State.UNCONFIRMED, None
         short_since, is_lost = None, False
         if verdict is Verdict.CONFIRMED:

@@ -118,7 +118,7 @@ class SharedStream(StreamLink[Flight]):
     def close(self) -> None:
         """Stop reading and sending, and free the index."""
         self._close()
-        self._hold()
+        self._hold_logs()
         for task in self._fetches:
             task.cancel()
         self.logs.reset()
@@ -156,7 +156,7 @@ class SharedStream(StreamLink[Flight]):
         periods: list[PeriodKey] = []
         for message in () if self._is_malformed else messages:
             try:
-                periods += self._add(message)
+                periods += self._index_message(message)
             except msgspec.DecodeError as error:  # later parts cannot be counted
                 logger.error("Invalid message %d in log %s: %s", message.number, self.stream, error)
                 self._is_malformed = True
@@ -166,7 +166,7 @@ class SharedStream(StreamLink[Flight]):
         for incarnation, _ in periods:  # last, so that a failing listener skips no message
             self._node.on_entry(incarnation)
 
-    def _add(self, message: StreamMessage) -> list[PeriodKey]:
+    def _index_message(self, message: StreamMessage) -> list[PeriodKey]:
         if self.logs.index.contradicts(prefix_in(message.body)):
             raise msgspec.ValidationError("its sender has read different messages before it")
         return self.logs.add(message.time, message.body)
@@ -185,7 +185,7 @@ class SharedStream(StreamLink[Flight]):
 
     # -- confirmation
 
-    def _hold(self) -> None:
+    def _hold_logs(self) -> None:
         self._may_send.clear()
         self.indexed_since = None
         self.logs.hold()
@@ -193,7 +193,7 @@ class SharedStream(StreamLink[Flight]):
             self._judging.cancel()
 
     def _reconfirm(self) -> None:
-        self._hold()
+        self._hold_logs()
         super()._reconfirm()
 
     async def _check_once(self) -> bool:
@@ -205,7 +205,7 @@ class SharedStream(StreamLink[Flight]):
             if leadership_of(info) is None:
                 raise LeaderUnavailable("The log has no leader at the moment.")
             is_short = info["state"]["last_seq"] < self.logs.index.messages
-            is_same = not is_short and await self._has_last_indexed()
+            is_same = not is_short and await self._leader_matches_index()
         except Unavailable as error:
             self._on_unavailable(error)
             return False
@@ -225,7 +225,7 @@ class SharedStream(StreamLink[Flight]):
         self._judging = start_task(self._judge_held_logs(info))
         return True
 
-    async def _has_last_indexed(self) -> bool:
+    async def _leader_matches_index(self) -> bool:
         index = self.logs.index
         if not index.messages:
             return True
@@ -289,7 +289,7 @@ class SharedStream(StreamLink[Flight]):
                 if index.batch_at(location) is None and not log.is_held:
                     near = [n for n, _ in locations if n < location.message + _SPAN_MAX]
                     with suppress(Unavailable):
-                        await self._restore(index, location, near[-1])
+                        await self._refill_cache(index, location, near[-1])
                 if (batch := index.batch_at(location)) is None:
                     break
                 self._unreadable.pop(location.message, None)
@@ -300,7 +300,7 @@ class SharedStream(StreamLink[Flight]):
             await asyncio.sleep(_RETRY_MAX_S)
         log.on_fetched(index, batches)
 
-    async def _restore(self, index: PartIndex, location: Location, last: int) -> None:
+    async def _refill_cache(self, index: PartIndex, location: Location, last: int) -> None:
         """Cache the messages from a location up to number `last`. Raises Unavailable.
 
         Any server may supply them, because the index knows their times.

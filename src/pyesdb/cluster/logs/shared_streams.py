@@ -42,7 +42,7 @@ class SharedStreams:
 
     async def listen(self) -> None:
         """Start answering roll calls."""
-        await self._node.roll_call.serve(TOPIC, SharedQuestion, self._describe)
+        await self._node.roll_call.serve(TOPIC, SharedQuestion, self._answer_roll_call)
 
     def follow(self, records: LogRecords) -> None:
         """Follow the streams that these records name, from now on."""
@@ -103,7 +103,7 @@ class SharedStreams:
             for key in self._streams.keys() - keys:
                 self._node.connection.call_soon(self._close, self._streams.pop(key))
             for key in keys - self._streams.keys():
-                self._streams[key] = SharedStream(self._node, key, partial(self._end_of, key))
+                self._streams[key] = SharedStream(self._node, key, partial(self._recorded_end, key))
                 self._node.connection.call_soon(self._open, self._streams[key])
 
     # -- on the connection's thread
@@ -116,12 +116,12 @@ class SharedStreams:
         del self._links[stream.stream]
         stream.close()
 
-    def _end_of(self, key: str, period: PeriodKey) -> int | None:
+    def _recorded_end(self, key: str, period: PeriodKey) -> int | None:
         records, (incarnation, after) = self._records, period
         ends = records.of(incarnation).ended_periods() if records else {}
         return next((end for p, end in ends.items() if (p.stream, p.after) == (key, after)), None)
 
-    async def _describe(self, question: SharedQuestion) -> Answer:
+    async def _answer_roll_call(self, question: SharedQuestion) -> Answer:
         stream = self._streams.get(question.key)
         if stream is not None and stream.check.take_warnings(question):
             stream.resend()
@@ -135,11 +135,11 @@ class SharedStreams:
         if on_disk:
             is_read = asyncio.Event()
             with suppress(RuntimeError):  # the node is closing
-                self._node.apply([partial(self._read_files, on_disk, answer, is_read)])
+                self._node.apply([partial(self._add_progress_from_disk, on_disk, answer, is_read)])
                 await is_read.wait()
         return answer
 
-    def _read_files(
+    def _add_progress_from_disk(
         self, periods: list[tuple[PeriodKey, str]], answer: Answer, is_read: asyncio.Event
     ) -> None:
         """Add on-disk progress to `answer`, in random order so that retries cover every store."""

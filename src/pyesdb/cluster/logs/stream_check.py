@@ -138,9 +138,9 @@ class StreamCheck(PeriodCheck):
     def _extent(self, info: Mapping[str, Any]) -> Extent:
         state = info["state"]
         first, last = self.after + max(1, state["first_seq"]), self.after + state["last_seq"]
-        return Extent(first, last, self._time_of)
+        return Extent(first, last, self._read_entry_time)
 
-    async def _time_of(self, entry: int) -> int | None:
+    async def _read_entry_time(self, entry: int) -> int | None:
         try:
             return (await self._connection.read_one(self.question.stream, entry - self.after)).time
         except StreamError as error:

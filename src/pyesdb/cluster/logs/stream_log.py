@@ -264,7 +264,7 @@ class StreamLink(ABC, Generic[_Sent]):
             self._early = {n: early for n, early in self._early.items() if n >= self._next}
             self._advance()
             if self._next == before:  # the replica that answered may be behind, or damaged
-                if pause >= _RETRY_MAX_S and not await self._ask_leader():
+                if pause >= _RETRY_MAX_S and not await self._read_next_from_leader():
                     return
                 await asyncio.sleep(pause)
                 pause = min(_RETRY_MAX_S, 2 * pause)
@@ -291,7 +291,7 @@ class StreamLink(ABC, Generic[_Sent]):
                 versions.append(version)
         return versions
 
-    async def _ask_leader(self) -> bool:
+    async def _read_next_from_leader(self) -> bool:
         """Read the next entry from the stream's leader. Return False if the stream has lost it."""
         try:
             message = await self._read_one(self._next)
@@ -535,13 +535,13 @@ class StreamLog(StreamLink[Batch]):
             self._fail(diverged_error(self.stream, self._next - 1), State.DIVERGED)
         elif verdict is Verdict.SHORT and has_majority(info):
             self._short_since = time.monotonic() if short_since is None else short_since
-            self._on_short(self._short_since)
+            self._on_missing_entries(self._short_since)
         else:
             self._set_state(State.UNCONFIRMED)
         is_final = verdict in (Verdict.CONFIRMED, Verdict.DIVERGED)
         return is_final or self.status.state is State.BEHIND
 
-    def _on_short(self, since: float) -> None:
+    def _on_missing_entries(self, since: float) -> None:
         state = self.check.short_state(self._next - 1) if is_lasting(since) else State.UNCONFIRMED
         if state is not State.SHORT:
             self._set_state(state)

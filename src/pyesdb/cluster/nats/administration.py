@@ -32,7 +32,7 @@ def step_down(settings: NatsSettings, successor: str) -> str:
 
 def _request_change(settings: NatsSettings, endpoint: str, body: dict[str, Any]) -> str:
     try:
-        answer = asyncio.run(_ask(settings, endpoint, body))
+        answer = asyncio.run(_call_api(settings, endpoint, body))
     except (OSError, Error, ValueError) as error:
         return str(error) or type(error).__name__
     return "" if answer.get("success") else str(answer.get("error"))
@@ -83,7 +83,7 @@ async def _connect(settings: NatsSettings) -> Any:
     )
 
 
-async def _ask(settings: NatsSettings, endpoint: str, body: dict[str, Any]) -> dict[str, Any]:
+async def _call_api(settings: NatsSettings, endpoint: str, body: dict[str, Any]) -> dict[str, Any]:
     client = await _connect(settings)
     try:
         answer = await client.request(f"$JS.API.{endpoint}", json.dumps(body).encode(), TIMEOUT_S)

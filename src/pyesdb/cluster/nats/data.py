@@ -133,9 +133,9 @@ class ServerData:
     @property
     def streams(self) -> Path:
         """The folder of JetStream's data."""
-        return self._streams(self.generation)
+        return self._streams_dir(self.generation)
 
-    def _streams(self, generation: int) -> Path:
+    def _streams_dir(self, generation: int) -> Path:
         return self._folder / ("streams" if generation == 1 else f"streams-{generation}")
 
     def find_damage(self, start: int) -> str:
@@ -151,7 +151,7 @@ class ServerData:
 
     def make_room(self, settings: NatsSettings) -> None:
         """Delete the discarded streams, and raise the size limit if space allows."""
-        for folder in *map(self._streams, range(1, self.generation)), self.streams / _DISCARDED:
+        for folder in *map(self._streams_dir, range(1, self.generation)), self.streams / _DISCARDED:
             # delete only these folders: an operator's copies may be beside them
             if folder.exists():
                 shutil.rmtree(folder.resolve())

@@ -27,14 +27,14 @@ class ServerGroup:
         self.emptied: frozenset[str] = frozenset()
         """The drained nodes whose servers no longer hold any logs."""
 
-    def _state(self) -> dict[str, Any]:
+    def _fetch_group_state(self) -> dict[str, Any]:
         return (self._settings.monitor.ask("/jsz") or {}).get("meta_cluster") or {}
 
     def has_majority(self) -> bool:
         """True if the group has a leader, and more than half of its servers run."""
         if not self._cluster.others:
             return True
-        group = self._state()
+        group = self._fetch_group_state()
         others: list[dict[str, Any]] = group.get("replicas") or []
         running = 1 + sum(1 for server in others if not server.get("offline"))
         return bool(group.get("leader")) and 2 * running > int(group.get("cluster_size", 0))
@@ -59,15 +59,15 @@ class ServerGroup:
         """Remove former servers from the group. Returns True if there were none."""
         if not self._cluster.others:
             return True
-        group = self._state()
+        group = self._fetch_group_state()
         if not group.get("leader"):
             return False
         if group.get("cluster_size") == len(self._cluster.members) and not self.emptied:
             return True
-        self._remove_replaced(group)
+        self._remove_replaced_servers(group)
         return False
 
-    def _remove_replaced(self, group: dict[str, Any]) -> None:
+    def _remove_replaced_servers(self, group: dict[str, Any]) -> None:
         """Remove the servers of nodes that were replaced or lost their data.
 
         Former servers still count when the majority is calculated. If every member has a connected

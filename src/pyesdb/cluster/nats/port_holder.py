@@ -61,10 +61,10 @@ def holders_of(host: str, port: int) -> list[int]:
     Processes of other users and in other containers are not visible.
     """
     if not os.path.isdir("/proc/self"):
-        return _from_lsof(port)
+        return _find_pids_with_lsof(port)
     sockets = _conflicting_sockets(host, port)
     pids = [int(name) for name in os.listdir("/proc") if name.isdigit()]
-    return sorted([pid for pid in pids if sockets & _open_files(pid)])
+    return sorted([pid for pid in pids if sockets & _list_open_files(pid)])
 
 
 def _conflicting_sockets(host: str, port: int) -> set[str]:
@@ -88,7 +88,7 @@ def _conflicts(host: str, digits: str) -> bool:
     return own == other or own.is_unspecified or other.is_unspecified
 
 
-def _open_files(pid: int) -> set[str]:
+def _list_open_files(pid: int) -> set[str]:
     targets: set[str] = set()
     with suppress(OSError):  # the process has ended, or belongs to another user
         for name in os.listdir(f"/proc/{pid}/fd"):
@@ -97,7 +97,7 @@ def _open_files(pid: int) -> set[str]:
     return targets
 
 
-def _from_lsof(port: int) -> list[int]:
+def _find_pids_with_lsof(port: int) -> list[int]:
     command = ["lsof", "-nP", "-t", f"-iTCP:{port}", "-sTCP:LISTEN"]
     try:
         result = subprocess.run(command, capture_output=True, timeout=_LSOF_S, check=False)

@@ -21,7 +21,7 @@ def free_ports(*wanted: int, among: range = OF_NODES) -> list[int]:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             others = [choice(among) for _ in range(_TRIES)]
             for candidate in (port, *others) if port else others:
-                if candidate not in ports and _is_free(probe, candidate):
+                if candidate not in ports and _try_bind(probe, candidate):
                     ports.append(candidate)
                     break
             else:
@@ -30,7 +30,7 @@ def free_ports(*wanted: int, among: range = OF_NODES) -> list[int]:
         return ports
 
 
-def _is_free(probe: socket.socket, port: int) -> bool:
+def _try_bind(probe: socket.socket, port: int) -> bool:
     """Bind a socket to a port. Returns False if the port is taken."""
     try:
         probe.bind((LOOPBACK, port))

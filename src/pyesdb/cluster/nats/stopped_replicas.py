@@ -65,7 +65,7 @@ class StoppedReplicas:
             if now > self._restart_at + PAUSE_MAX_S:
                 self._pause_s = PAUSE_S
             return False
-        if not self._may_stop(monitor, error) or not self._has_turn():
+        if not self._may_stop(monitor, error) or not self._is_in_restart_slot():
             return False
         logger.warning(
             "A replica of a log has stopped, so nats-server is restarted: %s. If this happens "
@@ -112,7 +112,7 @@ class StoppedReplicas:
             )
         return False
 
-    def _has_turn(self) -> bool:
+    def _is_in_restart_slot(self) -> bool:
         names = sorted(member.name for member in self._cluster.members)
         second = now_us() // 1_000_000 % (TURN_S * len(names))
         return second == TURN_S * names.index(self._cluster.node)

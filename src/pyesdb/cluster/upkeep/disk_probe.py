@@ -31,10 +31,10 @@ class DiskProbe:
 
     def probe(self) -> None:
         """Sync once in each folder. This blocks while a disk hangs."""
-        if max(map(self._sync, self._folders)) < SLOW_BEATS:
+        if max(map(self._measure_sync, self._folders)) < SLOW_BEATS:
             self._longest = 0
 
-    def _sync(self, folder: Path) -> int:
+    def _measure_sync(self, folder: Path) -> int:
         began = self._began = self._beats()
         with suppress(OSError):  # a full disk fails quickly, which is not a stall
             write_synced(folder / _FILE, b"%d\n" % began, os.O_TRUNC)
@@ -43,16 +43,16 @@ class DiskProbe:
         self._began = None
         return duration
 
-    def _delay(self) -> int:
+    def _longest_sync_beats(self) -> int:
         began = self._began
         return max(self._longest, 0 if began is None else self._beats() - began)
 
     @property
     def is_slow(self) -> bool:
         """True once a sync has taken `SLOW_BEATS`, and until syncs are quick again."""
-        return self._delay() >= SLOW_BEATS
+        return self._longest_sync_beats() >= SLOW_BEATS
 
     @property
     def is_stalled(self) -> bool:
         """True once a sync has taken `STALLED_BEATS`, and until syncs are quick again."""
-        return self._delay() >= STALLED_BEATS
+        return self._longest_sync_beats() >= STALLED_BEATS

@@ -35,7 +35,7 @@ class HealthWatch:
         folders: Sequence[Path],
         is_log_disabled: Callable[[], bool],
     ) -> None:
-        self.heartbeats = Heartbeats(connection, cluster, self._assess)
+        self.heartbeats = Heartbeats(connection, cluster, self._update_health)
         self.is_clock_wrong = False
         self._is_log_disabled = is_log_disabled
         self._disk = disk_probe.DiskProbe(folders, lambda: self.heartbeats.beats)
@@ -67,7 +67,7 @@ class HealthWatch:
             barrier(_BARRIER_S)
             self._majority_at = self.heartbeats.beats
 
-    def _assess(self) -> NodeHealth:
+    def _update_health(self) -> NodeHealth:
         if self.heartbeats.reaches_majority():
             self._majority_at = self.heartbeats.beats
         self._notify(health := self._health())

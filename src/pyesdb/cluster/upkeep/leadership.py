@@ -60,10 +60,10 @@ class Leadership:
             {
                 stream["name"]: {"placement": {"preferred": successor}}
                 for stream in streams_in(state)
-                if (successor := self._successor(stream.get("cluster")))
+                if (successor := self._pick_successor(stream.get("cluster")))
             }
         )
-        if successor := self._successor(state.get("meta_cluster")):
+        if successor := self._pick_successor(state.get("meta_cluster")):
             self._server.group.step_down(successor)
         wait([pending], API_S)
 
@@ -83,7 +83,7 @@ class Leadership:
         replicas: list[dict[str, Any]] = group.get("replicas") or []
         return [replica["name"] for replica in replicas]
 
-    def _successor(self, group: dict[str, Any] | None) -> str | None:
+    def _pick_successor(self, group: dict[str, Any] | None) -> str | None:
         """The server that should lead a group instead of this node's, if there is one."""
         followers = self._followers(group)
         if all(self._heartbeats.is_reachable(node_of(name)) for name in followers):

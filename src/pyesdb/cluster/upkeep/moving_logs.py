@@ -68,7 +68,7 @@ class LogMover:
             return
         self._settled_until = 0.0
         try:
-            streams, has_all = self._streams()
+            streams, has_all = self._list_streams()
             if has_all:
                 hosts = {name for stream in streams for name in nodes_of(stream)}
                 self._server.group.emptied = drained - hosts
@@ -78,14 +78,14 @@ class LogMover:
                 self._node.system.catch_up(API_S)  # this node's catalog may lag
                 rules = self._node.catalog.placement()  # the placement now uses the same rules
             for stream in led_streams:
-                self._adjust(stream, running)
+                self._adjust_replicas(stream, running)
             if has_all and not drained and all(self._is_settled(info, running) for info in streams):
                 self._settled_for = rules, running
                 self._settled_until = time.monotonic() + SETTLED_S
         except Unavailable as error:
             logger.debug("The logs are not moved now: %s", error)
 
-    def _streams(self) -> tuple[list[dict[str, Any]], bool]:
+    def _list_streams(self) -> tuple[list[dict[str, Any]], bool]:
         """Return the logs that answer, and whether all logs answered.
 
         A log that does not answer must not keep the other logs from moving.
@@ -103,21 +103,21 @@ class LogMover:
         is_due = is_moving(stream) or is_misplaced(stream, self._replication.placement)
         return self._has_right_replica_count(stream, running) and not is_due
 
-    def _adjust(self, stream: dict[str, Any], running: Collection[str]) -> None:
+    def _adjust_replicas(self, stream: dict[str, Any], running: Collection[str]) -> None:
         config, placement = stream["config"], self._replication.placement
         try:
             if change := next_change(stream, placement, running):
-                self._ask(f"STREAM.UPDATE.{config['name']}", config | change)
+                self._call_api(f"STREAM.UPDATE.{config['name']}", config | change)
                 logger.info("The log %s changes: %s", config["name"], change)
             elif not placement.has_zones and (
                 leaving := leaving_server(stream, placement.rules.drained)
             ):
-                self._ask(f"STREAM.PEER.REMOVE.{config['name']}", {"peer": leaving})
+                self._call_api(f"STREAM.PEER.REMOVE.{config['name']}", {"peer": leaving})
                 logger.info("The log %s leaves the server %s.", config["name"], leaving)
         except StreamError as error:  # no other server can host the log yet
             logger.info("The log %s stays where it is: %s", config["name"], error)
 
-    def _ask(self, endpoint: str, body: dict[str, Any]) -> None:
+    def _call_api(self, endpoint: str, body: dict[str, Any]) -> None:
         self._connection.call(self._connection.ask(endpoint, body), 2 * API_S)
 
 

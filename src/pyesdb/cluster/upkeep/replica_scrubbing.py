@@ -48,13 +48,13 @@ class ReplicaScrubber:
     def scrub(self) -> None:
         """Check all replicas that are due."""
         node, now = self._node, time.monotonic()
-        self._scrub([node.system, *node.unsettled()])
+        self._scrub_due_replicas([node.system, *node.unsettled()])
         if now >= self._sleeping_due:
             self._sleeping_due = now + RETRY_S
             self._due = {incarnation: due for incarnation, due in self._due.items() if due > now}
             for record in node.catalog.records().values():
                 if runtime := node.running(record.store_id):
-                    self._scrub([runtime])
+                    self._scrub_due_replicas([runtime])
                 elif record.ready:
                     self._scrub_sleeping(record)
             self._sleeping_due = now + EVERY_S
@@ -73,20 +73,20 @@ class ReplicaScrubber:
         with suppress(PyesdbError):
             if path.exists():
                 self._due.pop(record.incarnation, None)
-                self._scrub([node.runtime(record.store_id)])
+                self._scrub_due_replicas([node.runtime(record.store_id)])
 
     def _pause(self, *_: int) -> None:
         if self._stopped.wait(PAUSE_S):
             raise DatabaseClosed
 
-    def _scrub(self, replicas: list[StoreRuntime]) -> None:
+    def _scrub_due_replicas(self, replicas: list[StoreRuntime]) -> None:
         for replica in replicas:
             is_due = self._due.get(replica.incarnation, 0.0) <= time.monotonic()
             if replica.end_error is not None or replica.needs_copy or not is_due:
                 continue
             self._due[replica.incarnation] = time.monotonic() + RETRY_S
             try:
-                self._check(replica)
+                self._check_pages(replica)
                 self._due[replica.incarnation] = time.monotonic() + EVERY_S
             except DatabaseClosed:
                 raise
@@ -94,7 +94,7 @@ class ReplicaScrubber:
                 if replica.end_error is None and replica.path.exists():
                     logger.warning("Store %s cannot be checked: %s", replica.store_id, error)
 
-    def _check(self, copy: StoreRuntime) -> None:
+    def _check_pages(self, copy: StoreRuntime) -> None:
         def check_active(*_: int) -> None:
             if self._stopped.is_set():
                 raise DatabaseClosed

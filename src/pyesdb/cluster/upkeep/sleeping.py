@@ -129,7 +129,7 @@ def correct_chains(
     )
 
 
-def _waiting_for_all(newest_first: Sequence[str | int]) -> set[str | int]:
+def _select_waiting_streams(newest_first: Sequence[str | int]) -> set[str | int]:
     """Select the streams whose deletion may wait for all nodes instead of a majority."""
     shared = [key for key in newest_first if is_shared(str(key))]
     return set(newest_first[:WAITING_MAX]).difference(shared[SHARED_WAITING_MAX:])
@@ -198,7 +198,7 @@ class PeriodCloser:
         if not self._closes_many:  # else a retired stream would keep growing
             pause_s = max(pause_s, sum(len(log.periods) for log in logs.values()) / _PERIODS_PER_S)
         for incarnation in self._node.catalog.erased_among(logs):
-            self._erase(incarnation, logs.pop(incarnation))
+            self._erase_log(incarnation, logs.pop(incarnation))
         self._end_periods({store: log.current for store, log in logs.items() if log.current})
         self._delete_streams(logs)
         self._since, self._earliest = {}, time.monotonic() + pause_s
@@ -236,7 +236,7 @@ class PeriodCloser:
         placement = self._replication.placement
         return (*placement.hosts(incarnation), placement.own).index(placement.own)
 
-    def _write(self, incarnation: int, record: LogRecord) -> None:
+    def _write_record(self, incarnation: int, record: LogRecord) -> None:
         self._writing.add(incarnation)
         self._records.write(incarnation, record, lambda _: self._writing.discard(incarnation))
 
@@ -261,7 +261,7 @@ class PeriodCloser:
                 previous = self._last_writes.get(incarnation)
                 awake[incarnation] = previous if previous and previous[0] == entry else (entry, now)
         busy_first = sorted(unfit, key=unfit.__getitem__, reverse=True)  # they fill the stream
-        self._close({store: periods[store] for store in busy_first})
+        self._close_periods({store: periods[store] for store in busy_first})
         self._closes_many = len(unfit) > self._closed_max
         for runtime, waited_s in closed.items():
             if not self._closes_many or waited_s >= WAKING_S:
@@ -301,7 +301,7 @@ class PeriodCloser:
     def _closed_max(self) -> int:
         return max(1, CLOSED_MAX // (1 + len(self._others)))
 
-    def _close(self, periods: Mapping[int, Period]) -> None:
+    def _close_periods(self, periods: Mapping[int, Period]) -> None:
         """Close a limited number of periods. Start missing runtimes for the next round."""
         now, turns = time.monotonic(), {True: self._closed_max, False: self._closed_max}
         recent = self._closed_at = {
@@ -359,7 +359,7 @@ class PeriodCloser:
         }
         newest_first = sorted(waited, key=waited.__getitem__)
         streams = {(store, period): period.stream or store for store, period in newest_first}
-        waiting = _waiting_for_all(list(dict.fromkeys(streams.values())))
+        waiting = _select_waiting_streams(list(dict.fromkeys(streams.values())))
         needing_all = {key for key in waited if streams[key] in waiting and waited[key] < AWAY_S}
         now = time.monotonic()
         self._retry_at = {store: at for store, at in self._retry_at.items() if at > now}
@@ -377,7 +377,7 @@ class PeriodCloser:
         for store in selected:
             hosts, ends = self._replication.placement.hosts(store), ended[store]
             if (record := correct_chains(logs[store], hosts, copies[store])) != logs[store]:
-                self._write(store, record)
+                self._write_record(store, record)
                 continue
             safe = {
                 period
@@ -388,10 +388,10 @@ class PeriodCloser:
                 unneeded[store] = ended_periods
             else:
                 self._retry_at[store] = now + min(waited[store, next(iter(ends))], _RETRY_MAX_S)
-        for store in self._delete_own(unneeded):
+        for store in self._delete_unshared(unneeded):
             record = self._records.of(store)  # a new period may have begun meanwhile
             rest = tuple([period for period in record.periods if period not in unneeded[store]])
-            self._write(store, replace(record, periods=rest))
+            self._write_record(store, replace(record, periods=rest))
 
     def _pick_stores(
         self, oldest: Mapping[int, Period], needing_all: Collection[tuple[int, Period]]
@@ -409,7 +409,7 @@ class PeriodCloser:
                 (shared if is_shared(period.stream) else own).append(store)
         return [*own[:_DELETED_MAX], *shared, *waiting[:1]][:_SYNCED_MAX]
 
-    def _delete_own(self, periods: Mapping[int, Sequence[Period]]) -> list[int]:
+    def _delete_unshared(self, periods: Mapping[int, Sequence[Period]]) -> list[int]:
         """Delete these periods' unshared streams. Return the incarnations that succeeded."""
         own = {
             store: [period for period in periods[store] if not is_shared(period.stream)]
@@ -430,8 +430,8 @@ class PeriodCloser:
                 by_store.get(copy.incarnation, {})[name] = copy
         return by_store
 
-    def _erase(self, incarnation: int, log: LogRecord) -> None:
+    def _erase_log(self, incarnation: int, log: LogRecord) -> None:
         """Delete the streams of an erased store. A lagging node may have begun another period."""
         is_mine = incarnation not in self._writing and self._is_my_turn(("erase", incarnation, 0))
-        if is_mine and self._delete_own({incarnation: log.periods}):
-            self._write(incarnation, replace(_ERASED, version=log.version))
+        if is_mine and self._delete_unshared({incarnation: log.periods}):
+            self._write_record(incarnation, replace(_ERASED, version=log.version))

@@ -91,7 +91,7 @@ class Truncation:
         if not due:
             return
         self._retry_at |= dict.fromkeys([log.incarnation for log in due], now + PAUSE_US)
-        applied = self._applied_entries(due)
+        applied = self._fetch_applied_entries(due)
         for log in due:
             hosts = self._replication.placement.hosts(log.incarnation)
             margin = 0 if now_us() - log.began > AGE_US else KEPT
@@ -102,7 +102,7 @@ class Truncation:
 
     def remove_up_to(self, entries: Mapping[LogSize, int]) -> list[LogSize]:
         """Truncate each log past the given entry. Return the logs whose entry is still needed."""
-        applied = self._applied_entries(entries)
+        applied = self._fetch_applied_entries(entries)
         remaining: list[LogSize] = []
         for log, entry in entries.items():
             hosts = self._replication.placement.hosts(log.incarnation)
@@ -124,7 +124,7 @@ class Truncation:
         turn = log.incarnation + now_us() // TURN_US
         return members[turn % len(members)] == self._cluster.node
 
-    def _applied_entries(self, logs: Iterable[LogSize]) -> dict[str, dict[int, int]]:
+    def _fetch_applied_entries(self, logs: Iterable[LogSize]) -> dict[str, dict[int, int]]:
         """Return the last applied and synced entry of each replica, by node and incarnation."""
         backend = backend_of(self._database)
         ids = [node_of(self._database).catalog.id_of(log.incarnation) or SYSTEM for log in logs]

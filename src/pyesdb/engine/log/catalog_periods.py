@@ -78,7 +78,7 @@ class CatalogLog(PeriodLog):
         follow: Callable[[Period], Log],
         later: Callable[[float, Callable[[], None]], None],
     ) -> None:
-        super().__init__(_OwnSource(self, end, follow, later))
+        super().__init__(_CatalogPeriodSource(self, end, follow, later))
 
     def begin_next_period(self, streams: CatalogStreams) -> None:
         """Create a successor, and send the `Close` that names it. Another node may be faster."""
@@ -103,7 +103,7 @@ class CatalogLog(PeriodLog):
         return True
 
 
-class _OwnSource:
+class _CatalogPeriodSource:
     """A `log.periods.PeriodSource` that learns of the next period from the log itself."""
 
     status = LogStatus(State.OPEN)

@@ -229,10 +229,10 @@ class PartLog:
         self._must_notify |= notify
         if self._is_scheduled or self._deliver is None:
             return False
-        self._is_scheduled = self._must_notify or self._last_due() > self._applied
+        self._is_scheduled = self._must_notify or self._last_due_entry() > self._applied
         return self._is_scheduled
 
-    def _last_due(self) -> int:
+    def _last_due_entry(self) -> int:
         return 0 if self.is_held or self._is_fetching else self._logs.index.last_entry(self.period)
 
     def run(self) -> None:
@@ -270,7 +270,7 @@ class PartLog:
     def _take(self) -> list[tuple[int, bytes]]:
         """Return the next cached (time, batch) pairs. If none is cached, start a fetch."""
         index, fetched, self._fetched = self._logs.index, self._fetched, {}
-        due = range(self._applied + 1, self._last_due() + 1)[:_DELIVERED_MAX]
+        due = range(self._applied + 1, self._last_due_entry() + 1)[:_DELIVERED_MAX]
         locations = [index.locate(self.period, entry) for entry in due]
         batches, clock = list[tuple[int, bytes]](), self.offered.clock
         for location in locations:
