@@ -1,6 +1,6 @@
 """The health of a server, for readiness checks, gossip, event streams and native clients.
 
-Anyone can ask for it without a token. Therefore the answer names no store, and the local check runs
+Health requests need no token. Therefore the answer names no store, and the local check runs
 at most once per second.
 """
 
@@ -46,7 +46,7 @@ class Health:
         self._logged_problem = ""
 
     def update(self, record: NodeHealth) -> None:
-        """From any thread: replace the node's record."""
+        """Replace the node's health record. May be called from any thread."""
         previous = self.record
         if not previous.outage:
             self._outage_began = time.monotonic()
@@ -137,7 +137,7 @@ class Health:
         return check
 
     def _check_storage(self) -> str:
-        """Check the directory and the catalog, on the query pool so as to see a query's delays."""
+        """Check the directory and the catalog. Runs on the query pool, to detect a stuck pool."""
         node = self._node
         try:
             if not node.layout.file(SYSTEM).exists():

@@ -17,14 +17,14 @@ from pyesdb.model.encoding import is_json
 from pyesdb.model.wording import printable
 
 FORMATTED_BYTES_MAX = 32 << 10
-"""Formatting runs on the event loop, and a whole MiB would take half a second."""
+"""Format at most this many bytes: a whole MiB would take half a second."""
 _HEX_BYTES_MAX = _LISTED_BYTES_MAX = 2 << 10
 _INDENT_MAX = 16
 """Deeper levels are not indented further. Otherwise the output would grow quadratically."""
 _FIELDS_MAX, _VALUE_CHARACTERS_MAX = 8, 48
 _TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+(?:"|\\?\Z)|[{}\[\],:]|[^\s{}\[\],:"]++', re.DOTALL)
 _BINARY = bytes([*range(0x09), *range(0x0E, 0x1B)])
-"""Control characters that text does not have. A search for each is faster than one pattern."""
+"""Bytes that mark data as binary. Searching for each one is faster than using a regex."""
 
 
 class FormattedData(NamedTuple):
@@ -124,7 +124,7 @@ def members(text: str) -> Iterator[tuple[str, str]]:
 
 
 def metadata_fields(metadata: bytes) -> list[tuple[str, str]] | None:
-    """Return the members of metadata, or None if it is too large for a list."""
+    """Return the metadata's name-value pairs, or None if it is too large to list."""
     if len(metadata) > _LISTED_BYTES_MAX:
         return None
     return list(members(metadata.decode(errors="replace")))

@@ -26,7 +26,7 @@ _PACKAGE = "pyesdb.server.console"
 def static_files() -> tuple[str, dict[str, bytes]]:
     """Return the digest of all static files, and their contents by name.
 
-    The modules import each other by relative addresses, so they share one digest.
+    All files share one digest, because the JavaScript modules import each other by relative URL.
     """
     folder = files(_PACKAGE) / "static"
     contents = {file.name: file.read_bytes() for file in folder.iterdir() if file.is_file()}

@@ -62,7 +62,7 @@ class ActionResult(NamedTuple):
     message: str
     url: str
     offer: tuple[str, str] | None = None
-    """The label and the address of an action that the message offers, such as "Recover"."""
+    """Label and URL of a follow-up action shown with the message, such as "Recover"."""
     audit: tuple[str, dict[str, object]] | None = None
     """The type and the data of an entry for the store's audit; see `audit_log`."""
 
@@ -101,9 +101,9 @@ class ActionForm:
     """If set, the user must type this name to confirm."""
     is_wide: bool = False
     subject: object = None
-    """What identifies the object of the action, and the values that the question relies on.
+    """The identity of the action's target, and any values that the confirmation relies on.
 
-    The action is refused if its `repr` has changed since the question was shown. The incarnation
+    The action is refused if this value's `repr` changed after the form was shown. The incarnation
     of the store in the path is always checked.
     """
 
@@ -121,7 +121,7 @@ ACTIONS: dict[str, tuple[Action, Right]] = {}
 def page(path: str, *, takes_post: bool = False) -> Callable[[P], P]:
     """Register the handler of a GET request. It must not change anything.
 
-    With `takes_post`, it also gets POST requests, for input that is too long for an address.
+    With `takes_post`, the handler also serves POST, for input that is too long for a URL.
     """
 
     def register(handler: P) -> P:
@@ -134,7 +134,7 @@ def page(path: str, *, takes_post: bool = False) -> Callable[[P], P]:
 
 
 def action(path: str, needs: Right) -> Callable[[A], A]:
-    """Register an action. GET shows the handler's question, and POST runs its `submit`.
+    """Register an action. GET shows the handler's form, and POST runs the form's `submit`.
 
     A user without the right `needs` does not get the form. The server's guard refuses the POST.
     """

@@ -55,7 +55,7 @@ def duration_text(seconds: float) -> str:
 
 
 def field(name: str, value: Any, *, is_half: bool = False) -> Field:
-    """Return the input of a setting. None leaves it empty."""
+    """Build the form field for a setting. The field is empty if `value` is None."""
     words = text.choices(name)
     hint = f"{formats.sentence(BY_NAME[name].about)} {_FORMATS.get(text.KINDS[name], '')}"
     return Field(
@@ -81,7 +81,7 @@ def parse(form: Form, name: str) -> Any:
 
 
 def check_unit(duration: str, name: str) -> None:
-    """Raise InvalidConfig for a duration that may be far shorter than the user means."""
+    """Raise InvalidConfig if the unit is missing, or could mean months or years."""
     if duration.replace(".", "", 1).isdigit() and duration != "0":
         raise InvalidConfig(f"The value of {name} has no unit. Add one: d, h, min or s.")
     if not duration.startswith("P") and _MONTHS_OR_YEARS.search(duration):

@@ -1,4 +1,4 @@
-"""Writes what a page shows as Python, as a `pyesdb` command and as a curl command."""
+"""Generates the Python, `pyesdb` and curl snippets that reproduce a console page."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def first_event(visit: Visit) -> dict[str, str]:
 
 
 def read(visit: Visit) -> dict[str, str]:
-    """Return the read that the parameters of a list of events describe. `name` is a stream."""
+    """Return snippets that read this page's events. The URL parameter `name` selects a stream."""
     terms = filter_line.selector_terms(filter_line.parse(visit.trimmed("q")))
     stream = visit.text("name")
     parameters = {
@@ -144,7 +144,7 @@ def _options(terms: list[Term]) -> Options | None:
             options.append(("prefix", term.value[:-1]))
         else:
             return None
-    # These two options must both match, whereas the filter line needs only one of them.
+    # As options, `stream` and `prefix` are ANDed, whereas the filter line ORs them.
     return None if {"stream", "prefix"} <= dict(options).keys() else options
 
 

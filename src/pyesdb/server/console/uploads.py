@@ -1,7 +1,7 @@
 """Reads a form with one file (RFC 7578), and passes the file on as it arrives.
 
 Browsers send fields in the order of the document, so the file's input must be the last one.
-Starlette's parser needs another dependency, and its temporary file ignores the disk limits.
+Avoids Starlette's parser, which needs another dependency and bypasses the disk limits.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _FIELD = re.compile(rb'; name="(\w+)"[^\r]*\r\n\r\n(.*)', re.DOTALL)
 async def read(
     content_type: str, body: AsyncIterator[bytes]
 ) -> tuple[dict[str, str], AsyncIterator[bytes]]:
-    """Return the fields of a form, and the content of its file. Both raise RequestError."""
+    """Return the form's fields and file chunks. Parsing and iterating may raise RequestError."""
     boundary = _BOUNDARY.fullmatch(content_type)
     if boundary is None:
         raise _malformed_error()

@@ -34,7 +34,7 @@ _BLANKS = "".join(filter(str.isspace, map(chr, range(0x3001)))) + "\u200b\u200e\
 
 
 class Values:
-    """Reads the parameters of an address, or the fields of a form. Raises RequestError."""
+    """Typed access to URL parameters or form fields. Invalid values raise RequestError."""
 
     def __init__(self, values: Mapping[str, str], zone: tzinfo) -> None:
         self.values, self.zone = values, zone
@@ -126,7 +126,7 @@ class Visit(Values):
         self.store_id: str = request.path_params.get("store", "")
         """The store in the path, or "" for a page about the whole database."""
         self.is_poll = "console-seen" in request.headers
-        """True if a live page asks for its update."""
+        """True if an auto-refreshing page is polling for an update."""
         self.is_cross_origin = request.headers.get("sec-fetch-site", "").endswith("-site")
         """True if another origin caused the request. Browsers report it only on TLS or loopback."""
 
@@ -138,12 +138,12 @@ class Visit(Values):
 
     @property
     def period(self) -> Period:
-        """The period of this page's curves."""
+        """The time span that this page's charts cover."""
         return cast("Period", self.choice("period", *get_args(Period)))
 
     @cached_property
     def path(self) -> str:
-        """The path of this page below the root. With two leading slashes it would name a host."""
+        """The page's path below the root, with one leading slash: "//" would denote a host."""
         return "/" + quote(self.request.scope["path"]).removeprefix(self.root).lstrip("/")
 
     def url(self, path: str, /, **parameters: object) -> str:
@@ -162,7 +162,7 @@ class Visit(Values):
         return self.url(self.path, **{**self.values, "at_least": None, **changes})
 
     def local(self, address: str) -> str:
-        """Return a browser's address if it is inside the console, and otherwise the start page."""
+        """Return `address` if it points inside the console, otherwise the start page's URL."""
         inside = re.fullmatch(rf"{re.escape(self.root)}/(?![/\\])[!-~]*", address)
         return address if inside else self.url("/")
 

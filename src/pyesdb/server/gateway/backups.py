@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from pyesdb.server.gateway.handles import Handle
 
 _SIZE_MAX = 1 << 60
-"""A larger Content-Length could not be encoded. The server refuses this size, too."""
+"""Content-Length is capped at this value to stay encodable. The server still refuses it."""
 _cleanup_tasks: set[asyncio.Task[None]] = set()
-"""Keeps the tasks that delete a file alive, because their requests have ended."""
+"""Strong references to file cleanup tasks, which outlive their requests."""
 
 
 def _new_transfer(scope: Scope, handle: Handle) -> bytes:
@@ -91,7 +91,7 @@ async def download(scope: Scope, handle: Handle, store_id: str) -> StreamedRespo
         for offset in range(0, info.bytes, files.PART_BYTES):
             yield files.check_part(await handle.administer(files.FetchPart(transfer, offset)))
 
-    if info.stale:  # a browser shows no header
+    if info.stale:  # flag it in the file name, because browsers do not show headers
         name = f"{store_id}.stale.backup"
     headers = {
         "backup-stale": "true" if info.stale else "false",

@@ -1,6 +1,6 @@
 """Reads the body of an HTTP request, within limits on size and time.
 
-Get the request's handle first, so that the token is checked and the body counts in its share.
+Get the request's handle first, so that the token is checked and charged for the body.
 """
 
 from __future__ import annotations

@@ -27,27 +27,27 @@ if TYPE_CHECKING:
     from pyesdb.server.listening import Listener
 
 READ_BYTES = 8 << 10
-"""How much of one connection is parsed in one turn of the event loop.
+"""At most this many bytes are parsed per connection and event loop iteration.
 
 The parser is written in Python, so a large read of tiny headers or chunks would delay all clients.
 """
 _NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else -1)
 """Some builds of Python for Linux, such as conda-forge's, lack this constant."""
 STEP_S = 0.001
-"""How long the server parses a long request before its connection waits for its turn."""
+"""After parsing for this long, a connection yields to other connections."""
 HEAD_S = 10.0
 """How long a new connection may take to send the head of its first request."""
 KEEP_ALIVE_S = 75
 """How long a connection may take to send the head of its next request.
 
-Load balancers often reuse an idle connection for a minute, and fail a request if it closes first.
+Must exceed the minute for which load balancers often reuse idle connections, or requests fail.
 """
 LINGER_S = 1.0
 """How long a client may continue to send after a response that closes its connection."""
 
 
 class ServerLoop(StandbyLoop):
-    """The event loop of a server. Other loops would also bypass `Listener.accept`."""
+    """The server's loop. Must be a selector loop: other loops do not call `Listener.accept`."""
 
     first_protocol: Callable[[HttpConnection, asyncio.Protocol], asyncio.Protocol] | None = None
     """If set, receives a new connection and uvicorn's protocol, and returns the protocol to use."""
@@ -77,12 +77,12 @@ class HttpConnection(asyncio.BufferedProtocol):
         self._buffer = buffer
         """The receive buffer of all connections of the listener."""
         self._unauthenticated_turns = turns
-        """Gives turns to the connections without an accepted token."""
+        """Makes unauthenticated connections resume parsing one at a time."""
         self._exchange: Exchange | None = None
         self.backlog = 0
         """An upper bound on the received bytes that no request has used. Requests reduce it.
 
-        uvicorn reads ahead for each request of a client that pipelines, without a limit.
+        Tracked because uvicorn does not limit its read-ahead for pipelined requests.
         """
         self.is_writable = True
         """False while a send must wait for the client to read."""
@@ -108,7 +108,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         protocol.data_received(received)
 
     def keep_open(self) -> None:
-        """Stop waiting for a request, because the protocol ends an unused connection itself."""
+        """Cancel the idle timeout, for a protocol that closes idle connections itself."""
         if self._timer is not None:
             self._timer.cancel()
 
@@ -121,7 +121,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         self.backlog += nbytes
         began = time.perf_counter()
         if not self._is_discarding:
-            # The tasks of requests inherit this. Tasks that outlive them must not keep this object.
+            # Use a weak reference: tasks inherit this context and may outlive the connection.
             CONNECTION.set(weakref.ref(self))
             self.protocol.data_received(bytes(self._buffer[:nbytes]))
         if self._is_websocket():
@@ -158,7 +158,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         self.protocol.resume_writing()
 
     def eof_received(self) -> bool | None:
-        """Pass on the end of the client's data."""
+        """Forward EOF to the wrapped protocol."""
         return self.protocol.eof_received()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -192,14 +192,14 @@ class HttpConnection(asyncio.BufferedProtocol):
             self._traffic.leave()
         else:
             self._listener.admit(self._transport)
-            # Otherwise the kernel buffers megabytes, and a slow reader looks like a stalled one.
+            # Limit the kernel's buffering: with megabytes queued, a slow reader looks stalled.
             with suppress(AttributeError, OSError):
                 option = socket.IPPROTO_TCP, _NOTSENT_LOWAT, PART_BYTES
                 self._transport.get_extra_info("socket").setsockopt(*option)
         self._traffic = traffic
 
     def request_began(self, exchange: Exchange) -> None:
-        """Stop waiting for a request."""
+        """Track the active request, which suspends the idle timeout."""
         self._exchange = exchange
         if self._lost.is_set():
             asyncio.get_running_loop().call_soon(exchange.cancel)
@@ -213,7 +213,7 @@ class HttpConnection(asyncio.BufferedProtocol):
             self._transport.close()
 
     def request_ended(self, exchange: Exchange) -> None:
-        """Limit the time in which the client reads the rest, and sends its next request."""
+        """Start the keep-alive timeout, which also covers reading the rest of the response."""
         if exchange is not self._exchange:  # the next request has begun
             return
         self._exchange = None

@@ -1,4 +1,4 @@
-"""Appends for the protocols that identify each event: CloudEvents and KurrentDB's."""
+"""Appends with per-event deduplication, for CloudEvents and the KurrentDB protocol."""
 
 # pyright: reportPrivateUsage=false
 

@@ -1,4 +1,4 @@
-"""Runs one HTTP request: cancels it when its client is gone, and limits how it sends."""
+"""Runs one HTTP request, and cancels it if the client disconnects or stops reading."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 CONNECTION: ContextVar[Callable[[], Connection | None]] = ContextVar("pyesdb.connection")
 """A weak reference to the connection of this request. Only `pyesdb serve` sets it."""
 EXCHANGE: ContextVar[Callable[[], BaseExchange | None]] = ContextVar("pyesdb.exchange")
-"""A weak reference to the request of this task. Timers keep a context after its request."""
+"""This task's request. The reference is weak, because timers keep the context alive longer."""
 SCOPE_KEY = "pyesdb.exchange"
-"""The key under which the scope of a request has its exchange."""
+"""The ASGI scope key that holds the request's exchange."""
 PART_BYTES = 64 << 10
 """A response is sent in parts of this size. A client must read one in `CLIENT_READ_MAX_S`."""
 BACKLOG_BYTES_MAX = 128 << 10
@@ -75,10 +75,10 @@ class BaseExchange(ABC):
 
     @abstractmethod
     def hold_answer(self, size: int, *, is_poll: bool) -> None:
-        """Count the answer of a query that the request has asked for. Raises RateLimited."""
+        """Charge a query result's size to the token. Raises RateLimited if it does not fit."""
 
     def hold(self, size: int) -> None:
-        """Count memory of this request in the token's share. Raises RateLimited.
+        """Charge `size` bytes to the token's memory budget. Raises RateLimited if it is full.
 
         Waiting instead could deadlock, because all waiting requests would keep their memory.
         """
@@ -95,7 +95,7 @@ class BaseExchange(ABC):
         share.bytes_in_flight += size
 
     def release(self, size: int) -> None:
-        """Stop counting memory of this request. The end of the request releases the rest."""
+        """Refund `size` bytes to the token. The rest is refunded when the request ends."""
         size = min(size, self._held)
         if self.traffic is not None and size > 0:
             self.traffic.share.bytes_in_flight -= size
@@ -160,7 +160,7 @@ class Exchange(BaseExchange):
             self._end()
 
     def admit(self, traffic: Traffic) -> None:
-        """Count the request's connection for a token. Raises Unavailable if it has too many."""
+        """Attribute the connection to a token. Raises Unavailable at the connection limit."""
         if self._connection is not None:
             self._connection.admit(traffic)
         else:  # other ASGI servers do not reveal their connections
@@ -170,9 +170,9 @@ class Exchange(BaseExchange):
         self.traffic = traffic
 
     def hold_answer(self, size: int, *, is_poll: bool) -> None:
-        """Count the answer of a query until the request sends something. Raises RateLimited.
+        """Charge a query result to the token until the next send. May raise RateLimited.
 
-        A consumer or a follower may poll any number of times, and keeps only its last answer.
+        Each poll replaces the previous charge: consumers and followers keep only their last result.
         """
         if self._is_over or (is_poll and self._is_sending):  # see `_send_message`
             return
@@ -195,7 +195,7 @@ class Exchange(BaseExchange):
         return message
 
     def _listen(self) -> None:
-        """Receive on a task from now on, because ASGI reports a disconnect only to a receiver."""
+        """Call `receive` in a background task, because ASGI reports disconnects only there."""
         receive, received = self._receive, asyncio.Queue["Message"](1)
 
         async def listen() -> None:
@@ -250,7 +250,7 @@ class Exchange(BaseExchange):
         return {**message, "headers": [*message.get("headers", ()), (b"connection", b"close")]}
 
     async def _send_part(self, message: Message) -> None:
-        if self._connection is not None and self._connection.is_writable:  # it needs no timer
+        if self._connection is not None and self._connection.is_writable:  # cannot stall
             await self._send(message)
             return
         self._stall_timer = self._loop.call_later(STALLED_S, self._check_stalled, self._loop.time())

@@ -1,4 +1,4 @@
-"""Takes the events that a follower has fetched together, so that they can share one write."""
+"""Collects a follower's available events into a batch, so that one write can send them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _EVENTS_MAX, _BYTES_MAX = 100, 256 << 10
 async def fetch(
     follower: AsyncFollower, wait_s: float | None, take: Callable[[RecordedEvent], object]
 ) -> None:
-    """Wait for an event, and pass it to `take`, followed by the events that need no wait.
+    """Wait for one event, then call `take` for it and for further events that are ready.
 
     If the follower raises an error, `take` already has the events before the error.
     """

@@ -34,9 +34,9 @@ T = TypeVar("T")
 IDLE_S = 60.0
 """How long a handle stays open without a request."""
 IDLE_MAX = 256
-"""How many handles without a request are kept. Each counts as a connection."""
+"""At most this many idle handles stay open. Each counts as a connection."""
 STORES_MAX = 256
-"""How many stores a handle caches."""
+"""A handle caches at most this many stores."""
 OBJECTS_ON_LOOP = 100
 """A body with more JSON objects is decoded on a thread. Even a small body can hold 1,000 events."""
 FINAL_ERROR_S = 5.0
@@ -80,13 +80,13 @@ class Handle:
 
     @property
     def has_event_keys(self) -> bool:
-        """Whether stores deduplicate single events. In a cluster, that needs the upgrade."""
+        """True if stores deduplicate individual events. An older cluster must upgrade first."""
         return self._client.shared.database.node.system.applier.next_machine >= KEYS_SINCE
 
     def require(self, store_id: str, *rights: Right) -> None:
         """Raise AccessDenied, and audit the refusal, unless the token has these rights.
 
-        Every call is checked anyway. This is for a request whose guarded call comes late or never.
+        Database calls check rights anyway. Use this if the request makes its call late or never.
         """
         self._client.guard([(right, store_id) for right in rights])
 
@@ -99,7 +99,7 @@ class Handle:
         return store
 
     async def run(self, handler: Callable[[], Awaitable[T]]) -> T:
-        """Run a request's handler. Run it once more if a cached store has been removed."""
+        """Run a request's handler, retrying once if a cached store has been removed."""
         try:
             result = await handler()
         except StoreRemoved:
@@ -199,7 +199,7 @@ class Handles:
         self._traffic: dict[str, Traffic] = {}
         self._open_handles: dict[tuple[Identity, bool], Handle] = {}
         self._idle: dict[Handle, asyncio.TimerHandle] = {}
-        """The handles without a request, the oldest first, and the timers that close them."""
+        """Idle handles, oldest first, mapped to the timers that close them."""
 
     @property
     def is_open_to_all(self) -> bool:

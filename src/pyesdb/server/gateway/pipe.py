@@ -39,7 +39,7 @@ def connect(session: Session, traffic: Traffic, *, linearizable: bool) -> AsyncR
 
 
 class _Connection(RemoteConnection):
-    """Counts the answer of each query in the memory of the request that has asked for it."""
+    """Charges the size of each query result to the request that issued the query."""
 
     def call(
         self,
@@ -68,7 +68,7 @@ def _count_answer(
 
 
 class _Pipe(Reconnector):
-    """The only connection of a link. It is the link's socket, and the session's ASGI server."""
+    """An in-process transport: a socket to the client's link, an ASGI server to the session."""
 
     is_receiving = False
 
@@ -118,7 +118,7 @@ class _Pipe(Reconnector):
 
 
 class _ServerEnd:
-    """What a session needs of a WebSocket: `receive` and `send` of ASGI, and a `Direct`."""
+    """Emulates a WebSocket for the session: ASGI's `receive` and `send`, plus `Direct`."""
 
     def __init__(self, deliver: Callable[[bytes], None], traffic: Traffic) -> None:
         self._deliver, self._traffic = deliver, traffic

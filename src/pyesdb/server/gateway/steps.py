@@ -16,7 +16,7 @@ _SHARE: ContextVar[Share | None] = ContextVar("pyesdb.share", default=None)
 
 
 def run_in_steps(share: Share, work: Callable[[], T]) -> T:
-    """On a thread: run work whose loops use `in_steps`."""
+    """Run `work` so that its `in_steps` loops yield to other tokens. Call on a worker thread."""
     share.yield_to_others()
     context_token = _SHARE.set(share)
     try:

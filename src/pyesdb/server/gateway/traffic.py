@@ -1,4 +1,4 @@
-"""Limits the HTTP work of one token that happens outside its calls."""
+"""Throttles the HTTP work that a token causes outside its database calls."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ converted from or to JSON or protobuf."""
 
 
 class Traffic:
-    """The connections, turns of the event loop and unsent responses of one token."""
+    """Tracks one token's connections and unsent responses, and schedules its event loop work."""
 
     def __init__(self, shares: Shares, identity: Identity) -> None:
         self._shares, self.identity = shares, identity
@@ -42,11 +42,11 @@ class Traffic:
         await self.step_if_expensive()
 
     def count_conversion(self, size: int) -> None:
-        """Account for a large body or answer of `size` bytes."""
+        """Charge the token for encoding or decoding `size` bytes."""
         self.share.add_cost(time.monotonic(), size * BYTE_S)
 
     async def step_if_expensive(self) -> None:
-        """Keep the requests of an expensive token from continuing in the same turn of the loop."""
+        """Yield to other tokens if this token counts as expensive."""
         if self.share.is_expensive():
             await self.step()
 
@@ -63,7 +63,7 @@ class Traffic:
 
     @property
     def is_full(self) -> bool:
-        """True if the token's clients must read their responses before they get larger ones."""
+        """True if the token's unsent responses exceed the limit, so large results must wait."""
         return self.unsent > limits.TOKEN_UNREAD_BYTES_MAX
 
     async def make_room(self) -> None:

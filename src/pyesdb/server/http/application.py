@@ -129,7 +129,7 @@ def _has_body(request: Request) -> bool:
 
 
 def _refuse_body(route: Route, body: bytes) -> None:
-    """Refuse the body of a route that takes none, because it may have a guard or a filter."""
+    """Reject an unexpected body: ignoring it could silently drop a precondition or a filter."""
     if not _NO_CONTENT.fullmatch(body):
         raise RequestError(
             "This route takes no body, so nothing was done. Its parameters belong in the URL: "
@@ -140,7 +140,7 @@ def _refuse_body(route: Route, body: bytes) -> None:
 async def _run_handler(
     route: Route, request: Request, query: Parameters, arguments: dict[str, Any]
 ) -> Any:
-    """Run the handler within the deadline. A streamed response continues after it."""
+    """Run the handler under the request's timeout, which does not cover a streamed body."""
     timeout_s = query.timeout
     if timeout_s is None and not isinstance(query, Reading):
         return await route.handler(**arguments)

@@ -169,21 +169,21 @@ ITEMS = "items in a body"
 ITEMS_MAX = limits.APPEND_EVENTS_MAX
 """The maximum number of items in one array or object."""
 _OBJECTS_MAX = 25_000
-"""The limit for a body. The largest append has an object per stream, event and alternative."""
+"""Maximum objects per body. An append needs one per stream, event and selector alternative."""
 _DEPTH_MAX = 1000
-"""Python 3.11 cannot decode deeper JSON, so a server on a newer Python must not store it."""
+"""Maximum JSON nesting. Enforced on all versions, because Python 3.11 cannot decode more."""
 _NOT_STRUCTURE = bytes(byte for byte in range(256) if byte not in b'[]{}"')
 
 
 class _Shape(NamedTuple):
-    """Where a type has objects and arrays. Users' own JSON (`Raw`) has no shape."""
+    """The nesting of objects and arrays in a type. User-supplied JSON (`Raw`) is opaque."""
 
     fields: "dict[str, _Shape | None] | None"
     """If the value may be an object: the shapes of its fields."""
     is_array: bool
     item: "_Shape | None"
     omissible: frozenset[str]
-    """The optional fields for which null has no meaning of its own."""
+    """The optional fields for which null is treated as omitted."""
 
 
 def _is_omissible(field: inspect.Field) -> bool:
@@ -205,7 +205,7 @@ def _shape(kind: inspect.Type) -> _Shape | None:
 
 
 class _Name(str):
-    """A key of a JSON object. msgspec passes each key of such a type to a hook."""
+    """A JSON object key. Subclassing `str` makes msgspec pass each key to `dec_hook`."""
 
     __slots__ = ()
 
@@ -231,7 +231,7 @@ def _too_many(what: str, limit: int) -> LimitExceeded:
 
 
 class _BodyChecker:
-    """Checks one body before it is decoded.
+    """Rejects duplicate keys and oversized collections before a body is decoded.
 
     msgspec would use the last of two equal keys. It would also build millions of objects from a
     body of 8 MiB, and block all other threads meanwhile.

@@ -1,4 +1,4 @@
-"""The JSON of events, in both directions. Data and metadata are never decoded and encoded again."""
+"""Converts events to and from JSON. Data and metadata are passed through verbatim."""
 
 from datetime import datetime
 from typing import Annotated, Any, Literal
@@ -65,7 +65,7 @@ class CloudEvent(msgspec.Struct):
 
 
 def data_fields(data: bytes, content_type: str = encoding.JSON) -> dict[str, Any]:
-    """Return the field `data` or `data_base64`. Old data may be labelled as JSON, yet invalid."""
+    """Return `data` for valid JSON, else `data_base64`. Old data may be mislabelled as JSON."""
     if encoding.is_json(content_type) and encoding.json_problem(data) is None:
         return {"data": Raw(data)}
     return {"data_base64": data}
@@ -77,7 +77,7 @@ def raw_object(stored: bytes) -> Raw:
 
 
 def event_of(event: RecordedEvent) -> Event:
-    """Return the document of a stored event."""
+    """Convert a stored event to its API representation."""
     metadata, content_type = raw_metadata(event), event.content_type
     document = Event(
         event.position,
@@ -103,7 +103,7 @@ def encode_event(event: RecordedEvent, form: Format = "json") -> bytes:
 
 
 def one_line(text: bytes) -> bytes:
-    """Put JSON on one line. It has CR and LF only between its tokens, so they become spaces."""
+    """Replace CR and LF with spaces. This is safe: JSON allows them only between tokens."""
     return escape_separators(text.translate(_SPACES))
 
 

@@ -19,7 +19,7 @@ def doc(text: str) -> Meta:
 
 
 def rule(**keywords: Any) -> Meta:
-    """Return an annotation that only documents a rule. The library checks and explains it."""
+    """Return an annotation that documents a constraint in OpenAPI without enforcing it."""
     return Meta(extra_json_schema=keywords)
 
 
@@ -57,7 +57,7 @@ JsonObjectOrNull = Annotated[
 
 
 def absent() -> Any:
-    """Return the default of a `JsonValue` or `JsonObject` field: an empty, and so false, `Raw`."""
+    """Return the default for a `JsonValue` or `JsonObject` field: an empty (falsy) `Raw`."""
     return msgspec.field(default_factory=msgspec.Raw)
 
 

@@ -66,13 +66,13 @@ def _subschemas(schema: Json) -> Iterator[Json]:
 
 
 def _to_conditional(options: list[Json]) -> Json:
-    """Return a union of two types in a form for which generators declare an untyped value."""
+    """Express a two-type union as if/then/else, which client generators leave untyped."""
     first, second = options
     return {"if": {"type": first["type"]}, "then": first, "else": second}
 
 
 def _adapt_to_generators(root: Json) -> None:
-    """Rewrite what generators of clients misread. The schema accepts the same values afterwards."""
+    """Rewrite constructs that client generators mishandle, without changing what is valid."""
     for schema in _subschemas(root):
         schema.pop("default", None)  # generators treat a field with a default as required
         if "contentEncoding" in schema:  # many tools know only this older keyword

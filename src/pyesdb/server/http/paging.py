@@ -81,13 +81,13 @@ class StoreListing(Reading, kw_only=True):
 
 
 class Pages:
-    """The cursors of a list that continues after a key. For `read`, see `encode_cursor`."""
+    """Encodes and decodes cursors for keyset pagination. For `read`, see `encode_cursor`."""
 
     def __init__(self, *read: object) -> None:
         self._read = read
 
     def after(self, page: str | None, kind: type[T]) -> T | None:
-        """Return the key in the parameter `page`; None for the first page."""
+        """Decode the cursor `page` into the key to resume after; None for the first page."""
         return None if page is None else decode_cursor(self._read, page, kind)
 
     def next(self, key: object) -> str | None:

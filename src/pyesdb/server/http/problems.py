@@ -85,7 +85,7 @@ _SIZE_LIMITS = frozenset(
         "command_bytes",
     )
 )
-"""The limits that a smaller request would not exceed."""
+"""The limits on request size. Exceeding one results in status 413."""
 
 
 def usual_status(kind: type[e.PyesdbError]) -> int:
@@ -138,7 +138,7 @@ TERMS = {
     repr(None): "null",
     **{repr(state): state.value for state in StreamState},
 }
-"""The text of each advice code and named value in the terms of the HTTP API."""
+"""HTTP-specific wording for the advice codes and named values in error messages."""
 
 
 def _detail(error: e.PyesdbError, key: str | None) -> str:

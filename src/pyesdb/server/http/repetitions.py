@@ -1,4 +1,4 @@
-"""Keeps the results of keyed writes that neither a store nor the catalog records.
+"""Caches results by idempotency key, for writes that neither a store nor the catalog records.
 
 These are claims, scavenges and upgrades. They may safely run twice, so memory is enough: after a
 restart or an eviction, and on another node, a repetition runs again.
@@ -43,7 +43,7 @@ class Repetitions:
         run: Callable[[], Awaitable[T]],
         valid_s: Callable[[T], float] | None = None,
     ) -> T:
-        """Return the first result for `key`. Raises CommandMismatch if it had another `content`.
+        """Run once per `key`. Raises CommandMismatch if the key is reused with other `content`.
 
         `valid_s` returns how many seconds a result stays valid.
         """

@@ -107,7 +107,7 @@ class Request:
         run: Callable[[], Awaitable[T]],
         valid_s: Callable[[T], float] | None = None,
     ) -> T:
-        """Run a write whose result is kept in memory for the request's key; see `repetitions`."""
+        """Run a write, and cache its result under the idempotency key; see `repetitions`."""
         if self.key is None:
             return await run()
         incarnation = None
@@ -118,7 +118,7 @@ class Request:
         return await self._repetitions.run_once(key, content, run, valid_s)
 
     async def in_steps(self, items: Iterable[T]) -> AsyncIterator[T]:
-        """Yield events that the caller converts, and yield to other clients between steps."""
+        """Iterate over `items`, letting other clients run after every `STEP_EVENTS` items."""
         for count, item in enumerate(items, 1):
             yield item
             if count % STEP_EVENTS == 0:
@@ -185,6 +185,6 @@ def command_id_of(key: str) -> UUID:
 def derived_id(name: str) -> UUID:
     """Return a command id that depends only on a name.
 
-    Its time is zero, so it does not disable the shortcut for the newest id (see `model.ids`).
+    The id's timestamp is zero, to preserve the fast path for the newest id (see `model.ids`).
     """
     return derived_uuid(bytes(6), b"", name, version=8)

@@ -53,7 +53,7 @@ class Route:
     path: str
     handler: Callable[..., Awaitable[Any]]
     right: Right
-    """For documents and tests. The server's guard checks the calls that the handler makes."""
+    """Used only by docs and tests. The server's guard enforces rights on the handler's calls."""
     query: type[Parameters]
     headers: type[Strict] | None
     takes: Mapping[str, Any]

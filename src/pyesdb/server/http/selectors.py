@@ -1,4 +1,4 @@
-"""The JSON of selectors, in both directions, and the filter in a URL."""
+"""Converts selectors to and from JSON, and parses the filter parameters of a URL."""
 
 from collections.abc import Sequence
 from functools import reduce
@@ -15,7 +15,7 @@ from pyesdb.server.http.fields import Parameters, StreamName, Strict, Tag, TypeN
 
 P = TypeVar("P", bound=Parameters)
 _PARTS_MAX = 100
-"""Combining patterns takes quadratic time."""
+"""Maximum patterns or payload values per field, because combining them takes quadratic time."""
 _Pattern = Annotated[str, Meta(min_length=1, max_length=limits.STREAM_NAME_BYTES_MAX)]
 _Prefix = Annotated[str, rule(maxLength=limits.STREAM_NAME_BYTES_MAX - 1, pattern="^[^*]+$")]
 
@@ -97,12 +97,12 @@ _FILTER: dict[str, Any] = {
 
 
 def with_filter(query: type[P]) -> type[P]:
-    """Decorate a class of query parameters to add the filter. A struct can have only one base."""
+    """Add the filter fields to a struct. Not a mixin, because a struct can have only one base."""
     fields = [(name, hint, ()) for name, hint in _FILTER.items()]
     return cast("type[P]", defstruct(query.__name__, fields, bases=(query,), kw_only=True))
 
 
 def filter_of(query: Parameters) -> Selector | None:
-    """Return the selector of a query `with_filter`; None selects all. Raises InvalidSelector."""
+    """Build a selector from the `with_filter` fields, if any. May raise InvalidSelector."""
     parameters = {name: getattr(query, name) for name in _FILTER}
     return filter_selector(parameters, lambda reason: InvalidSelector(f"The parameter {reason}."))

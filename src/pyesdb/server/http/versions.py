@@ -23,7 +23,7 @@ from pyesdb.server.http.routing import Failure
 
 ETAG = {"ETag": "The version of the stream, for `If-Match`. A missing stream has none."}
 _ETAG = re.compile(r'(?:W/)?"([0-9]{1,19})\.([0-9]{1,18})(?:[-;:]+[a-z]+)*"')
-"""A proxy that compresses a response makes its ETag weak, or appends the name of the encoding."""
+"""Also accepts the weak prefix and the encoding suffix that compressing proxies add."""
 _VERSION_CONFLICTS = WrongExpectedVersion, StreamDeleted, StreamNotFound
 PRECONDITION_ERRORS: list[Failure] = [(kind, 412) for kind in (*_VERSION_CONFLICTS, HistoryChanged)]
 
@@ -59,7 +59,7 @@ class Conditional(Keyed, kw_only=True):
             )
         incarnation, version = map(int, etag.groups())
         if incarnation != await request.incarnation():
-            # Raises StoreRemoved if only the cached store is outdated. It needs no read right.
+            # A dummy query that needs no read right: raises StoreRemoved if the handle is stale.
             await request.ask(q.CommandOutcome(bytes(16)))
             error = HistoryChanged(
                 f"The ETag belongs to another history of store {request.store_id!r}. Nothing was "
@@ -70,7 +70,7 @@ class Conditional(Keyed, kw_only=True):
 
     @contextmanager
     def conflict_as_412(self) -> Generator[None]:
-        """Give a conflict the status 412 if a header has caused it."""
+        """Report a version conflict as 412 if the request sent If-Match or If-None-Match."""
         try:
             yield
         except _VERSION_CONFLICTS as error:

@@ -28,13 +28,13 @@ from pyesdb.server.kurrent.writing import (
 )
 
 OPEN_BATCHES_MAX = 64
-"""How many batches of one call may wait for their last message."""
+"""At most this many batches per call may be partially received."""
 BATCHES_IN_FLIGHT_MAX = 256
-"""How many batches of one call are stored at once. Further messages wait."""
+"""At most this many batches per call are stored concurrently. Further messages wait."""
 _BATCH_BYTES = 4 << 10
 """The memory that is charged for a batch, in addition to its events."""
 _HEAD_BYTES_MAX = 2 << 10
-"""A batch keeps its correlation id and its target, so their size is limited."""
+"""Maximum size of a batch's correlation id plus target, which both stay in memory."""
 
 
 def _event_of(encoded: bytes) -> NewEvent:
@@ -131,7 +131,7 @@ class _Batch:
             self._proposed.release()
 
     async def prepare(self) -> None:
-        """Do all work that may wait, so that batches reach the store in their order."""
+        """Decode the events and resolve the store up front, so that batches are sent in order."""
         request = self._request
         try:
             if self._error is None:
@@ -142,7 +142,7 @@ class _Batch:
 
     @property
     def can_be_overtaken(self) -> bool:
-        """Whether the server may check this batch on a thread, while later calls pass it."""
+        """True if validation may run on a thread, where later batches could overtake this one."""
         return self._proposed.may_be_large
 
     async def answer(self, earlier: asyncio.Task[None] | None) -> None:
@@ -174,7 +174,7 @@ class _Batch:
 
 
 def _timeout_s(target: m.Target) -> float | None:
-    """Return the time that a batch may take, if that is less than any store's timeout."""
+    """Return the seconds until the batch's deadline; None if unset or beyond `TIMEOUT_MAX_S`."""
     if target.HasField("within"):
         remaining_s = target.within.seconds + target.within.nanos / 1e9
     elif target.HasField("until"):

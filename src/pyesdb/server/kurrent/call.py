@@ -28,15 +28,15 @@ if TYPE_CHECKING:
 Headers = list[tuple[bytes, bytes]]
 
 REQUEST_BYTES_MAX = 64 << 10
-"""The largest message without events."""
+"""The size limit for request messages that carry no events."""
 WINDOW_BYTES = 1 << 20
-"""How much a client may send on one call before the handler asks for it."""
+"""The flow control window: a client may send this many unread bytes per call."""
 CALL_BYTES = 16 << 10
 """The memory that an open call charges to its token's share. It bounds the number of calls."""
 _PAGES_BYTES_MAX = limits.TOKEN_BYTES_MAX * 3 // 4
-"""Readers get no page beyond this part of their token's share. The rest is for its other calls."""
+"""Pages are refused once a token uses this much memory, to leave room for its other calls."""
 _CROWDED_BYTES, _CROWDED_S = limits.TOKEN_BYTES_MAX // 4, 0.1
-"""While a token uses more than these bytes, a stalled reader keeps its pages only this long."""
+"""If a token uses over `_CROWDED_BYTES`, a stalled reader drops its pages after `_CROWDED_S`."""
 _DISCOVERY_BYTES_MAX = 1 << 10
 """The largest request of a method that needs no token. Clients send an empty message."""
 _PREFIX_BYTES = 5
@@ -45,7 +45,7 @@ _RECEIVES_PER_TURN = 100
 _GRACE_S = 0.1
 """How long a handler may continue after its handle has ended. It only has to send its answers."""
 _TRAILER_CHARACTERS_MAX = 1600
-"""Clients refuse trailers above 8 KiB."""
+"""Trailer values are truncated to this length, because clients refuse trailers above 8 KiB."""
 _TIMEOUT = re.compile(rb"([0-9]{1,9})([HMSmun])")
 _UNITS_S = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _WINDOW_BITS = {b"gzip": 16 + zlib.MAX_WBITS, b"deflate": zlib.MAX_WBITS}
@@ -141,7 +141,7 @@ class Call(BaseExchange):
         self.hold(CALL_BYTES + len(self._received))
 
     def admit_without_token(self) -> None:
-        """Allow only a tiny request, because no token's share counts this call."""
+        """Limit the request to `_DISCOVERY_BYTES_MAX`, because no token is charged for it."""
         self._needs_no_token = True
 
     def hold_answer(self, size: int, *, is_poll: bool) -> None:
@@ -192,7 +192,7 @@ class Call(BaseExchange):
     async def receive(self, bytes_max: int = REQUEST_BYTES_MAX) -> bytes | None:
         """Return the next message, or None at the end of the request.
 
-        The message no longer counts in the token's share. Use `hold` to keep it for long.
+        The token is no longer charged for the message. Call `hold` if you retain it.
         """
         self._receive_count += 1
         if self.traffic is not None and not self._receive_count % _RECEIVES_PER_TURN:
@@ -305,7 +305,7 @@ class Call(BaseExchange):
         return bytes(rest)
 
     async def pause(self, unsent: bytes) -> None:
-        """Wait without a page until the client has read `unsent` and the token has room."""
+        """Release the current page, send `unsent`, and wait until the token has memory again."""
         self.release_answer()
         self._is_paused = True  # a prefetched page that arrives now is dropped
         if unsent:
@@ -317,7 +317,7 @@ class Call(BaseExchange):
         self._is_paused = False
 
     async def _send_slowly(self, data: memoryview) -> None:
-        """Send to a slow client. Fail if it stalls with no token, or with too many unsent bytes.
+        """Send with backpressure. A stalled client fails if anonymous or over its unsent limit.
 
         A subscriber may work for minutes on the events in its buffers, so there is no timeout.
         """

@@ -1,6 +1,6 @@
 """The HTTP/2 connection of a gRPC client: frames, flow control, pings and limits against floods.
 
-It runs inside an `HttpConnection`, which parses in small reads and counts it for its token.
+The enclosing `HttpConnection` limits the read size and counts the connection for its token.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HEADER_BYTES_MAX = 16 << 10
 """The maximum size of a call's headers, both encoded and decoded."""
 FRAME_BYTES_MAX = 16 << 10
-"""The default of HTTP/2."""
+"""The maximum frame size, which is HTTP/2's default."""
 UNSENT_BYTES_MAX = 2 << 20
-"""Trailers and the answers to pings have no flow control, so this limits them."""
+"""Maximum write buffer size. Needed because trailers and ping replies bypass flow control."""
 IDLE_FRAMES_MAX, IDLE_FRAMES_UNAUTHENTICATED_MAX = 6 * limits.CLIENT_CALLS_MAX, 100
-"""How many frames a client may send that carry no message, beyond those that its calls need."""
+"""Flood limits: the most frames without a message, beyond the frames that calls need."""
 IDLE_FRAMES_PER_CHECK = 100
-"""How many of these frames are forgiven at each check of the connection."""
+"""Each periodic check subtracts this many frames from the flood counter."""
 CHECK_S, PING_S = 5.0, 20.0
 """The interval between checks, and the silence after which the client gets a ping."""
 _MESSAGE_BYTES_MIN = 16
@@ -70,7 +70,7 @@ class _FrameCounter:
 
     def __init__(self) -> None:
         self.idle = 0
-        """The number of frames without a message that were not forgiven."""
+        """The flood counter: frames without a message, minus the credits granted."""
         self.has_goaway = False
         self._header_bytes = 0
         self._skip = len(PREFACE)
@@ -114,7 +114,7 @@ class Http2Connection(asyncio.Protocol):
         self._connections, self._is_stopping = connections, is_stopping
         self._loop = asyncio.get_running_loop()
         self._first_bytes: bytes | None = b""
-        """The bytes so far, until they show the version of HTTP."""
+        """Buffers the first bytes until they reveal the HTTP version; None once HTTP/2 begins."""
         self.calls: dict[int, tuple[Call, asyncio.Task[None]]] = {}
         self._is_admitted = self._is_flush_due = False
         self._last_stream_id: int | None = None
@@ -272,7 +272,7 @@ class Http2Connection(asyncio.Protocol):
             self._flush_soon()
 
     def credit_frames(self, sent: int) -> None:
-        """Allow the frames with which a client reacts to `sent` bytes: windows, a ping, a reset."""
+        """Credit the flood counter for the control frames that `sent` bytes may provoke."""
         if self._is_admitted:
             self._frames.credit_frames(8 + sent // 2048)
 

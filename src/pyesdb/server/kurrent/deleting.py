@@ -36,7 +36,7 @@ async def delete(request: Request, *, tombstone: bool = False) -> None:
 async def _delete(
     request: Request, stream: str, expected: ExpectedVersion, *, tombstone: bool
 ) -> int | None:
-    """Return None, or the stream's revision if the client expected another state."""
+    """Delete the stream. Return None on success, or its actual revision on a conflict."""
     try:
         if tombstone:
             await request.store.tombstone_stream(stream, expected=expected, missing_ok=True)

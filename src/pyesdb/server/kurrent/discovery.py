@@ -19,7 +19,7 @@ from pyesdb.server.kurrent.status import Code, Failure
 VERSION = "26.1.0"
 """The release of KurrentDB whose protocol is served. Node's client checks it."""
 _HEALTH_S = 0.5
-"""A server that needs longer to check its health is only busy, and clients do not wait long."""
+"""Timeout for the health check, as clients give up quickly. A slow server counts as healthy."""
 _LEADER = 8
 _MEMBER_ID = uuid4().bytes
 _BUILT_IN_PROJECTIONS = "$by_category", "$by_event_type"
@@ -30,7 +30,7 @@ _METHOD_FEATURES = {
 
 
 async def gossip(call: Call, health: Health) -> None:
-    """Name one member: this node, as the leader, at the address that the client used.
+    """Report this node as the only member and the leader, at the address the client used.
 
     A node that is not ready fails the call, so that the client asks its next address.
     """

@@ -1,4 +1,4 @@
-"""Encodes stored events as messages. It does so by hand, because reads spend their time here.
+"""Encodes stored events as protobuf by hand, because this is the hot path of reads.
 
 An event has the fields: 1 id, 2 stream, 3 revision, 4 and 5 position, 6 a map of system metadata,
 7 metadata, 8 data. A response has in its field 1: 1 event, 2 link, 3 position, 5 retries.
@@ -57,7 +57,7 @@ def _type_fields(type_: str, content_type: str | None) -> bytes:
 
 
 _CREATED = [_system_field(b"created", bytes(size))[: -size or None] for size in range(24)]
-"""The start of the field `created`, by the number of its digits."""
+"""Encoded prefixes of the `created` field, indexed by the timestamp's digit count."""
 
 
 def _id_as_text(id_: bytes) -> bytes:
@@ -98,7 +98,7 @@ class Encoder:
     async def encode_resolved(
         self, store: AsyncStore, event: RecordedEvent, retries: int | None = None
     ) -> bytes:
-        """Like `encode`, for any event. It reads the target of a link if that is needed."""
+        """Like `encode`, but also read a link's target if the client asked to resolve links."""
         if not self.must_resolve(event):
             return self.encode(event, retries)
         target = await target_of(store, event)

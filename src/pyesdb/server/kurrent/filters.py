@@ -1,6 +1,6 @@
 """Selects the events of a filter or a virtual stream. Regular expressions run in linear time.
 
-They use RE2. A short expression can take minutes in `re`, and hundreds of megabytes in `regex`.
+RE2 is used because a short regex can take minutes in `re`, or hundreds of megabytes in `regex`.
 """
 
 # pyright: reportMissingTypeStubs=false, reportUnknownMemberType=false, reportUnknownVariableType=false
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 REGEX_CHARACTERS_MAX = 16 << 10
 REGEX_BYTES_MAX = 256 << 10
-"""The memory of one compiled expression. It also bounds the time for one name."""
+"""The memory limit for a compiled regex. It also bounds the time to match one name."""
 LOOK_AHEADS_MAX = 4
 UNICODE_CLASSES_MAX, REPETITIONS_MAX = 20, 2000
 """RE2 expands \\p classes and counted repetitions before it checks its memory, which is slow."""
@@ -44,10 +44,10 @@ class Selection(NamedTuple):
     regex: str = ""
     prefixes: tuple[str, ...] = ()
     is_exact: bool = False
-    """True if the only prefix is a whole type."""
+    """True if `prefixes` holds a single event type that must match exactly."""
 
     def selector(self) -> Selector | None:
-        """Return a selector for at least these events, or None for all events."""
+        """Return a selector that matches a superset of this selection; None for all events."""
         if self.is_exact:
             return select.event_type(*self.prefixes)
         if not self.prefixes:
@@ -107,7 +107,7 @@ def selection_of_stream(stream: str) -> Selection | None:
 
 @lru_cache(128)
 def _matcher(regex: str) -> Callable[[str], bool]:
-    """Compile an expression. Calls do not keep the result, so this cache bounds the memory."""
+    """Compile a regex into a predicate. Only this cache retains it, which bounds memory."""
     if (
         len(regex) > REGEX_CHARACTERS_MAX
         or regex.lower().count("\\p") > UNICODE_CLASSES_MAX

@@ -65,11 +65,11 @@ class Group(msgspec.Struct, frozen=True):
     selection: Selection
     """The events of `$all` or of a virtual stream. For another stream, it selects every event."""
     generation: str
-    """Changes with each update, so that all nodes notice it."""
+    """A random id that changes with each update, so that all nodes detect the update."""
     after: _Position = 0
     """The position of the subscription before it has delivered anything."""
     first_version: _Position = 0
-    """Past `after`, lower versions are skipped, because the stream was shorter than its start."""
+    """Lower versions past `after` are skipped, in case `start` was beyond the stream's end."""
     live_after: _Position | None = None
     """The store's head when the group was created. Later events are delivered even if hidden.
 
@@ -191,7 +191,7 @@ async def load(store: AsyncStore, source: str, name: str) -> tuple[Group, Subscr
 
 
 def status(code: Code, kind: str, source: str, group: str, what: str, **more: str) -> Failure:
-    """Return a status about a group. `what` completes its text."""
+    """Build a gRPC error for a group. `what` is the end of the error message."""
     text = f"Subscription group {group} on stream {source} {what}"
     kind = f"persistent-subscription-{kind}"
     return Failure(code, text, exception=kind, stream_name=source, group_name=group, **more)

@@ -56,16 +56,16 @@ CHECK_S = 1.0
 RELOAD_S = 5.0
 """How often the group is read again, because another node may have updated it."""
 QUEUED_S = 2.0
-"""How long an event may wait for its member. It is then returned, before its lease runs short."""
+"""An event unsent for this long is requeued, before its lease nears expiry."""
 QUEUED_BYTES_MAX = 4 << 20
 """No more events are claimed while this much waits to be sent."""
 _AHEAD_MAX = 1000
-"""How many events are claimed beyond the buffers, to get past rejected or pinned events."""
+"""At most this many extra events are claimed, to get past filtered-out or pinned events."""
 _KEY_CHARACTERS_MAX = limits.STREAM_NAME_BYTES_MAX
 
 
 class Dispatcher(BaseExchange):
-    """The consumer of one token on one group. It lasts as long as it has members.
+    """Consumes one group for one token, until the last member leaves.
 
     It outlives the call that has started it, so it holds the token's handle like a request.
     """
@@ -212,7 +212,7 @@ class Dispatcher(BaseExchange):
         return event.attempt > self._steps.settings.max_retries
 
     def _requeue(self, position: int) -> None:
-        """Return an event to the subscription, without counting this attempt."""
+        """Hand an event back to the subscription, without counting this attempt."""
         delivery = self._pop_delivery(position)
         event = delivery.event
         if self._is_running:
@@ -299,7 +299,7 @@ class Dispatcher(BaseExchange):
     def _enqueue(self, event: DeliveredEvent, key: str) -> None:
         position = event.position
         self._reservations.cancel(position)
-        if self._holds(position):  # the engine has taken it back
+        if self._holds(position):  # the engine has redelivered it
             if self._is_being_handled(event):
                 return
             self._pop_delivery(position)
@@ -313,7 +313,7 @@ class Dispatcher(BaseExchange):
             self._unassigned.add(Delivery(event, key, time.monotonic()))
 
     def _is_being_handled(self, event: DeliveredEvent) -> bool:
-        """True if a client has this attempt, which was taken back only for an earlier event.
+        """True if this same delivery attempt was already sent to a client and is unsettled.
 
         With `Pinned`, the engine also takes back the later events of a requeued event's stream.
         They must not be sent twice.
@@ -341,7 +341,7 @@ class Dispatcher(BaseExchange):
         self._changed.set()
 
     def _return_blocked(self) -> None:
-        """Return the unsent events past a requeued event, because their stream may change nodes."""
+        """Requeue unsent events that follow a requeued one: their stream may change nodes."""
         for queue in self._queues():
             for position, delivery in list(queue.deliveries.items()):
                 if position > self._blocked.get(delivery.event.stream, position):
@@ -375,7 +375,7 @@ class Dispatcher(BaseExchange):
 
     def _member_for(self, key: str) -> Member:
         """Return the member with unsettled events of this key, or else use rendezvous hashing."""
-        # The hashes of tuples with the same key are correlated, and would split the keys unevenly.
+        # Hash a string: tuple hashes with the same key are correlated and spread keys unevenly.
         return max(self.members, key=lambda m: (key in m.keys, hash(f"{id(m)}/{key}")))
 
     def _next_member(self) -> Member | None:
@@ -405,7 +405,7 @@ class Dispatcher(BaseExchange):
             watch_task.cancel()
 
     def _check_queues(self, before: float) -> None:
-        """Return the events of each queue that has waited since `before`."""
+        """Requeue all events of each queue that holds an event queued earlier than `before`."""
         for member in None, *self.members:
             queue = self._unassigned if member is None else member.queued
             if any(delivery.since < before for delivery in queue.deliveries.values()):

@@ -37,7 +37,7 @@ class Member:
         self.buffer_size = max(1, min(options.buffer_size, limits.SUBSCRIPTION_WINDOW_MAX))
         self.queued = EventQueue(request.call)
         self.sent: dict[int, Delivery] = {}
-        """By position, in the order of sending. Their data is dropped to save memory."""
+        """Sent events by position, in send order. Their data is dropped to save memory."""
         self.keys = Counter[str]()
         """How many queued and sent events have each key."""
         self.sent_total = 0
@@ -45,7 +45,7 @@ class Member:
         self.is_stalled = False
         """True while a send waits for a client that does not read."""
         self._positions: dict[bytes, list[int]] = {}
-        """The sent events by the id that the client knows. Several events may have one id."""
+        """Positions of sent events by client-visible id. Several events may share an id."""
         self._late: dict[bytes, DeliveredEvent] = {}
         """The events that have timed out here, by the id that the client knows."""
         self._can_send = asyncio.Event()

@@ -13,7 +13,7 @@ from pyesdb.server.gateway.exchange import BaseExchange
 EVENT_BYTES = 500
 """The memory of an event without its data and metadata, roughly."""
 RESERVED_CHECKS = 3
-"""How many checks a reservation lasts. A clock would also run while the process is suspended."""
+"""Reservations expire after this many checks. Unlike a clock, checks pause with the process."""
 
 
 class Delivery(NamedTuple):
@@ -25,7 +25,7 @@ class Delivery(NamedTuple):
 
     @property
     def size(self) -> int:
-        """The memory of the event."""
+        """The event's approximate size in memory, in bytes."""
         return EVENT_BYTES + len(self.event.data) + len(self.event._metadata)
 
 
@@ -64,16 +64,16 @@ class EventQueue:
         return delivery
 
     def reserve(self, position: int) -> None:
-        """Add a place for an event. Later events wait while it is empty."""
+        """Reserve a slot for an event. Later events are held back while the slot is empty."""
         insort(self._positions, position)
 
     def free(self, position: int) -> None:
-        """Remove the place of an event."""
+        """Release the slot reserved for `position`."""
         del self._positions[bisect_left(self._positions, position)]
 
 
 class Reservations:
-    """The places of requeued events, which later events must not overtake until they return.
+    """Reserves queue slots for requeued events, so that later events cannot overtake them.
 
     All reservations of a key are in one queue, which also has the key's unsent events.
     """

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 _SERVICE = "/event_store.client.persistent_subscriptions.PersistentSubscriptions/"
 _SETTLEMENT_BYTES_MAX = 512 << 10
-"""A message with the ids of a whole window, as text."""
+"""Maximum size of an ack or nack message: enough for a full window of ids as text."""
 _IDS_PER_STEP = 100
 _NACKS: dict[int, Action | None] = {1: "park", 3: "skip", 4: None}
 """Any other action is a retry. After the action "stop", the event stays until its timeout."""
@@ -63,7 +63,7 @@ class Groups:
     def __init__(self, handles: Handles) -> None:
         self._handles = handles
         self._running: dict[tuple[str, str], list[Dispatcher]] = {}
-        """By store and subscription. There is one for each token, besides those that are ending."""
+        """Dispatchers by store and subscription: one per token, plus any that are closing."""
 
     def methods(self) -> dict[str, Callable[[Request], Awaitable[None]]]:
         """Return the handlers by path."""

@@ -39,7 +39,7 @@ from pyesdb.server.kurrent.writing import (
 _DELETED, _TOMBSTONED = -5, -6
 _FORMATS = {1: "Json", 2: "Protobuf", 3: "Avro"}
 _VIOLATIONS_BYTES_MAX = 3 << 10
-"""Clients refuse trailers above 8 KiB, so further violations are left out."""
+"""Violations beyond this size are omitted, because clients refuse trailers above 8 KiB."""
 _PART_BYTES = 1 << 10
 """The memory that is charged to the token's share for the name and state of one stream."""
 _CONFLICTS = e.WrongExpectedVersion, e.StreamDeleted, e.StreamTombstoned
@@ -259,7 +259,7 @@ async def _append(request: Request, events: Events, checks: Checks) -> None:
 
 
 async def _violations(request: Request, checks: Checks, written: set[str]) -> list[m.Violation]:
-    """Read the streams after a conflict, because a store reports only the first violation."""
+    """Find the failed checks by reading their streams: a store reports only the first one."""
     violations: list[m.Violation] = []
     size = 0
     for index, (stream, expected) in enumerate(checks.items() if request.may_read else ()):

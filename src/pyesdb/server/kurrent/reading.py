@@ -37,7 +37,7 @@ grows with the idle time."""
 CHECKPOINT_CHECK_S = 1.0
 """How often a filtered subscription checks how many events its selector has skipped."""
 _LIMIT_MAX = 10_000
-"""A read of `$all` for more events passes no limit to the store, and so learns the store's head."""
+"""Above this count, `$all` is read without a limit, so that the store reports its head."""
 _DEFAULT_WINDOW = 32
 _FIRST_EVENT = synthetic_event("$store", 0, 0, "$StoreCreated", b"", 0)
 
@@ -84,7 +84,7 @@ def _check_supported(stream: str, *, is_subscription: bool) -> None:
 
 
 class _StalledError(Exception):
-    """The client does not read. Unwinding the reader's methods frees their pages."""
+    """Raised when the client stops reading, to unwind the reader and free its pages."""
 
 
 class _Reader(ABC):
@@ -140,7 +140,7 @@ class _Reader(ABC):
 
     @abstractmethod
     def advance(self, event: RecordedEvent) -> None:
-        """Record that the call continues past this event."""
+        """Move the resume point past this event."""
 
     @abstractmethod
     async def read(self) -> None: ...
@@ -328,7 +328,7 @@ class _AllReader(_Reader):
         self._is_whole = (start or 0) == (END if options.backwards else 0)
         self._checkpoint = 0
         self._before: int | None = None
-        """Where a long read ends. Otherwise a slow client that also appends would read forever."""
+        """Fixed end of a long read, so that a slow client that also appends cannot read forever."""
 
     def advance(self, event: RecordedEvent) -> None:
         if self.is_subscription:
@@ -347,7 +347,7 @@ class _AllReader(_Reader):
             )
 
     async def _emit_selected(self, event: RecordedEvent) -> None:
-        """Send the event if it passes the test."""
+        """Send the event if it matches the client's filter."""
         if self._needs_test:
             started_at = time.perf_counter()
             is_selected = self._selection.matches(event)
@@ -361,7 +361,7 @@ class _AllReader(_Reader):
         await self.emit(event)
 
     async def _emit_first_event(self) -> None:
-        """Send the event at position 0, where clients expect a system event, if it is selected."""
+        """Send a synthetic event at position 0 if the filter matches: clients expect one there."""
         if self._is_virtual or not self._selection.matches(_FIRST_EVENT):
             return
         info, first = await self.store.info(), _FIRST_EVENT

@@ -1,4 +1,4 @@
-"""Stores the events of an append once, even if the client sends them again."""
+"""Deduplicates appends that a client retries."""
 
 # pyright: reportPrivateUsage=false
 

@@ -1,4 +1,4 @@
-"""Finds the token and the store of a call, and gives its handler the store."""
+"""Authenticates a gRPC call, and resolves the store that it targets."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def _do_nothing(*_: object) -> None:
 
 _TRUSTED = os.environ.get("FORWARDED_ALLOW_IPS")
 _PROXIES: Any = None if _TRUSTED is None else ProxyHeadersMiddleware(_do_nothing, _TRUSTED)
-"""Puts the client's address that a trusted proxy reports into a scope, as for HTTP requests."""
+"""Applies a trusted proxy's forwarded client address to the scope, as for HTTP requests."""
 
 
 class Request:
@@ -113,7 +113,7 @@ class Request:
 
 
 async def authenticate(handles: Handles, call: Call) -> Request:
-    """Return the request of a call. Raises an error unless its token is accepted."""
+    """Authenticate a call and select its store. Raises an error if the token is rejected."""
     headers, connection = call.headers, call.connection
     user, token = _credentials(headers.get(b"authorization", b""))
     scope: Scope = {

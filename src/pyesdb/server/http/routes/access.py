@@ -141,7 +141,7 @@ class NewSecret(msgspec.Struct):
 
 
 async def _set_secret(request: Request, change: a.AddToken | a.RotateToken) -> None:
-    """Store the digest of a new secret. A repetition has another secret, which is not stored."""
+    """Store a new secret's digest. A retry raises ConflictError: its secret is not stored."""
     await request.administer(change, content=msgspec.structs.replace(change, digest=bytes(32)))
     if request.key is not None:
         catalog = await request.handle.administer(a.SummarizeCatalog())

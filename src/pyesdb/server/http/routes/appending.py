@@ -1,4 +1,4 @@
-"""The routes that append events, and those with which a writer resumes after a failure."""
+"""The routes for appending events, and for resuming a writer after a failure."""
 
 import re
 from hashlib import blake2b
@@ -160,7 +160,7 @@ def _to_appended_many(result: AppendManyResult) -> AppendedMany:
 
 
 class _Converter:
-    """Converts the events of a body. A repeated request must give them the same ids."""
+    """Builds `NewEvent`s with deterministic default ids, so that a retry gets the same ids."""
 
     def __init__(self, command_id: UUID, body: bytes) -> None:
         seed = blake2b(body, digest_size=16, key=command_id.bytes).digest()

@@ -29,7 +29,7 @@ from pyesdb.server.http.routing import Failure, Routes
 
 routes = Routes("Subscriptions")
 WAIT_MAX_S = 55
-"""Proxies usually close a request after 60 seconds."""
+"""The longest long poll. It stays below the usual proxy timeout of 60 seconds."""
 _BATCH = Meta(max_length=limits.CLAIM_EVENTS_MAX)
 _ERRORS: list[Failure] = [
     e.SubscriptionNotFound,

@@ -39,7 +39,7 @@ routes = Routes("Reading")
 CLOUDEVENTS_PAGE = "application/vnd.pyesdb.cloudevents-page+json"
 """A separate media type lets generated clients use a separate type for pages of CloudEvents."""
 SCAN_S = 1.0
-"""A page ends after this time, so that a rare filter does not run into the timeout of a proxy."""
+"""Maximum scan time per page, so that a filter with few matches avoids proxy timeouts."""
 _ENVELOPE_BYTES = 1024
 
 Version = Annotated[
@@ -296,7 +296,7 @@ class ReadBody(Strict):
 
 
 async def _read_store(request: Request, query: StoreRead, select: Selector | None) -> Response:
-    """Read with the queries that `read_all` uses, because they report a scan's position."""
+    """Read all streams with raw queries, which unlike `read_all` report the scan position."""
     after = query.after
     if isinstance(after, str):
         await request.ask(q.Head())  # a cursor must not be compared with an outdated cached store
