@@ -177,7 +177,7 @@ def test_ndjson_reports_an_error_in_its_last_line(shop: Shop, monkeypatch: Any) 
     fill(shop, 20)
     with monkeypatch.context() as patch:
         patch.setattr(paging, "PAGE_BYTES_MAX", 2000)
-        patch.setattr(reading, "_resume", fail)
+        patch.setattr(reading, "_resume_from_cursor", fail)
         *events, last = lines(shop, "/events")
     assert (last["complete"], last["problem"]["code"]) == (False, "store_failed")
     assert positions({"events": events}, shop.get("/events", page=last["next"])) == [*range(1, 21)]

@@ -31,7 +31,7 @@ def api_address(visit: Visit) -> str:
     return f"{scheme}://{host}{visit.url('/api/v1')}"
 
 
-def _addresses(visit: Visit) -> tuple[str, str]:
+def _native_and_http_urls(visit: Visit) -> tuple[str, str]:
     """Return the server's address for Python clients, and the store's address in the HTTP API."""
     has_tls, host = _has_tls(visit), visit.request.headers.get("host", "")
     port = "" if host.rpartition(":")[2].isdigit() else ":443" if has_tls else ":80"
@@ -43,17 +43,17 @@ def _addresses(visit: Visit) -> tuple[str, str]:
 
 
 def _python_snippet(visit: Visit, imports: str, body: str) -> str:
-    opening = f"with pyesdb.open({_literal(_addresses(visit)[0])}) as db:"
-    store = f"    store = db.store({_literal(visit.store_id)})"
+    opening = f"with pyesdb.open({_python_literal(_native_and_http_urls(visit)[0])}) as db:"
+    store = f"    store = db.store({_python_literal(visit.store_id)})"
     return f"{imports}\n\n{opening}\n{store}\n{body}"
 
 
 def _command_snippet(visit: Visit, words: str) -> str:
-    target = shlex.join(["--url", _addresses(visit)[0], "--store", visit.store_id])
+    target = shlex.join(["--url", _native_and_http_urls(visit)[0], "--store", visit.store_id])
     return f"pyesdb {words}{NEXT_LINE}{target}"
 
 
-def _literal(value: object) -> str:
+def _python_literal(value: object) -> str:
     if isinstance(value, datetime):
         return f'datetime.fromisoformat("{value.isoformat()}")'
     is_plain = isinstance(value, str) and value.isprintable()
@@ -64,7 +64,7 @@ def first_event(visit: Visit) -> dict[str, str]:
     """Return three ways to append an event."""
     event = 'pyesdb.NewEvent("OrderPlaced", {"total": 42})'
     body = '{"events": [{"type": "OrderPlaced", "data": {"total": 42}}]}'
-    address = shlex.quote(f"{_addresses(visit)[1]}/stream/events?stream=order-1")
+    address = shlex.quote(f"{_native_and_http_urls(visit)[1]}/stream/events?stream=order-1")
     return {
         "Python": _python_snippet(visit, "import pyesdb", f'    store.append("order-1", {event})'),
         "Command line": _command_snippet(visit, """append order-1 OrderPlaced '{"total": 42}'"""),
@@ -90,8 +90,8 @@ def read(visit: Visit) -> dict[str, str]:
         (name, value.isoformat() if isinstance(value, datetime) else str(value))
         for name, value in bounds.items()
     ]
-    options = _options(terms)
-    snippets = {"Python": _read_in_python(visit, stream, terms, bounds)}
+    options = _to_filter_options(terms)
+    snippets = {"Python": _python_read_snippet(visit, stream, terms, bounds)}
     if options is not None:
         words = [f"--{n.replace('_', '-')}={shlex.quote(v)}" for n, v in [*options, *bound_options]]
         source = "--all" if not stream else shlex.quote(stream)
@@ -99,21 +99,21 @@ def read(visit: Visit) -> dict[str, str]:
         if stream.startswith("-"):
             command = command.replace(f"read {source}", "read", 1) + f" -- {source}"
         snippets["Command line"] = command
-    snippets["curl"] = _read_by_curl(visit, stream, terms, options, bound_options)
+    snippets["curl"] = _curl_read_snippet(visit, stream, terms, options, bound_options)
     return snippets
 
 
-def _read_in_python(
+def _python_read_snippet(
     visit: Visit, stream: str, terms: list[Term], bounds: Mapping[str, object]
 ) -> str:
     imports = "import pyesdb\nfrom pyesdb import select" if terms else "import pyesdb"
     if any(isinstance(value, datetime) for value in bounds.values()):
         imports = f"from datetime import datetime\n\n{imports}"
-    groups = [" | ".join(map(_selector, group)) for group in filter_line.groups(terms)]
+    groups = [" | ".join(map(_format_selector, group)) for group in filter_line.groups(terms)]
     lines = [f"    selector {'&=' if index else '='} {group}" for index, group in enumerate(groups)]
-    arguments = [_literal(stream)] if stream else ["select=selector"] if terms else []
+    arguments = [_python_literal(stream)] if stream else ["select=selector"] if terms else []
     arguments += [
-        f"{'to_version' if name == 'to' else name}={_literal(value)}"
+        f"{'to_version' if name == 'to' else name}={_python_literal(value)}"
         for name, value in {**bounds, "backwards": True}.items()
     ]
     lines.append(
@@ -123,16 +123,16 @@ def _read_in_python(
     return _python_snippet(visit, imports, "\n".join(lines))
 
 
-def _selector(term: Term) -> str:
-    value = _literal(term.value)
+def _format_selector(term: Term) -> str:
+    value = _python_literal(term.value)
     if term.kind == "data":
-        return f"select.payload({{{_literal(term.path)}: {value}}})"
+        return f"select.payload({{{_python_literal(term.path)}: {value}}})"
     if term.is_pattern:
         return f"select.pattern({term.kind}={value})"
     return f"select.{_FUNCTIONS[term.kind]}({value})"
 
 
-def _options(terms: list[Term]) -> Options | None:
+def _to_filter_options(terms: list[Term]) -> Options | None:
     """Return a filter as options of the command line and the API. None if that is impossible."""
     options: Options = []
     for term in terms:
@@ -148,10 +148,10 @@ def _options(terms: list[Term]) -> Options | None:
     return None if {"stream", "prefix"} <= dict(options).keys() else options
 
 
-def _read_by_curl(
+def _curl_read_snippet(
     visit: Visit, stream: str, terms: list[Term], options: Options | None, bounds: Options
 ) -> str:
-    api = _addresses(visit)[1]
+    api = _native_and_http_urls(visit)[1]
     parameters = [*bounds, ("backwards", "true")]
     if options is None:
         selector = filter_line.selector(terms)

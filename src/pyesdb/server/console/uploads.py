@@ -32,13 +32,13 @@ async def read(
         if 0 <= name_at < end:
             matches = filter(None, map(_FIELD.search, received[:end].split(delimiter)))
             fields = {match[1].decode(): match[2].decode(errors="replace") for match in matches}
-            return fields, _content(received[end + 4 :], body, delimiter + b"--\r\n")
+            return fields, _read_file_chunks(received[end + 4 :], body, delimiter + b"--\r\n")
         if len(received) > FIELDS_BYTES_MAX:
             break
     raise _malformed_error()
 
 
-async def _content(
+async def _read_file_chunks(
     pending: bytes, body: AsyncIterator[bytes], ending: bytes
 ) -> AsyncIterator[bytes]:
     async for data in body:

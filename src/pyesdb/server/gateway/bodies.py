@@ -31,7 +31,7 @@ async def read_body(scope: Scope, limit: int = BODY_BYTES_MAX) -> bytes:
     body, more = bytearray(), True
     deadline = asyncio.get_running_loop().time() + BODY_MAX_S
     while more:
-        part, more = await _next_part(scope, deadline)
+        part, more = await _receive_chunk(scope, deadline)
         _check_size(len(body) + len(part), limit)
         body += part
         exchange.hold(len(part))
@@ -43,12 +43,12 @@ async def body_parts(scope: Scope) -> AsyncGenerator[bytes]:
     """Yield the parts of a body of any size. Raises RequestError if the client stops sending."""
     more = True
     while more:
-        part, more = await _next_part(scope, asyncio.get_running_loop().time() + BODY_MAX_S)
+        part, more = await _receive_chunk(scope, asyncio.get_running_loop().time() + BODY_MAX_S)
         if part:
             yield part
 
 
-async def _next_part(scope: Scope, deadline: float) -> tuple[bytes, bool]:
+async def _receive_chunk(scope: Scope, deadline: float) -> tuple[bytes, bool]:
     try:
         async with asyncio.timeout_at(deadline):
             message = await exchange_of(scope).receive()

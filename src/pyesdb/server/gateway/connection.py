@@ -125,7 +125,7 @@ class HttpConnection(asyncio.BufferedProtocol):
             CONNECTION.set(weakref.ref(self))
             self.protocol.data_received(bytes(self._buffer[:nbytes]))
         if self._is_websocket():
-            self._release()
+            self._release_resources()
         elif nbytes == READ_BYTES:
             self._parsed_s += time.perf_counter() - began
             # While reading is paused here, uvicorn gets no bytes that would make it pause, too.
@@ -141,9 +141,9 @@ class HttpConnection(asyncio.BufferedProtocol):
         else:
             self._traffic.share.add_cost(time.monotonic(), parsed_s)
             await self._traffic.step()
-        self._resume()
+        self._resume_reading()
 
-    def _resume(self) -> None:
+    def _resume_reading(self) -> None:
         if not self._transport.is_closing():
             self._transport.resume_reading()
 
@@ -166,12 +166,12 @@ class HttpConnection(asyncio.BufferedProtocol):
         self.protocol.connection_lost(exc)
         if self._exchange is not None:
             self._exchange.cancel()
-        self._release()
+        self._release_resources()
 
     def _is_websocket(self) -> bool:
         return not self._transport.is_closing() and self._transport.get_protocol() is not self
 
-    def _release(self) -> None:
+    def _release_resources(self) -> None:
         self._lost.set()
         if self._stop_listening is not None:
             self._stop_listening()
@@ -218,7 +218,7 @@ class HttpConnection(asyncio.BufferedProtocol):
             return
         self._exchange = None
         if self._is_websocket():
-            self._release()
+            self._release_resources()
         elif not self._lost.is_set():
             self._abort_after(KEEP_ALIVE_S)
             self._close_in_outage(exchange.health)
@@ -248,7 +248,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         Closing a socket with unread bytes resets it, and the client may then lose the response.
         """
         self._is_discarding = True
-        self._resume()
+        self._resume_reading()
         with suppress(TimeoutError):
             async with asyncio.timeout(LINGER_S):
                 await self._lost.wait()

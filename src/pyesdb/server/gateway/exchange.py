@@ -74,7 +74,7 @@ class BaseExchange(ABC):
         """Count the request for a token, and set `traffic`."""
 
     @abstractmethod
-    def hold_answer(self, size: int, *, is_poll: bool) -> None:
+    def charge_answer_bytes(self, size: int, *, is_poll: bool) -> None:
         """Charge a query result's size to the token. Raises RateLimited if it does not fit."""
 
     def hold(self, size: int) -> None:
@@ -166,10 +166,10 @@ class Exchange(BaseExchange):
         else:  # other ASGI servers do not reveal their connections
             traffic.join()
             self.at_end.append(traffic.leave)
-            self._listen()
+            self._watch_for_disconnect()
         self.traffic = traffic
 
-    def hold_answer(self, size: int, *, is_poll: bool) -> None:
+    def charge_answer_bytes(self, size: int, *, is_poll: bool) -> None:
         """Charge a query result to the token until the next send. May raise RateLimited.
 
         Each poll replaces the previous charge: consumers and followers keep only their last result.
@@ -194,7 +194,7 @@ class Exchange(BaseExchange):
             self._connection.backlog -= len(message.get("body", b""))
         return message
 
-    def _listen(self) -> None:
+    def _watch_for_disconnect(self) -> None:
         """Call `receive` in a background task, because ASGI reports disconnects only there."""
         receive, received = self._receive, asyncio.Queue["Message"](1)
 

@@ -218,13 +218,13 @@ class Handles:
         """
         identity = await self._service.identify_request(scope, digest)
         exchange: BaseExchange = scope[SCOPE_KEY]
-        traffic = self._traffic_of(identity)
+        traffic = self._get_or_create_traffic(identity)
         if exchange.traffic is None:
             exchange.admit(traffic)
             await traffic.start()
         return identity
 
-    def _traffic_of(self, identity: Identity) -> Traffic:
+    def _get_or_create_traffic(self, identity: Identity) -> Traffic:
         traffic = self._traffic.get(identity.name)
         if traffic is None:
             traffic = self._traffic[identity.name] = Traffic(self._service.shared.shares, identity)
@@ -257,12 +257,12 @@ class Handles:
         handle = self._open_handles.get(key)
         if handle is None or not handle.is_open:
             session = Session(self._service, identity, f"{identity.host} (HTTP)")
-            traffic = self._traffic_of(identity)
+            traffic = self._get_or_create_traffic(identity)
             handle = self._open_handles[key] = Handle(session, traffic, linearizable=linearizable)
-            handle.ended.add_done_callback(lambda _: self._forget(key, handle))
+            handle.ended.add_done_callback(lambda _: self._forget_handle(key, handle))
         return handle
 
-    def _forget(self, key: tuple[Identity, bool], handle: Handle) -> None:
+    def _forget_handle(self, key: tuple[Identity, bool], handle: Handle) -> None:
         if self._open_handles.get(key) is handle:
             del self._open_handles[key]
 

@@ -33,12 +33,12 @@ def connect(session: Session, traffic: Traffic, *, linearizable: bool) -> AsyncR
     loop = Loop()
     address = _ADDRESS._replace(linearizable=linearizable)
     pipe = partial(_Pipe, session, traffic)
-    connection = _Connection(address, loop, loop.check(), reconnector=pipe)
+    connection = _MeteredConnection(address, loop, loop.check(), reconnector=pipe)
     connection.link.attach(session.caller.welcome(m.PROTOCOL))
     return AsyncRemoteDatabase(connection, None, read_only=False)
 
 
-class _Connection(RemoteConnection):
+class _MeteredConnection(RemoteConnection):
     """Charges the size of each query result to the request that issued the query."""
 
     def call(
@@ -51,17 +51,17 @@ class _Connection(RemoteConnection):
     ) -> Callable[[], None]:
         """See `RemoteConnection`. A query fails with RateLimited if its answer does not fit."""
         if sent.kind == "query":  # `done` may prefetch a page, which belongs to the same request
-            done = partial(copy_context().run, partial(_count_answer, sent, done))
+            done = partial(copy_context().run, partial(_charge_answer, sent, done))
         return super().call(sent, done, on_progress, again=again)
 
 
-def _count_answer(
+def _charge_answer(
     sent: OutgoingCall, done: OnDone, value: bytes, applied: int, error: PyesdbError | None
 ) -> None:
     reference = EXCHANGE.get(None)
     try:
         if exchange := reference and reference():
-            exchange.hold_answer(len(value), is_poll=sent.follows)
+            exchange.charge_answer_bytes(len(value), is_poll=sent.follows)
     except RateLimited as refusal:
         value, error = b"", refusal.with_traceback(None)
     done(value, applied, error)

@@ -97,7 +97,7 @@ class _Parameter(NamedTuple):
 
 
 @cache
-def _parameter(hint: Any) -> _Parameter:
+def _build_parameter(hint: Any) -> _Parameter:
     members = list(_members(inspect.type_info(hint)))
     items = [member.item_type for member in members if isinstance(member, inspect.CollectionType)]
     members = list(_members(items[0])) if items else members
@@ -106,13 +106,13 @@ def _parameter(hint: Any) -> _Parameter:
 
 
 @cache
-def _fields(kind: type[Any]) -> dict[str, tuple[msgspec.structs.FieldInfo, _Parameter]]:
+def _parameters_by_name(kind: type[Any]) -> dict[str, tuple[msgspec.structs.FieldInfo, _Parameter]]:
     fields = msgspec.structs.fields(kind)
-    return {field.encode_name: (field, _parameter(field.type)) for field in fields}
+    return {field.encode_name: (field, _build_parameter(field.type)) for field in fields}
 
 
 def _decode_struct(kind: type[T], pairs: Iterable[tuple[str, str]], noun: str) -> T:
-    fields, values = _fields(kind), dict[str, Any]()
+    fields, values = _parameters_by_name(kind), dict[str, Any]()
     texts_by_name: dict[str, list[str]] = {}
     for name, text in pairs:
         if name not in fields:
@@ -143,7 +143,7 @@ def decode_query(kind: type[T], query: bytes) -> T:
 
 def decode_headers(kind: type[T], headers: Iterable[tuple[bytes, bytes]]) -> T:
     """Decode the headers that `kind` has fields for. Raises RequestError."""
-    names = {name.lower().encode(): name for name in _fields(kind)}
+    names = {name.lower().encode(): name for name in _parameters_by_name(kind)}
     pairs = [(names[name], header_text(value)) for name, value in headers if name in names]
     return _decode_struct(kind, pairs, "header")
 
@@ -158,7 +158,7 @@ def header_text(value: bytes) -> str:
 
 def decode_segment(hint: Any, name: str, text: str) -> Any:
     """Decode a parameter in the path. Raises RequestError."""
-    return _parameter(hint).convert([text], f"{name} in the path")
+    return _build_parameter(hint).convert([text], f"{name} in the path")
 
 
 # -- bodies
@@ -191,20 +191,20 @@ def _is_omissible(field: inspect.Field) -> bool:
     return not (field.required or any(isinstance(kind, nullable) for kind in _members(field.type)))
 
 
-def _shape(kind: inspect.Type) -> _Shape | None:
+def _build_shape(kind: inspect.Type) -> _Shape | None:
     fields, is_array, item, omissible = None, False, None, frozenset[str]()
     for member in _members(kind):
         if isinstance(member, inspect.StructType | inspect.TypedDictType):
-            fields = {field.encode_name: _shape(field.type) for field in member.fields}
+            fields = {field.encode_name: _build_shape(field.type) for field in member.fields}
             omissible = frozenset(f.encode_name for f in member.fields if _is_omissible(f))
         elif isinstance(member, inspect.DictType):
             fields = dict[str, _Shape | None]()
         elif isinstance(member, inspect.CollectionType):
-            is_array, item = True, _shape(member.item_type)
+            is_array, item = True, _build_shape(member.item_type)
     return _Shape(fields, is_array, item, omissible) if is_array or fields is not None else None
 
 
-class _Name(str):
+class _ObjectKey(str):
     """A JSON object key. Subclassing `str` makes msgspec pass each key to `dec_hook`."""
 
     __slots__ = ()
@@ -221,7 +221,7 @@ def _long_array_decoder() -> msgspec.json.Decoder[Any]:
     return msgspec.json.Decoder(msgspec.defstruct("Items", fields, array_like=True))
 
 
-def _too_many(what: str, limit: int) -> LimitExceeded:
+def _too_many_error(what: str, limit: int) -> LimitExceeded:
     return LimitExceeded(
         f"The body has more than {limit:,} {what}. Nothing was stored. Split the request.",
         setting=ITEMS,
@@ -242,17 +242,17 @@ class _BodyChecker:
         self._names: set[str] = set()
         self._path = ""
         self._decode_object = msgspec.json.Decoder(
-            dict[_Name, msgspec.Raw], dec_hook=self._check_name
+            dict[_ObjectKey, msgspec.Raw], dec_hook=self._check_name
         ).decode
 
-    def _check_name(self, _: type, name: str) -> _Name:
+    def _check_name(self, _: type, name: str) -> _ObjectKey:
         """Check a key. msgspec converts a ValueError into its ValidationError."""
         if name in self._names:
             raise ValueError(f"The field {name[:80]!r} is repeated in `{self._path}`")
         if len(self._names) == ITEMS_MAX:
             raise ValueError(f"There are more than {ITEMS_MAX:,} fields in `{self._path}`")
         self._names.add(name)
-        return _Name(name)
+        return _ObjectKey(name)
 
     def check(self, shape: _Shape, text: bytes | msgspec.Raw, path: str) -> None:
         first_byte = bytes(memoryview(text)[:1])
@@ -261,14 +261,14 @@ class _BodyChecker:
                 len(text) > 2 * ITEMS_MAX
                 and astuple(_long_array_decoder().decode(text))[-1] is not None
             ):
-                raise _too_many(f"items in `{path}`", ITEMS_MAX)
+                raise _too_many_error(f"items in `{path}`", ITEMS_MAX)
             if shape.item is not None:
                 for index, item in enumerate(in_steps(_decode_array(text))):
                     self.check(shape.item, item, f"{path}[{index}]")
         elif first_byte == b"{" and shape.fields is not None:
             self._objects += 1
             if self._objects > _OBJECTS_MAX:
-                raise _too_many("objects, not counting those in data", _OBJECTS_MAX)
+                raise _too_many_error("objects, not counting those in data", _OBJECTS_MAX)
             self._names, self._path = set(), path
             for name, value in self._decode_object(text).items():
                 if inner := shape.fields.get(name):
@@ -276,8 +276,8 @@ class _BodyChecker:
 
 
 @cache
-def _decoder(kind: Any) -> tuple[msgspec.json.Decoder[Any], _Shape | None]:
-    return msgspec.json.Decoder(kind), _shape(inspect.type_info(kind))
+def _decoder_and_shape(kind: Any) -> tuple[msgspec.json.Decoder[Any], _Shape | None]:
+    return msgspec.json.Decoder(kind), _build_shape(inspect.type_info(kind))
 
 
 def _is_too_deep(body: bytes) -> bool:
@@ -311,7 +311,7 @@ def decode_body(kind: type[T], body: bytes, *, is_patch: bool = False) -> T:
     """
     if not body:
         raise RequestError("The body is empty, but this route needs JSON.")
-    (decoder, shape), body = _decoder(kind), body.lstrip(b" \t\r\n")
+    (decoder, shape), body = _decoder_and_shape(kind), body.lstrip(b" \t\r\n")
     try:
         if shape is not None:
             _BodyChecker().check(shape, body, "$")

@@ -83,7 +83,7 @@ def _adapt_to_generators(root: Json) -> None:
             schema.update(_to_conditional(schema.pop("anyOf")))  # its Java class would not compile
 
 
-class _Schemas:
+class _SchemaRegistry:
     """Collects the named schemas that the document refers to."""
 
     def __init__(self) -> None:
@@ -127,7 +127,7 @@ class _Schemas:
         return parameter | {"schema": schema}
 
 
-def _parameters(route: Route, schemas: _Schemas) -> Iterator[Json]:
+def _describe_parameters(route: Route, schemas: _SchemaRegistry) -> Iterator[Json]:
     for name, hint in route.path_parameters.items():
         yield schemas.parameter(name, "path", hint, None, required=True)
     for location, kind in (("query", route.query), ("header", route.headers)):
@@ -138,7 +138,7 @@ def _parameters(route: Route, schemas: _Schemas) -> Iterator[Json]:
             )
 
 
-def _responses(route: Route, schemas: _Schemas) -> Json:
+def _describe_responses(route: Route, schemas: _SchemaRegistry) -> Json:
     responses: Json = {}
     for status in route.statuses:
         response: Json = {"description": HTTPStatus(status).phrase}
@@ -157,25 +157,25 @@ def _responses(route: Route, schemas: _Schemas) -> Json:
     return responses
 
 
-def _operation(route: Route, schemas: _Schemas) -> Json:
+def _describe_operation(route: Route, schemas: _SchemaRegistry) -> Json:
     operation: Json = {"operationId": route.name, "tags": [route.section], "summary": route.summary}
     if route.description:
         operation["description"] = route.description
     operation["x-right"] = route.right
     if route.right == "none":
         operation["security"] = []
-    operation["parameters"] = list(_parameters(route, schemas))
+    operation["parameters"] = list(_describe_parameters(route, schemas))
     if route.takes:
         content = schemas.content(route.takes)
         operation["requestBody"] = {"required": not route.is_body_optional, "content": content}
-    return operation | {"responses": _responses(route, schemas)}
+    return operation | {"responses": _describe_responses(route, schemas)}
 
 
 def document_of(routes: Sequence[Route]) -> Json:
     """Return the OpenAPI document of these routes."""
-    schemas, paths = _Schemas(), dict[str, Json]()
+    schemas, paths = _SchemaRegistry(), dict[str, Json]()
     for route in routes:
-        paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, schemas)
+        paths.setdefault(route.path, {})[route.method.lower()] = _describe_operation(route, schemas)
     return {
         "openapi": "3.1.0",
         "info": {

@@ -99,7 +99,7 @@ def with_status(error: E, status: int) -> E:
     return error
 
 
-def _status(error: e.PyesdbError) -> int:
+def _http_status(error: e.PyesdbError) -> int:
     if isinstance(error, e.LimitExceeded) and vars(error).get("setting") in _SIZE_LIMITS:
         return 413
     return vars(error).get("http_status") or usual_status(type(error))
@@ -141,7 +141,7 @@ TERMS = {
 """HTTP-specific wording for the advice codes and named values in error messages."""
 
 
-def _detail(error: e.PyesdbError, key: str | None) -> str:
+def _format_detail(error: e.PyesdbError, key: str | None) -> str:
     if isinstance(error, e.OutcomeUnknown):
         advice = (
             "Check the state, and repeat the request if it had no effect."
@@ -178,8 +178,8 @@ def problem_of(error: Exception, key: str | None = None) -> Problem:
     return Problem(
         type=f"urn:pyesdb:error:{type(error).__name__}",
         title=error.code.replace("_", " ").capitalize(),
-        status=_status(error),
-        detail=_detail(error, key),
+        status=_http_status(error),
+        detail=_format_detail(error, key),
         code=error.code,
         retryable=error.retryable,
         **fields,

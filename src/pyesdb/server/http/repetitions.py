@@ -21,7 +21,7 @@ _OVERHEAD_BYTES = 2048
 """Added to the size of each result, so that `BYTES_MAX` also limits the number of results."""
 
 
-class _Entry(NamedTuple):
+class _CachedResult(NamedTuple):
     digest: bytes
     result: Any
     size: int
@@ -32,7 +32,7 @@ class Repetitions:
     """The recent results of one server, oldest first. Errors are not kept."""
 
     def __init__(self) -> None:
-        self._entries: OrderedDict[Hashable, _Entry] = OrderedDict()
+        self._entries: OrderedDict[Hashable, _CachedResult] = OrderedDict()
         self._running: dict[Hashable, asyncio.Event] = {}
         self._bytes = 0
 
@@ -63,7 +63,7 @@ class Repetitions:
         if keep_s > 0:
             size = len(msgspec.json.encode(result)) + _OVERHEAD_BYTES
             expiry = asyncio.get_running_loop().call_later(keep_s, self._evict, key)
-            self._entries[key] = _Entry(digest, result, size, expiry)
+            self._entries[key] = _CachedResult(digest, result, size, expiry)
             self._bytes += size
             while self._bytes > BYTES_MAX:
                 self._evict(next(iter(self._entries)))

@@ -122,8 +122,8 @@ class Routes(list[Route]):
 
         def decorate(handler: Handler) -> Handler:
             hints = get_type_hints(handler, include_extras=True)
-            returns = _without(hints.pop("return"), Response, NoneType)
-            body = _without(hints.get("body", NoneType), NoneType)
+            returns = _remove_from_union(hints.pop("return"), Response, NoneType)
+            body = _remove_from_union(hints.get("body", NoneType), NoneType)
             answer_types = ({} if returns is None else {JSON: returns}) | dict(answers or {})
             route = Route(
                 section=self._section,
@@ -148,7 +148,7 @@ class Routes(list[Route]):
         return decorate
 
 
-def _without(hint: Any, *excluded: type) -> Any:
+def _remove_from_union(hint: Any, *excluded: type) -> Any:
     """Remove classes from a union. Return None if nothing is left."""
     members = get_args(hint) if isinstance(hint, UnionType) else (hint,)
     remaining = [member for member in members if member not in excluded]

@@ -37,7 +37,7 @@ _HEAD_BYTES_MAX = 2 << 10
 """Maximum size of a batch's correlation id plus target, which both stay in memory."""
 
 
-def _event_of(encoded: bytes) -> NewEvent:
+def _decode_event(encoded: bytes) -> NewEvent:
     check_parseable(encoded)
     event = m.ProposedEvent.FromString(encoded)
     type_, content_type = event.system.get("type"), event.system.get("content-type")
@@ -87,7 +87,7 @@ async def append(request: Request) -> None:
     while (data := await request.call.receive(MESSAGE_BYTES_MAX)) is not None:
         check_parseable(data)
         proposed.add([m.AppendRequest.FromString(data).event])
-    events = await proposed.decode(_event_of)
+    events = await proposed.decode(_decode_event)
     try:
         success = await request.handle.run(lambda: _store(request, target, events))
     except e.WrongExpectedVersion as error:
@@ -135,7 +135,7 @@ class _Batch:
         request = self._request
         try:
             if self._error is None:
-                self._events = await self._proposed.decode(_event_of)
+                self._events = await self._proposed.decode(_decode_event)
                 await request.handle.run(lambda: request.handle.backend(request.store_id))
         except Exception as error:  # noqa: BLE001  (the response has it)
             self._error = error
@@ -154,18 +154,18 @@ class _Batch:
                 await asyncio.wait([earlier])
             if self._error is not None:
                 raise self._error
-            response.success.CopyFrom(await self._store_in_time())
+            response.success.CopyFrom(await self._store_before_deadline())
         except Exception as error:  # noqa: BLE001  (the response has it)
             if not request.handle.is_open:  # the status of the call has the reason
                 return
-            response.error.CopyFrom(_status_of(error, target.stream))
+            response.error.CopyFrom(_to_batch_status(error, target.stream))
         finally:
             self._events = []
             self._proposed.release()
         await request.send(response)
         request.call.release(_BATCH_BYTES)
 
-    async def _store_in_time(self) -> m.Appended:
+    async def _store_before_deadline(self) -> m.Appended:
         if self._deadline is not None and self._deadline <= asyncio.get_running_loop().time():
             raise e.DeadlineExceeded
         request, target = self._request, self._head.target
@@ -237,7 +237,7 @@ async def _receive_batch(request: Request, open_batches: dict[bytes, _Batch]) ->
     return None
 
 
-def _status_of(error: Exception, stream: m.StreamName) -> m.Status:
+def _to_batch_status(error: Exception, stream: m.StreamName) -> m.Status:
     """Return the status of a failed batch. Clients need exactly one detail, of a known type."""
     if isinstance(error, e.WrongExpectedVersion):
         code, text, name = Code.ALREADY_EXISTS, "WrongExpectedVersion", "WrongExpectedVersion"

@@ -109,7 +109,7 @@ class Call(BaseExchange):
         try:
             async with self._limit:
                 if timeout := self.headers.get(b"grpc-timeout"):
-                    super().cancel(_seconds_of(timeout))
+                    super().cancel(_parse_grpc_timeout(timeout))
                 await handler(self)
         except Exception as error:  # noqa: BLE001  (the status has it)
             failure = self._cancellation_status() if self._limit.expired() else failure_of(error)
@@ -144,7 +144,7 @@ class Call(BaseExchange):
         """Limit the request to `_DISCOVERY_BYTES_MAX`, because no token is charged for it."""
         self._needs_no_token = True
 
-    def hold_answer(self, size: int, *, is_poll: bool) -> None:
+    def charge_answer_bytes(self, size: int, *, is_poll: bool) -> None:
         """Charge a query's answer to the token, replacing the previous one. Raises RateLimited."""
         if not (self._is_over or self._is_paused) and size > SMALL_BYTES:
             if (
@@ -173,7 +173,7 @@ class Call(BaseExchange):
         if self._failure is not None or self._is_over:
             return
         if self._needs_no_token and len(self._received) + len(data) > _DISCOVERY_BYTES_MAX:
-            self.fail(_too_large(_DISCOVERY_BYTES_MAX))
+            self.fail(_too_large_error(_DISCOVERY_BYTES_MAX))
             return
         try:
             self.hold(len(data))
@@ -198,13 +198,13 @@ class Call(BaseExchange):
         if self.traffic is not None and not self._receive_count % _RECEIVES_PER_TURN:
             await self.traffic.step()
         received = self._received
-        if not await self._fill(_PREFIX_BYTES):
+        if not await self._wait_for_bytes(_PREFIX_BYTES):
             return None
         size, flag = int.from_bytes(received[1:_PREFIX_BYTES]), received[0]
         if size > bytes_max:
-            raise _too_large(bytes_max)
+            raise _too_large_error(bytes_max)
         end = _PREFIX_BYTES + size
-        await self._fill(end)
+        await self._wait_for_bytes(end)
         message = bytes(received[_PREFIX_BYTES:end])
         del received[:end]
         self.release(end)
@@ -220,7 +220,7 @@ class Call(BaseExchange):
                 messages.append(data[body:start])
         return messages
 
-    async def _fill(self, size: int) -> bool:
+    async def _wait_for_bytes(self, size: int) -> bool:
         """Wait for `size` buffered bytes. Returns False if the request ends between messages."""
         while len(self._received) < size:
             if self._failure is not None:
@@ -261,7 +261,7 @@ class Call(BaseExchange):
         finally:
             self.release(size)
         if size > bytes_max:
-            raise _too_large(bytes_max)
+            raise _too_large_error(bytes_max)
         return b"".join(parts)
 
     # -- sending
@@ -275,7 +275,7 @@ class Call(BaseExchange):
         data = b"".join(map(frame_message, messages))
         async with self._send_lock:
             if rest := self._begin_send(data):
-                await self._send_slowly(rest)
+                await self._send_with_backpressure(rest)
             self.connection.credit_frames(len(data))
 
     def _begin_send(self, data: bytes) -> memoryview:
@@ -309,14 +309,14 @@ class Call(BaseExchange):
         self.release_answer()
         self._is_paused = True  # a prefetched page that arrives now is dropped
         if unsent:
-            await self._send_slowly(self._begin_send(unsent))
+            await self._send_with_backpressure(self._begin_send(unsent))
             self.connection.credit_frames(len(unsent))
         while self.lacks_room:
             await asyncio.sleep(random.uniform(1, 5) * _CROWDED_S)  # not all readers at once
             self.lacks_room = self._share_used + 2 * ANSWER_BYTES > _PAGES_BYTES_MAX
         self._is_paused = False
 
-    async def _send_slowly(self, data: memoryview) -> None:
+    async def _send_with_backpressure(self, data: memoryview) -> None:
         """Send with backpressure. A stalled client fails if anonymous or over its unsent limit.
 
         A subscriber may work for minutes on the events in its buffers, so there is no timeout.
@@ -347,14 +347,14 @@ class Call(BaseExchange):
         self._has_room.set()
 
 
-def _seconds_of(timeout: bytes) -> float:
+def _parse_grpc_timeout(timeout: bytes) -> float:
     match = _TIMEOUT.fullmatch(timeout)
     if match is None:
         raise Failure(Code.INVALID_ARGUMENT, "The header grpc-timeout is malformed.")
     return int(match[1]) * _UNITS_S[match[2]]
 
 
-def _too_large(bytes_max: int) -> Failure:
+def _too_large_error(bytes_max: int) -> Failure:
     text = f"A message of this method may have {bytes_max:,} bytes. Nothing was stored."
     return Failure(Code.RESOURCE_EXHAUSTED, text)
 

@@ -132,7 +132,7 @@ class Http2Connection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         self._connections.add(self)
 
-    def _begin(self) -> None:
+    def _start_http2(self) -> None:
         self._first_bytes = None
         self._outer.keep_open()
         self.is_tls = self._transport.get_extra_info("ssl_object") is not None
@@ -146,7 +146,7 @@ class Http2Connection(asyncio.Protocol):
         self._h2.local_settings = Settings(client=False, initial_values=settings)
         self._h2.decoder.max_header_list_size = HEADER_BYTES_MAX
         self._h2.initiate_connection()
-        self._timer = self._loop.call_later(CHECK_S, self._check)
+        self._timer = self._loop.call_later(CHECK_S, self._check_liveness)
 
     def admit(self, traffic: Traffic) -> None:
         """Count the connection for a token. Raises Unavailable if the token has too many.
@@ -167,7 +167,7 @@ class Http2Connection(asyncio.Protocol):
         if self._timer is not None:
             self._timer.cancel()
         for stream_id in list(self.calls):
-            self._cancel(stream_id)
+            self._cancel_call(stream_id)
 
     # -- receiving
 
@@ -181,7 +181,7 @@ class Http2Connection(asyncio.Protocol):
                 return
             if len(data) < len(PREFACE):
                 return
-            self._begin()
+            self._start_http2()
         self._received_at = self._loop.time()
         self._unparsed += data
         self._parse()
@@ -217,25 +217,25 @@ class Http2Connection(asyncio.Protocol):
         except Exception:  # noqa: BLE001  (h2 also raises ValueError and others for bad frames)
             self.close(ErrorCodes.PROTOCOL_ERROR)
             return
-        self._handle(events)
+        self._handle_h2_events(events)
         self._flush_soon()
         if self._frames.has_goaway:
             self.go_away()
 
-    def _handle(self, h2_events: list[events.Event]) -> None:
+    def _handle_h2_events(self, h2_events: list[events.Event]) -> None:
         reset_ids = {e.stream_id for e in h2_events if isinstance(e, events.StreamReset)}
         # A client may acknowledge events and cancel at once.
         for event in h2_events if reset_ids else ():
             if isinstance(event, events.DataReceived) and event.stream_id in reset_ids:
                 self._receive(event)
         for stream_id in reset_ids:  # first, because h2 refuses to send on these streams already
-            self._cancel(stream_id)
+            self._cancel_call(stream_id)
         for event in h2_events:
             match event:
                 case events.DataReceived() if event.stream_id not in reset_ids:
                     self._receive(event)
                 case events.RequestReceived() if event.stream_id not in reset_ids:
-                    self._start(event.stream_id, dict(cast("Headers", event.headers)))
+                    self._start_call(event.stream_id, dict(cast("Headers", event.headers)))
                 case events.StreamEnded() if event.stream_id in self.calls:
                     self.calls[event.stream_id][0].end_received()
                 case events.WindowUpdated() if event.stream_id in self.calls:
@@ -245,7 +245,7 @@ class Http2Connection(asyncio.Protocol):
                 case _:
                     pass
 
-    def _start(self, stream_id: int, headers: dict[bytes, bytes]) -> None:
+    def _start_call(self, stream_id: int, headers: dict[bytes, bytes]) -> None:
         headers.setdefault(b":authority", headers.get(b"host", b""))  # nginx sends only `host`
         call = Call(self, stream_id, headers)
         is_grpc = headers.get(b"content-type", b"").startswith(b"application/grpc")
@@ -276,7 +276,7 @@ class Http2Connection(asyncio.Protocol):
         if self._is_admitted:
             self._frames.credit_frames(8 + sent // 2048)
 
-    def _cancel(self, stream_id: int) -> None:
+    def _cancel_call(self, stream_id: int) -> None:
         if entry := self.calls.pop(stream_id, None):
             self._used_at = self._loop.time() if self._is_admitted else self._used_at
             entry[1].cancel()
@@ -353,9 +353,9 @@ class Http2Connection(asyncio.Protocol):
 
     # -- ending
 
-    def _check(self) -> None:
+    def _check_liveness(self) -> None:
         """Ping a silent client, and end a connection that is dead, stalled or unused."""
-        self._timer = self._loop.call_later(CHECK_S, self._check)
+        self._timer = self._loop.call_later(CHECK_S, self._check_liveness)
         self._frames.credit_frames(IDLE_FRAMES_PER_CHECK)
         now = self._loop.time()
         stuck_s = now - min(self._received_at, self._paused_at or now)
@@ -395,7 +395,7 @@ class Http2Connection(asyncio.Protocol):
         if self._first_bytes is None:
             self._send_goaway(code)
         for stream_id in list(self.calls):
-            self._cancel(stream_id)
+            self._cancel_call(stream_id)
         self._transport.close()
 
     def abort(self) -> None:

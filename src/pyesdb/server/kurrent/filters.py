@@ -66,7 +66,7 @@ class Selection(NamedTuple):
         """True if the event is selected."""
         name = event.stream if self.field == "stream" else event.type
         if self.regex:
-            return _matcher(self.regex)(name)
+            return _compile_matcher(self.regex)(name)
         if self.is_exact:
             return name in self.prefixes
         return not self.prefixes or name.startswith(self.prefixes)
@@ -78,7 +78,7 @@ def selection_of_filter(message: m.Filter) -> Selection:
         ("stream", message.stream) if message.HasField("stream") else ("type", message.type)
     )
     if expression.regex:
-        _matcher(expression.regex)
+        _compile_matcher(expression.regex)
         return Selection(field, expression.regex)
     prefixes = tuple(expression.prefixes)
     if len(prefixes) > limits.CLAUSES_MAX:
@@ -106,7 +106,7 @@ def selection_of_stream(stream: str) -> Selection | None:
 
 
 @lru_cache(128)
-def _matcher(regex: str) -> Callable[[str], bool]:
+def _compile_matcher(regex: str) -> Callable[[str], bool]:
     """Compile a regex into a predicate. Only this cache retains it, which bounds memory."""
     if (
         len(regex) > REGEX_CHARACTERS_MAX
@@ -122,7 +122,7 @@ def _matcher(regex: str) -> Callable[[str], bool]:
     try:
         tests: list[tuple[Any, bool]] = [
             (re2.compile(part, _OPTIONS), must_match)
-            for part, must_match in _without_look_ahead(regex)
+            for part, must_match in _split_look_aheads(regex)
         ]
     except re2.error as error:
         reason = error.args[0]
@@ -140,15 +140,15 @@ def _matcher(regex: str) -> Callable[[str], bool]:
     return matches
 
 
-def _without_look_ahead(regex: str) -> list[tuple[str, bool]]:
+def _split_look_aheads(regex: str) -> list[tuple[str, bool]]:
     """Return expressions, and whether each must match. `^(?!A)B` becomes: not `^A`, and `^B`.
 
     RE2 has no look-ahead, but the default filter of the Python client begins with one.
     """
     parts: list[tuple[str, bool]] = []
-    if not any(character == "|" and depth == 0 for _, character, depth in _operators(regex)):
+    if not any(character == "|" and depth == 0 for _, character, depth in _scan_regex(regex)):
         while regex.startswith(("^(?!", "^(?=")) and len(parts) < LOOK_AHEADS_MAX:
-            ends = (index for index, char, depth in _operators(regex) if (char, depth) == (")", 1))
+            ends = (index for index, char, depth in _scan_regex(regex) if (char, depth) == (")", 1))
             end = next(ends, None)
             if end is None or regex[end + 1 : end + 2] in ("*", "+", "?", "{"):
                 break
@@ -157,7 +157,7 @@ def _without_look_ahead(regex: str) -> list[tuple[str, bool]]:
     return [*parts, (regex, True)]
 
 
-def _operators(regex: str) -> Iterator[tuple[int, str, int]]:
+def _scan_regex(regex: str) -> Iterator[tuple[int, str, int]]:
     """Yield each character outside escapes and classes, with its index and the depth before it."""
     depth = index = 0
     while index < len(regex):

@@ -141,12 +141,12 @@ def requested_group(options: m.SaveGroupOptions) -> Group:
         raise failed_status(
             source, options.group, "A group needs a name without two adjacent colons."
         )
-    settings = _settings_of(options.settings, source, options.group)
+    settings = _parse_settings(options.settings, source, options.group)
     group = Group(source, options.group, min(start, END), settings, selection, uuid4().hex)
     return group if group.has_positions or start >= END else replace(group, first_version=start)
 
 
-def _settings_of(message: m.GroupSettings, source: str, group: str) -> Settings:
+def _parse_settings(message: m.GroupSettings, source: str, group: str) -> Settings:
     names: tuple[str, ...] = get_args(Strategy)
     fields = {name: getattr(message, name) for name in Settings.__struct_fields__}
     fields["strategy"] = message.strategy or dict(enumerate(names)).get(message.strategy_number)
@@ -158,14 +158,14 @@ def _settings_of(message: m.GroupSettings, source: str, group: str) -> Settings:
         raise failed_status(
             source, group, "The read batch must be smaller than the history buffer."
         )
-    fields["timeout_ms"] = message.timeout_ms or _ms_of(message.timeout_ticks)
-    fields["checkpoint_after_ms"] = message.checkpoint_after_ms or _ms_of(
+    fields["timeout_ms"] = message.timeout_ms or _ticks_to_ms(message.timeout_ticks)
+    fields["checkpoint_after_ms"] = message.checkpoint_after_ms or _ticks_to_ms(
         message.checkpoint_after_ticks
     )
     return Settings(**fields)
 
 
-def _ms_of(ticks: int) -> int:
+def _ticks_to_ms(ticks: int) -> int:
     return max(0, min(ticks // _TICKS_PER_MS, _INT_MAX))
 
 

@@ -113,7 +113,7 @@ class Dispatcher(BaseExchange):
         """See `BaseExchange`."""
         self.traffic = traffic
 
-    def hold_answer(self, size: int, *, is_poll: bool) -> None:
+    def charge_answer_bytes(self, size: int, *, is_poll: bool) -> None:
         """Charge a query's answer to the token, replacing the previous one. Raises RateLimited."""
         self.release(self._answer_bytes)
         self._answer_bytes = 0
@@ -126,7 +126,7 @@ class Dispatcher(BaseExchange):
     def join(self, member: Member) -> None:
         """Add a member."""
         self.members.append(member)
-        self._resize()
+        self._resize_window()
         self.distribute()
 
     def leave(self, member: Member) -> None:
@@ -142,7 +142,7 @@ class Dispatcher(BaseExchange):
             else:
                 self._settle(position, "retry", "the connection was closed")
         if self.members:
-            self._resize()
+            self._resize_window()
             self.distribute()
         else:
             self.end(dropped_status(self.group))
@@ -155,7 +155,7 @@ class Dispatcher(BaseExchange):
         self._consumer.stop()
         self._changed.set()
 
-    def _resize(self) -> None:
+    def _resize_window(self) -> None:
         """Size the window to the members' buffers, plus the events that cannot be sent yet."""
         size = sum(len(m.sent) if m.is_stalled else m.buffer_size for m in self.members)
         overflow = sum(max(0, len(m.queued) + len(m.sent) - m.buffer_size) for m in self.members)
@@ -196,7 +196,7 @@ class Dispatcher(BaseExchange):
         """
         if not self._is_running or event._lease != self._steps.in_flight.lease:  # after a reset
             return
-        if self._holds(event.position):
+        if self._has_delivery(event.position):
             self._settle(event.position, action, reason)
         elif action != "park":
             self._steps.ack_late(event)
@@ -228,7 +228,7 @@ class Dispatcher(BaseExchange):
             queue = self._member_for(delivery.key).queued if delivery.key else self._unassigned
             self._reservations.add(position, delivery.key, queue)
 
-    def _holds(self, position: int) -> bool:
+    def _has_delivery(self, position: int) -> bool:
         return position in self._owners or position in self._unassigned.deliveries
 
     def _pop_delivery(self, position: int) -> Delivery:
@@ -239,7 +239,7 @@ class Dispatcher(BaseExchange):
 
     async def _run(self, closing: list[asyncio.Task[None]]) -> None:
         EXCHANGE.set(ref(self))
-        check_task = asyncio.create_task(self._check())
+        check_task = asyncio.create_task(self._run_periodic_checks())
         try:
             async with self._limit:
                 if closing:
@@ -269,7 +269,7 @@ class Dispatcher(BaseExchange):
                 if event is None:
                     await self._changed.wait()
                     continue
-                key = await self._key_of(event)
+                key = await self._pinning_key(event)
                 if not self.has_ended:
                     started_at = time.perf_counter()
                     self._enqueue(event, key)
@@ -288,7 +288,7 @@ class Dispatcher(BaseExchange):
             self._has_claimed_ahead = True
             return None
         if not self._steps.in_flight.ready:
-            self._resize()
+            self._resize_window()
             if not any(member.free_slots for member in self.members):
                 return None
         try:
@@ -299,7 +299,7 @@ class Dispatcher(BaseExchange):
     def _enqueue(self, event: DeliveredEvent, key: str) -> None:
         position = event.position
         self._reservations.cancel(position)
-        if self._holds(position):  # the engine has redelivered it
+        if self._has_delivery(position):  # the engine has redelivered it
             if self._is_being_handled(event):
                 return
             self._pop_delivery(position)
@@ -330,7 +330,7 @@ class Dispatcher(BaseExchange):
     def distribute(self) -> None:
         """Pass events to the members that have room, and check whether more may be claimed."""
         if self._blocked:
-            self._return_blocked()
+            self._requeue_blocked()
         try:
             while (delivery := self._unassigned.first) and (member := self._next_member()):
                 self._assign(member, self._unassigned.remove(delivery.event.position))
@@ -340,7 +340,7 @@ class Dispatcher(BaseExchange):
             member.wake()
         self._changed.set()
 
-    def _return_blocked(self) -> None:
+    def _requeue_blocked(self) -> None:
         """Requeue unsent events that follow a requeued one: their stream may change nodes."""
         for queue in self._queues():
             for position, delivery in list(queue.deliveries.items()):
@@ -361,7 +361,7 @@ class Dispatcher(BaseExchange):
             self._accepted, self._rejected = self._accepted // 2, self._rejected // 2
         return is_selected
 
-    async def _key_of(self, event: RecordedEvent) -> str:
+    async def _pinning_key(self, event: RecordedEvent) -> str:
         """Return the key that pins an event to a member, or "" if the strategy does not pin."""
         settings, key = self.group.settings, None
         if settings.strategy == "PinnedByCorrelation":
@@ -390,21 +390,21 @@ class Dispatcher(BaseExchange):
 
     # -- timeouts and updates
 
-    async def _check(self) -> None:
+    async def _run_periodic_checks(self) -> None:
         """Check the timeouts. A separate task watches the group, because that read may block."""
-        watch_task = asyncio.create_task(self._watch())
+        watch_task = asyncio.create_task(self._watch_group())
         try:
             while True:
                 await asyncio.sleep(CHECK_S)
                 self._reservations.check()
-                self._check_queues(time.monotonic() - QUEUED_S)
+                self._requeue_overdue(time.monotonic() - QUEUED_S)
                 for member in self.members:
                     self._check_timeouts(member, time.monotonic())
                 self.distribute()
         finally:
             watch_task.cancel()
 
-    def _check_queues(self, before: float) -> None:
+    def _requeue_overdue(self, before: float) -> None:
         """Requeue all events of each queue that holds an event queued earlier than `before`."""
         for member in None, *self.members:
             queue = self._unassigned if member is None else member.queued
@@ -422,7 +422,7 @@ class Dispatcher(BaseExchange):
                 self._settle(position, "retry", "not acknowledged in time")
                 member.remember_late(delivery.event)
 
-    async def _watch(self) -> None:
+    async def _watch_group(self) -> None:
         while True:
             await asyncio.sleep(RELOAD_S)
             try:

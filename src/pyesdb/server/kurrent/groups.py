@@ -72,7 +72,7 @@ class Groups:
             _SERVICE + "Update": self._update,
             _SERVICE + "Delete": self._delete,
             _SERVICE + "Read": self._read,
-            _SERVICE + "GetInfo": self._info,
+            _SERVICE + "GetInfo": self._get_info,
             _SERVICE + "List": self._list,
             _SERVICE + "ReplayParked": _replay,
             _SERVICE + "RestartSubsystem": self._restart,
@@ -109,7 +109,7 @@ class Groups:
                 )
             settings = group.subscription_settings()
             await store.update_subscription(group.name, custom=group.custom(), **settings)
-            self._end(request, previous, dropped_status(group))
+            self._end_dispatchers(request, previous, dropped_status(group))
 
         await _run_change(request, requested.source, requested.group, update)
 
@@ -120,12 +120,12 @@ class Groups:
         async def delete() -> None:
             group, _ = await load(request.store, source, options.group)
             await request.store.remove_subscription(group.name)
-            self._end(request, group, not_found_status(source, options.group))
+            self._end_dispatchers(request, group, not_found_status(source, options.group))
 
         await _run_change(request, source, options.group, delete)
 
-    def _end(self, request: Request, group: Group, failure: Failure) -> None:
-        for dispatcher in self._dispatchers(request, group):
+    def _end_dispatchers(self, request: Request, group: Group, failure: Failure) -> None:
+        for dispatcher in self._active_dispatchers(request, group):
             dispatcher.end(failure)
 
     async def _restart(self, request: Request) -> None:
@@ -138,7 +138,7 @@ class Groups:
 
     # -- consuming
 
-    def _dispatchers(self, request: Request, group: Group) -> list[Dispatcher]:
+    def _active_dispatchers(self, request: Request, group: Group) -> list[Dispatcher]:
         """Return the dispatchers that serve this generation of a group."""
         running = self._running.get((request.store_id, group.name), ())
         return [d for d in running if d.group.generation == group.generation and not d.has_ended]
@@ -173,7 +173,7 @@ class Groups:
 
     def _dispatcher_for(self, request: Request, group: Group) -> Dispatcher:
         """Return the dispatcher of the caller's token. Raises Failure if the group is full."""
-        running, identity = self._dispatchers(request, group), request.handle.identity
+        running, identity = self._active_dispatchers(request, group), request.handle.identity
         if 0 < group.settings.max_subscribers <= sum(len(other.members) for other in running):
             raise Failure(
                 Code.FAILED_PRECONDITION,
@@ -194,17 +194,17 @@ class Groups:
         closing = [other.task for other in self._running.get(key, ()) if other.has_ended]
         dispatcher = Dispatcher(self._handles, request, group, closing)
         self._running.setdefault(key, []).append(dispatcher)
-        dispatcher.task.add_done_callback(lambda _: self._forget(key, dispatcher))
+        dispatcher.task.add_done_callback(lambda _: self._forget_dispatcher(key, dispatcher))
         return dispatcher
 
-    def _forget(self, key: tuple[str, str], dispatcher: Dispatcher) -> None:
+    def _forget_dispatcher(self, key: tuple[str, str], dispatcher: Dispatcher) -> None:
         self._running[key].remove(dispatcher)
         if not self._running[key]:
             del self._running[key]
 
     # -- describing
 
-    async def _info(self, request: Request) -> None:
+    async def _get_info(self, request: Request) -> None:
         options = (await request.receive(m.GroupInfoRequest)).options
 
         async def describe() -> m.GroupInfo:
@@ -237,14 +237,14 @@ class Groups:
                 return ""
             return f"C:{number}/P:{number}" if group.source == ALL else str(number)
 
-        last, checkpoint = await _progress(request, group)
-        running = self._dispatchers(request, group)
+        last, checkpoint = await _read_progress(request, group)
+        running = self._active_dispatchers(request, group)
         members = [member for dispatcher in running for member in dispatcher.members]
         return m.GroupInfo(
             source=group.source,
             group=group.group,
             status="Live",
-            connections=[_connection_of(member) for member in members],
+            connections=[_describe_connection(member) for member in members],
             sent=sum(dispatcher.sent_before for dispatcher in running)
             + sum(member.sent_total for member in members),
             checkpoint=text_of(checkpoint if info.position > group.after else None),
@@ -342,7 +342,7 @@ def _settle(dispatcher: Dispatcher, member: Member, data: bytes) -> int:
     return len(settlement.ids)
 
 
-async def _progress(request: Request, group: Group) -> tuple[int | None, int | None]:
+async def _read_progress(request: Request, group: Group) -> tuple[int | None, int | None]:
     """Return the last revision or position of the source, and the group's checkpoint.
 
     The checkpoint precedes every unacknowledged event that is not parked, so an import can
@@ -364,7 +364,7 @@ async def _progress(request: Request, group: Group) -> tuple[int | None, int | N
     return stream.version, None if settled is None else settled.version
 
 
-def _connection_of(member: Member) -> m.GroupConnection:
+def _describe_connection(member: Member) -> m.GroupConnection:
     request = member.request
     return m.GroupConnection(
         origin=request.handle.identity.host,

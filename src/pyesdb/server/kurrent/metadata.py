@@ -28,16 +28,16 @@ async def read_metadata(request: Request, name: str) -> RecordedEvent | None:
     info = await request.stream_info(name.removeprefix(METADATA_PREFIX))
     if info is not None and info.state == "tombstoned":
         raise e.StreamTombstoned
-    if info is None or not (info.revision or _document_of(info)):
+    if info is None or not (info.revision or _to_document(info)):
         return None
-    data = encoding.encode(_document_of(info), "metadata")
+    data = encoding.encode(_to_document(info), "metadata")
     # Before format 3, changes of metadata were not counted.
     return synthetic_event(
         name, max(0, info.revision - 1), 0, "$metadata", data, to_us(info.updated)
     )
 
 
-def _document_of(info: StreamInfo) -> dict[str, Any]:
+def _to_document(info: StreamInfo) -> dict[str, Any]:
     raw_custom = info._custom  # pyright: ignore[reportPrivateUsage]
     document = encoding.decode_exactly(raw_custom, "custom") if raw_custom else dict(info.custom)
     if info.max_count is not None:
@@ -59,7 +59,7 @@ async def write_metadata(
     """Replace the metadata of a stream, and return its revision. Raises WrongExpectedVersion."""
     stream, store = name.removeprefix(METADATA_PREFIX), request.store
     check_writable(stream)
-    custom = _parse(events)
+    custom = _parse_metadata(events)
     if "$acl" in custom and request.handle.identity.digest:
         raise Failure(
             Code.UNIMPLEMENTED,
@@ -74,7 +74,7 @@ async def write_metadata(
         raise e.WrongExpectedVersion(stream=name, expected=expected, actual=StreamState.NO_STREAM)
     revision = code_of(expected) + 1
     if expected == 0 and (info := await request.stream_info(stream)) and not info.revision:
-        revision = 0 if _document_of(info) else 1  # see `read_metadata`
+        revision = 0 if _to_document(info) else 1  # see `read_metadata`
     try:
         info = await store.set_stream_metadata(
             stream,
@@ -95,7 +95,7 @@ async def write_metadata(
     return info.revision - 1
 
 
-def _parse(events: list[NewEvent]) -> dict[str, Any]:
+def _parse_metadata(events: list[NewEvent]) -> dict[str, Any]:
     try:
         document = encoding.decode_exactly(events[0].data, "metadata") if len(events) == 1 else None
     except e.InvalidEvent:

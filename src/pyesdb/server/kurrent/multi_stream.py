@@ -82,7 +82,7 @@ def _state_of(code: int) -> ExpectedVersion:
     return STATES.get(code, min(code, END))
 
 
-def _json_of(value: m.JsonValue) -> Any:
+def _to_json(value: m.JsonValue) -> Any:
     match value.WhichOneof("kind"):
         case "number":
             number = value.number
@@ -94,14 +94,14 @@ def _json_of(value: m.JsonValue) -> Any:
         case "boolean":
             return value.boolean
         case "object":
-            return {key: _json_of(member) for key, member in sorted(value.object.members.items())}
+            return {key: _to_json(member) for key, member in sorted(value.object.members.items())}
         case "array":
-            return [_json_of(item) for item in value.array.items]
+            return [_to_json(item) for item in value.array.items]
         case _:
             return None
 
 
-def _event_of(encoded: bytes, stream: str | None = None) -> tuple[str, NewEvent]:
+def _decode_record(encoded: bytes, stream: str | None = None) -> tuple[str, NewEvent]:
     """Return the stream and the event of a record. Its properties become its metadata."""
     record = m.Record()
     try:
@@ -111,7 +111,7 @@ def _event_of(encoded: bytes, stream: str | None = None) -> tuple[str, NewEvent]
             record.schema,
             parse_uuid(record.id) if record.id else UUID(bytes=uuid7_bytes()),
         )
-        metadata = {key: _json_of(value) for key, value in sorted(record.properties.items())}
+        metadata = {key: _to_json(value) for key, value in sorted(record.properties.items())}
         metadata["$schema.format"] = _FORMATS.get(schema.format, "Bytes")
         metadata["$schema.name"] = schema.name
         if schema.id:
@@ -137,7 +137,7 @@ async def _receive(request: Request) -> bytes | None:
     return data
 
 
-def _check_count(streams: int) -> None:
+def _check_stream_count(streams: int) -> None:
     if streams > limits.APPEND_EVENTS_MAX:
         raise over_limit("max_append_events", limits.APPEND_EVENTS_MAX, streams)
 
@@ -154,7 +154,7 @@ async def append_session(request: Request) -> None:
             text = "A stream occurs twice in the session. Nothing was stored. Merge its records."
             name = "StreamAlreadyInAppendSession"
             raise _typed_failure(Code.ABORTED, name, text, m.Text(text=stream))
-        _check_count(len(checks) + 1)
+        _check_stream_count(len(checks) + 1)
         request.call.hold(_PART_BYTES)
         proposed.add(message.records)
         streams += [stream] * len(message.records)
@@ -162,7 +162,7 @@ async def append_session(request: Request) -> None:
     if not streams:
         raise Failure(Code.FAILED_PRECONDITION, "The session has no records.")
     names = iter(streams)
-    events = await proposed.decode(lambda encoded: _event_of(encoded, next(names)))
+    events = await proposed.decode(lambda encoded: _decode_record(encoded, next(names)))
     try:
         await _append(request, events, checks)
     except e.WrongExpectedVersion as error:
@@ -190,7 +190,7 @@ async def append_session(request: Request) -> None:
 async def append_records(request: Request) -> None:
     """Answer the method AppendRecords, which keeps the order of records across their streams."""
     checks, proposed = await _receive_records(request)
-    events = await proposed.decode(_event_of)
+    events = await proposed.decode(_decode_record)
     written = dict.fromkeys((stream for stream, _ in events), StreamState.ANY)
     try:
         try:
@@ -219,7 +219,7 @@ async def append_records(request: Request) -> None:
 async def _receive_records(request: Request) -> tuple[Checks, ProposedEvents]:
     data = await _receive(request) or b""
     message, proposed = m.RecordsRequest.FromString(data), ProposedEvents(request)
-    _check_count(len(message.checks))
+    _check_stream_count(len(message.checks))
     proposed.add(message.records)
     request.call.hold(_PART_BYTES * len(message.checks))
 

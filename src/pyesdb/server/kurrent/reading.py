@@ -51,10 +51,10 @@ async def read(request: Request) -> None:
         raise Failure(Code.INVALID_ARGUMENT, "A subscription cannot run backwards.")
     if options.HasField("stream") and options.HasField("filter"):
         raise Failure(Code.INVALID_ARGUMENT, "Only $all can be filtered.")
-    await request.run(lambda: _reader_of(request, options).run())
+    await request.run(lambda: _create_reader(request, options).run())
 
 
-def _reader_of(request: Request, options: m.ReadOptions) -> _Reader:
+def _create_reader(request: Request, options: m.ReadOptions) -> _Reader:
     if options.HasField("all"):
         source = options.all
         start = min(source.position.commit, END) if source.HasField("position") else None

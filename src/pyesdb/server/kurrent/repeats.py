@@ -46,7 +46,7 @@ async def store_once(request: Request, parts: list[Append]) -> list[StreamEnd]:
     ]
     is_uncounted = any(part.expected in _UNCOUNTED for part in written)
     keys = EventKeys("kurrent", digests, _command_id(written).bytes if is_uncounted else b"")
-    return _results(await append_with_keys(request.store, parts, keys))
+    return _to_stream_ends(await append_with_keys(request.store, parts, keys))
 
 
 async def store_without_keys(request: Request, parts: Sequence[Append]) -> list[StreamEnd]:
@@ -60,7 +60,7 @@ async def store_without_keys(request: Request, parts: Sequence[Append]) -> list[
     if any(part.expected in _UNCOUNTED or not request.may_read for part in written):
         return await _store_with_command_id(request.store, parts, written)
     try:
-        return _results(await _append(request.store, parts, None))
+        return _to_stream_ends(await _append(request.store, parts, None))
     except e.WrongExpectedVersion:
         if written and (results := await _find_stored(request, parts)):
             return results
@@ -88,7 +88,7 @@ async def _store_with_command_id(
             text = "The append may have been stored: repeat it with the same event ids."
             raise Failure(Code.ABORTED, text) from None
     checks: list[StreamEnd] = [(None, None)] * (len(parts) - len(written))
-    return _results(result)[: len(written)] + checks
+    return _to_stream_ends(result)[: len(written)] + checks
 
 
 def _command_id(parts: Sequence[Append]) -> UUID:
@@ -116,7 +116,7 @@ async def _append(
     )
 
 
-def _results(result: AppendResult | AppendManyResult) -> list[StreamEnd]:
+def _to_stream_ends(result: AppendResult | AppendManyResult) -> list[StreamEnd]:
     parts = (result,) if isinstance(result, AppendResult) else result.results
     return [(part.version, part.position) for part in parts]
 

@@ -115,7 +115,7 @@ class Request:
 async def authenticate(handles: Handles, call: Call) -> Request:
     """Authenticate a call and select its store. Raises an error if the token is rejected."""
     headers, connection = call.headers, call.connection
-    user, token = _credentials(headers.get(b"authorization", b""))
+    user, token = _parse_credentials(headers.get(b"authorization", b""))
     scope: Scope = {
         "type": "http",
         "headers": [(b"host", headers.get(b":authority", b""))],
@@ -153,7 +153,7 @@ async def _identify(handles: Handles, scope: Scope, token: str) -> Identity:
     return await handles.identify(scope, digest_of(token) if token else b"")
 
 
-def _credentials(authorization: bytes) -> tuple[str, str]:
+def _parse_credentials(authorization: bytes) -> tuple[str, str]:
     """Return the user name and the token."""
     scheme, _, value = authorization.partition(b" ")
     if scheme.lower() == b"bearer":

@@ -159,7 +159,7 @@ def _to_appended_many(result: AppendManyResult) -> AppendedMany:
     return AppendedMany(results, result.position, result.duplicate, str(result.token))
 
 
-class _Converter:
+class _EventConverter:
     """Builds `NewEvent`s with deterministic default ids, so that a retry gets the same ids."""
 
     def __init__(self, command_id: UUID, body: bytes) -> None:
@@ -186,7 +186,7 @@ async def append_to_stream(request: Request, query: OfStream, headers: Condition
     # The annotation is quoted, because each request would evaluate it.
     def convert(body: bytes) -> "tuple[list[NewEvent], Expected | None, dict[str, Any]]":
         append = decode_body(StreamAppend, body)
-        return _Converter(command_id, body)(append.events), append.expected, append.guards()
+        return _EventConverter(command_id, body)(append.events), append.expected, append.guards()
 
     events, expected_in_body, guards = await request.read(convert)
     expected = await headers.expected(request, expected_in_body)
@@ -257,7 +257,7 @@ async def _append_cloudevents(
 
 
 def _decode_appends(command_id: UUID, body: bytes) -> tuple[list[Append], dict[str, Any]]:
-    store_append, convert = decode_body(StoreAppend, body), _Converter(command_id, body)
+    store_append, convert = decode_body(StoreAppend, body), _EventConverter(command_id, body)
     appends = [
         Append(
             part.stream,
@@ -278,7 +278,7 @@ class _Attributes(msgspec.Struct):
     subject: str | None = None
 
 
-def _check_size(text: bytes) -> None:
+def _check_cloudevent_size(text: bytes) -> None:
     """Refuse a huge CloudEvent before it is decoded. Base64 and escapes make its JSON larger."""
     if len(text) > 2 * limits.EVENT_BYTES_MAX:
         raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, len(text))
@@ -296,7 +296,7 @@ def _decode_cloudevents(
     contents: dict[bytes, bytes] = {}
     names: list[tuple[str, str]] = []
     for text in map(bytes, in_steps(texts)):
-        _check_size(text)
+        _check_cloudevent_size(text)
         header, event = decode_body(_Attributes, text), NewEvent.from_cloudevent(text)
         target = stream or (None if header.subject == EVENTS else header.subject)
         data = cloudevents.comparable(event.data, event.content_type)
@@ -323,7 +323,7 @@ def _decode_attribute(value: bytes) -> str:
 
 def _to_structured(request: Request, body: bytes) -> bytes:
     """Convert a CloudEvent in binary mode into its JSON."""
-    _check_size(body)
+    _check_cloudevent_size(body)
     attributes: dict[str, Any] = {}
     for header, value in request.headers.raw:
         if header.startswith(b"ce-"):

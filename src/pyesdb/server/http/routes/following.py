@@ -81,10 +81,10 @@ async def follow(request: Request, query: FollowQuery, headers: FollowHeaders) -
     await request.ask(q.Head())  # a cursor must not be compared with an outdated cached store
     follower = request.store.follow(filter_of(query), after=after, hidden=query.hidden)
     await follower.__aenter__()  # before the response, so that an early error sets the status
-    return StreamedResponse(_messages(request, follower, query.format), EVENT_STREAM)
+    return StreamedResponse(_stream_messages(request, follower, query.format), EVENT_STREAM)
 
 
-async def _messages(
+async def _stream_messages(
     request: Request, follower: AsyncFollower, form: Format
 ) -> AsyncGenerator[bytes]:
     now = time.monotonic

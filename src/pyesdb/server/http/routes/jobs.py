@@ -69,7 +69,7 @@ class _Job(Generic[T]):
         await self._wait_for_update()
         if self._task.done():
             self._task.result()
-        return StreamedResponse(self._messages(), EVENT_STREAM)
+        return StreamedResponse(self._stream_progress(), EVENT_STREAM)
 
     async def _wait_for_update(self) -> None:
         with suppress(TimeoutError):
@@ -77,24 +77,24 @@ class _Job(Generic[T]):
                 await self._updated.wait()
         self._updated.clear()
 
-    async def _messages(self) -> AsyncGenerator[bytes]:
-        yield _message(b"progress", self._progress)
+    async def _stream_progress(self) -> AsyncGenerator[bytes]:
+        yield _encode_sse(b"progress", self._progress)
         while not self._task.done():
             await asyncio.wait([self._task], timeout=_PAUSE_S)
             await self._wait_for_update()
-            yield _message(b"progress", self._progress)
+            yield _encode_sse(b"progress", self._progress)
         try:
-            last = _message(b"result", self._task.result())
+            last = _encode_sse(b"result", self._task.result())
         except Exception as error:  # noqa: BLE001  (the status was sent, so a message has the error)
-            last = _message(b"problem", problem_of(error))
+            last = _encode_sse(b"problem", problem_of(error))
         yield last
 
 
-def _message(name: bytes, data: Any) -> bytes:
+def _encode_sse(name: bytes, data: Any) -> bytes:
     return b"event: %b\ndata: %b\n\n" % (name, one_line(msgspec.json.encode(data)))
 
 
-async def _answer(
+async def _run_job(
     request: Request, run: Callable[[OnProgress | None], Awaitable[T]]
 ) -> T | Response:
     if request.prefers(EVENT_STREAM):
@@ -139,7 +139,7 @@ async def verify_store(request: Request) -> Verified | Response:
         result = await request.store.verify(on_progress=on_progress)
         return msgspec.convert(result, Verified, from_attributes=True)
 
-    return await _answer(request, run)
+    return await _run_job(request, run)
 
 
 class ScavengeQuery(Parameters):
@@ -178,7 +178,7 @@ async def scavenge_store(request: Request, query: ScavengeQuery) -> Scavenged | 
         result = await request.run_once(("scavenge", query.rewrite), scavenge)
         return msgspec.convert(result, Scavenged, from_attributes=True)
 
-    return await _answer(request, run)
+    return await _run_job(request, run)
 
 
 class Redaction(Strict, kw_only=True):
@@ -258,4 +258,4 @@ async def redact_events(request: Request, body: Redaction) -> Redacted | Respons
         ]
         return Redacted(**fields)
 
-    return await _answer(request, run)
+    return await _run_job(request, run)

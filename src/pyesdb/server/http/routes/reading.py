@@ -106,7 +106,7 @@ class Paged(Reading, kw_only=True):
     format: Format = "json"
 
 
-class _Page:
+class _PageBuilder:
     """Collects the encoded events of one page, up to its limits."""
 
     def __init__(self, request: Request, form: Format, limit: int) -> None:
@@ -134,14 +134,14 @@ class _Page:
         return True
 
 
-_Fill = Callable[[_Page, str | None], Awaitable[None]]
+_Fill = Callable[[_PageBuilder, str | None], Awaitable[None]]
 """Fills the page that a cursor refers to, or the first page."""
 
 
-async def _answer(request: Request, query: Paged, fill: _Fill) -> Response:
+async def _respond_with_events(request: Request, query: Paged, fill: _Fill) -> Response:
     is_ndjson = request.prefers(NDJSON)
     default_limit = paging.PAGE_ITEMS_MAX if is_ndjson else paging.PAGE_ITEMS
-    page = _Page(request, query.format, query.limit or default_limit)
+    page = _PageBuilder(request, query.format, query.limit or default_limit)
     await fill(page, query.page)
     await set_etag(request, page.fields.get("version"))
     if is_ndjson:
@@ -151,7 +151,7 @@ async def _answer(request: Request, query: Paged, fill: _Fill) -> Response:
 
 
 async def _ndjson_lines(
-    request: Request, query: Paged, fill: _Fill, page: _Page
+    request: Request, query: Paged, fill: _Fill, page: _PageBuilder
 ) -> AsyncGenerator[bytes]:
     remaining, problem = query.limit, UNSET
     while True:
@@ -161,7 +161,7 @@ async def _ndjson_lines(
         remaining = None if remaining is None else remaining - len(page.events)
         if fields["next"] is None or remaining == 0:
             break
-        page = _Page(request, query.format, remaining or paging.PAGE_ITEMS_MAX)
+        page = _PageBuilder(request, query.format, remaining or paging.PAGE_ITEMS_MAX)
         try:
             await fill(page, fields["next"])
         except Exception as error:  # noqa: BLE001  (the status was sent, so the last line has it)
@@ -192,7 +192,7 @@ async def _end_position(request: Request, rest: _RemainingRange | None) -> int:
     return await request.ask(q.Head()) if rest is None else rest.end
 
 
-async def _resume(request: Request, read: object, cursor: str) -> _RemainingRange:
+async def _resume_from_cursor(request: Request, read: object, cursor: str) -> _RemainingRange:
     """Decode a cursor, and make sure that this node has all events up to the end of the read."""
     rest = paging.decode_cursor(read, cursor, _RemainingRange)
     head = await request.ask(q.Head())
@@ -237,8 +237,8 @@ async def read_stream(request: Request, query: StreamRead) -> Response:
     """
     read = request.store_id, query.stream, query.first, query.to, query.as_of, query.backwards
 
-    async def fill(page: _Page, cursor: str | None) -> None:
-        rest = None if cursor is None else await _resume(request, read, cursor)
+    async def fill(page: _PageBuilder, cursor: str | None) -> None:
+        rest = None if cursor is None else await _resume_from_cursor(request, read, cursor)
         low, high = (query.first or 0, query.to) if rest is None else (rest.low, rest.high)
         async with request.store.read(
             query.stream,
@@ -267,7 +267,7 @@ async def read_stream(request: Request, query: StreamRead) -> Response:
         )
         page.fields["next"] = paging.encode_cursor(read, next_range)
 
-    return await _answer(request, query, fill)
+    return await _respond_with_events(request, query, fill)
 
 
 # -- all streams
@@ -314,8 +314,8 @@ async def _read_store(request: Request, query: StoreRead, select: Selector | Non
     )
     read = request.store_id, full_read
 
-    async def fill(page: _Page, cursor: str | None) -> None:
-        rest = None if cursor is None else await _resume(request, read, cursor)
+    async def fill(page: _PageBuilder, cursor: str | None) -> None:
+        rest = None if cursor is None else await _resume_from_cursor(request, read, cursor)
         low, high = (full_read.after, full_read.before) if rest is None else (rest.low, rest.high)
         page_read = msgspec.structs.replace(full_read, after=low, before=high, limit=page.limit + 1)
         head, scanned_to = await _scan(request, page_read, page)
@@ -334,10 +334,10 @@ async def _read_store(request: Request, query: StoreRead, select: Selector | Non
             read, _RemainingRange(incarnation, end, low, high, head)
         )
 
-    return await _answer(request, query, fill)
+    return await _respond_with_events(request, query, fill)
 
 
-async def _scan(request: Request, read: q.ReadAll, page: _Page) -> tuple[int, int | None]:
+async def _scan(request: Request, read: q.ReadAll, page: _PageBuilder) -> tuple[int, int | None]:
     """Fill a page. Return its head, and the last position examined, or None at the read's end."""
     now = asyncio.get_running_loop().time
     deadline = now() + SCAN_S
