@@ -1,7 +1,7 @@
 """Printing of errors: one line on stderr that says what to do next, or one JSON object.
 
 Invariants:
-- This module prints nothing to stdout, which has answers only.
+- This module prints nothing to stdout, which is reserved for results.
 - Tokens are masked, because an error may repeat an address that was given in the wrong place.
 """
 
@@ -52,7 +52,7 @@ TERMS = {
     "keep_snapshots": "--keep-snapshots",
     "recreate_stream": "; an append without --expected recreates it",
 }
-"""The text of advice codes, for the errors that are not in `NEXT`."""
+"""Command-line wording for each advice code, for errors that are not in `NEXT`."""
 
 
 def report(error: pyesdb.PyesdbError, *, as_json: bool, store_id: str = "") -> int:
@@ -129,7 +129,7 @@ def print_log_warnings() -> Generator[None]:
 
 
 def _print_error(name: str, message: str, advice: str) -> None:
-    """Print one line; on a terminal with colours, and wrapped between words."""
+    """Print an error to stderr: coloured and wrapped on a terminal, otherwise as one line."""
     message = mask_secrets(message)
     if not sys.stderr.isatty():
         text = f"{name}: {message}"

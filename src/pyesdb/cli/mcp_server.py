@@ -233,7 +233,7 @@ def _content(name: str, start: bytes, size: int, content_type: str) -> dict[str,
         return {f"{name}{suffix}_cut": text, f"{name}_size": size}
     if is_json(content_type):
         try:
-            return {name: msgspec.json.decode(text, type=msgspec.Raw)}  # keeps its digits
+            return {name: msgspec.json.decode(text, type=msgspec.Raw)}  # Raw keeps numbers exact
         except (msgspec.DecodeError, RecursionError):
             pass  # earlier versions stored invalid JSON, which must not break out of its field
     return {f"{name}{suffix}": text}

@@ -30,7 +30,7 @@ class Address(NamedTuple):
     """The default store that the address names. If None, the server's default applies."""
     tls: bool
     tls_ca: str | None
-    """A file with the certificate of the authority that signed the server's certificate."""
+    """Path of the CA file used to verify the server's certificate."""
     linearizable: bool = False
     """Whether every read sees everything that was stored before it, on any node."""
     spread: bool = True

@@ -57,7 +57,7 @@ _WINDOW, _QUICK_S = 4, 0.25
 On a slow connection, several parts would share the bandwidth and might miss their deadlines.
 """
 _DATA_ENTRIES = ("pyesdb.json", "stores", "trash", "locks", "drafts", "swap")
-"""The entries of a database's directory."""
+"""The top-level files and folders in a database directory."""
 
 
 def _pipeline(begin: Begin, requests: Iterable[Request[T]]) -> Iterator[T]:

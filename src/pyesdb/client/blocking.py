@@ -40,16 +40,16 @@ OPEN_AFTER = 50
 _OPEN_S, _RETRY_S = 2.0, 60.0
 """The timeout for opening the connection, and the pause before a retry after a failure."""
 _OPEN_SHARE = 0.25
-"""Opening may use this fraction of a call's timeout. If it fails, the link needs the rest."""
+"""Connecting may use this fraction of a call's timeout, leaving time to fall back to the link."""
 _IDLE_S = 15.0
-"""A connection that was idle for longer is not reused. The server starts to ping after 20 seconds,
+"""A connection idle for longer than this is dropped. The server starts to ping after 20 seconds,
 and closes a connection that does not answer."""
 _CHECK_S = 1.0
 """How often a waiting caller checks whether the link is still connected."""
 _STALLED_S = 2.0
 """Past its deadline, a follower's or consumer's query fails only if it stalls for this long."""
 _PONG_S = 5.0
-"""The pong interval while a long message arrives, because it delays the pings of the server."""
+"""How often to send unsolicited pongs while a long message holds up the server's pings."""
 _BINARY, _PING, _PONG = 0x82, 0x89, 0x8A
 
 
@@ -85,7 +85,7 @@ class BlockingConnection:
         self._not_before = 0.0
         self._closed = False
         self._deadline = 0.0
-        """The deadline of the current call, or of opening (monotonic seconds)."""
+        """The deadline of the current call or connection attempt (monotonic seconds)."""
         self._follows = False
         """See `OutgoingCall.follows`."""
         self._half_sent = False

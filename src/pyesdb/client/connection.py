@@ -155,7 +155,7 @@ class RemoteConnection:
         _open[id(self)] = self
         self._histories: WeakValueDictionary[tuple[str, int], StoreHistory] = WeakValueDictionary()
         self._seen: OrderedDict[tuple[str, int], LastEntry] = OrderedDict()
-        """Each store's last seen entry. It outlives handles, which often serve only one call."""
+        """Each store's last seen entry, cached here because handles are often short-lived."""
 
     def call(
         self,
@@ -255,7 +255,7 @@ class RemoteConnection:
             self.call(OutgoingCall("watch", m.ALL_STORES, None, body, _WATCH_S), on_done)
 
     def _renew_watch_of_all(self) -> None:
-        """Wake the waiters. Their next request for a report raises any permanent error."""
+        """Mark the watch inactive and wake its waiters, whose next call raises any fatal error."""
         self._watches_all = False
         self.stores_changed.notify()
 

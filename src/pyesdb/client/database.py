@@ -61,7 +61,7 @@ class RemoteDatabase:
     def __init__(
         self, connection: RemoteConnection, timeout_s: float | None, *, read_only: bool
     ) -> None:
-        """If `timeout_s` is None, store calls use the store's timeout, and others the default."""
+        """Without `timeout_s`, store calls use the store's timeout; other calls, `_DEFAULT_S`."""
         self.connection = connection
         welcome = connection.link.welcome
         if welcome is None:
@@ -227,7 +227,7 @@ class SyncRemoteDatabase(RemoteDatabase):
 
     def catch_up(self, timeout_s: float) -> None:
         """Wait until requests see every earlier change of the catalog, on any node."""
-        request = ListTemplates()  # every token may ask for it, and every release answers it
+        request = ListTemplates()  # a dummy request that works with every token and release
         outgoing = msgspec.structs.replace(self._request(request, timeout_s), applied=m.LATEST)
         self._answer(request, call(self.connection, outgoing))
 

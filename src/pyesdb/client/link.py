@@ -98,7 +98,7 @@ class OutgoingCall(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, timeout_s=timeout_s)
 
     def encode(self, n: int, welcome: m.Welcome, left_s: float, trace: str, again: bool) -> bytes:  # noqa: FBT001
-        """Return the message for a connection. Raises HistoryChanged."""
+        """Encode the call as wire message number `n`. Raises HistoryChanged."""
         left_ms = int(left_s * 1000) if left_s > 0.001 else 1
         mark = self.mark if self.history is None else self.history.mark_for(welcome)
         id_ = self.id if self.kind == "request" else b""
@@ -227,7 +227,7 @@ class Link:
         return {call.sent.kind for call in self._sent.values()}
 
     def check(self) -> None:
-        """Raise DatabaseClosed or Forked."""
+        """Raise `end_error` if the link can no longer be used."""
         if (ended := self.end_error) is not None:
             raise ended.with_traceback(None)
 
@@ -435,7 +435,7 @@ class Link:
                     self._on_changed(message)
                 case m.Welcome():
                     self.moving.record_health(message)
-                case _:  # for a call that has already ended
+                case _:  # ignore messages for calls that have already ended
                     pass
         self._send_waiting()
 

@@ -88,7 +88,7 @@ class LinkMover:
             await asyncio.sleep(HOME_S)
             welcome = await self._fetch_welcome(home)
             is_healthy = welcome is not None and welcome.unheard <= unreachable
-            # a request in flight would be executed twice
+            # do not move with a request in flight: it would be executed twice
             is_busy = self._transfers or self._calls.kinds_in_flight() & {"job", "request"}
             if was_healthy and is_healthy and not is_busy and self._reconnector.switch_to(home):
                 return

@@ -108,7 +108,7 @@ class Reconnector:
 
     async def start(self, timeout_s: float | None) -> None:
         """Make the first connection, or raise the connection error."""
-        if timeout_s is not None:  # a silent host must leave time for the others
+        if timeout_s is not None:  # split the timeout, so one silent host cannot use it all
             self._host_timeout_s = timeout_s / len(self.address.hosts)
         waits = [self._started, self._begin()]
         done, _ = await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)

@@ -170,7 +170,7 @@ class RemoteStore:
         return cast(T, answer)
 
     def _record_append(self, command: Command, outcome: Appended) -> None:
-        """Wake this process's followers, and record the last event for checks of the history."""
+        """Wake this process's followers, and record the last event to detect history changes."""
         head = 0
         for _, _, _, position in outcome.results:
             head = position if position > head else head  # noqa: FURB136  (faster than max)
@@ -266,7 +266,7 @@ class PagedRead(_ReadPosition[SyncRemoteStore]):
     """A synchronous read."""
 
     def open(self) -> list[RecordedEvent]:
-        """Determine the read's end. Return the first page, which is empty only if it is done."""
+        """Determine the read's end. Return the first page, empty only if the read is done."""
         events = self._take(self._store.ask(self._next()))
         return events if events or self.is_done else self.next_page()
 

@@ -91,7 +91,7 @@ class WebSocket(ClientConnection):
 
     @property
     def _is_open(self) -> bool:
-        # uvloop raises an error for a write to a transport that was closed
+        # check the transport too, because uvloop raises on a write to a closed transport
         return self.protocol.state is State.OPEN and not self.transport.is_closing()
 
     def send_now(self, frames: list[bytes]) -> None:

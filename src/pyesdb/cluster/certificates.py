@@ -24,7 +24,7 @@ class Tls(NamedTuple):
     key: Path
     """The private key. It may be in the same file as the certificate."""
     ca: Path | None
-    """Certificates of the authority; None means the system's trust store."""
+    """The CA file; None means the system's trust store."""
 
 
 def check_tls(tls: Tls, host: str, *, is_alone: bool = False) -> ValidCertificate:

@@ -115,7 +115,7 @@ class LocalCluster:
 
     def start(self) -> None:
         """Start all nodes, and wait until they are ready. Raises Fault if a node exits first."""
-        find_program()  # otherwise every node would fail with the same error
+        find_program()  # fail once here, instead of in every node
         self.nodes = [self._launch(member.name) for member in self.members]
         self.wait_until_ready()
 

@@ -89,7 +89,7 @@ class JoinedNode(NamedTuple):
     def is_first_host(self, incarnation: int) -> bool:
         """Whether this node comes first among the reachable nodes that host a store.
 
-        Nodes that reach each other agree on that node, so it can do work that is needed only once.
+        Connected nodes agree on the first host, so it can run work that only one node should do.
         """
         reachable = filter(self.health.heartbeats.is_reachable, self.placement.hosts(incarnation))
         return next(reachable, None) == self.placement.own
@@ -278,7 +278,7 @@ def _start_replication(
     peers: Peers,
     stack: ExitStack,
 ) -> Replication:
-    """Start receiving the entries of the logs."""
+    """Start receiving log entries."""
     replication = Replication(connection, placement, peers)
     replication.start()
     replication.streams.full_servers.start(server.cluster.node, lambda: server.is_full)

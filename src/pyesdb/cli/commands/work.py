@@ -45,10 +45,10 @@ def work(name: str, rebuild: str | None, store_id: str | None, listen: str | Non
         raise click.UsageError("--store needs --rebuild. A running worker serves all its stores.")
     if listen is not None and rebuild is not None:
         raise click.UsageError("--listen cannot be combined with --rebuild.")
-    raise_descriptor_limit()  # first: the application may open a database when it is imported
+    raise_descriptor_limit()  # before importing the application, which may open a database
     worker, settings = _import_worker(name), current()
     target = settings.url or settings.data
-    # this has no effect if the application has configured logging
+    # basicConfig has no effect if the application has configured logging
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     if rebuild is None:
         probes = nullcontext() if listen is None else _listening(worker, listen)

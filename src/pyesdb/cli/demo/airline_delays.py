@@ -83,7 +83,6 @@ class Updater:
 
 
 def _file(run: Run) -> Path:
-    """The file of the read model."""
     return run.scratch / "delays.db"
 
 

@@ -30,7 +30,7 @@ class ExpectedCounts:
 
     @property
     def events(self) -> int:
-        """All events of all airlines."""
+        """The total number of events across all airlines."""
         return sum(counter.total() for counter in self.types.values())
 
 

@@ -126,7 +126,7 @@ def _delays(store: Store, selector: Selector) -> tuple[int, int]:
 
 
 def world_as_of(run: Run) -> Step:
-    """All stores as of the start of a day. Bisection finds the position of that date."""
+    """Read all stores as of the start of a day. Bisection finds the position of that date."""
     moment = _middle(run)
     watch = Stopwatch()
     counts: Counter[str] = Counter()

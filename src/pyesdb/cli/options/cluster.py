@@ -17,7 +17,7 @@ _META_KEY = "pyesdb.cluster_options"
 
 
 def _store_option(ctx: click.Context, param: click.Parameter, value: str | bool | None) -> None:
-    if value == "":  # an unset variable in a script
+    if value == "":  # probably an unset shell variable
         raise click.BadParameter(
             "The value is empty. Specify a value, or omit the option.", ctx, param
         )
@@ -96,7 +96,7 @@ def cluster_from_options(tls_cert: str | None, tls_key: str | None) -> "Cluster 
         "nodes": "--nodes LIST",
         "cluster_secret_file": "--cluster-secret-file FILE",
     }
-    if not options.keys() - {"cluster_secret_file"}:  # the environment may name it for all commands
+    if not options.keys() - {"cluster_secret_file"}:  # this option may come from the environment
         return None
     if missing := [usage for name, usage in required.items() if name not in options]:
         raise click.UsageError(f"A node of a cluster needs {' and '.join(missing)}, too.")

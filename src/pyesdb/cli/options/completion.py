@@ -1,4 +1,4 @@
-"""Candidates for arguments and options: names of stores, streams, templates and subscriptions.
+"""Shell completion for the names of stores, streams, templates and subscriptions.
 
 The shell calls these functions on every TAB. Invariant: they never create or change a file, and
 never print anything but the candidates.
@@ -16,24 +16,24 @@ STREAMS_MAX = 200
 
 
 def store_ids(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
-    """The ids of the stores that start with a word."""
+    """Complete a store id."""
     return _from_database(context, lambda db, _: list(db.list_stores(prefix=word)))
 
 
 def removed_ids(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
-    """The ids in the trash that start with a word."""
+    """Complete the id of a store in the trash."""
     items = _from_database(context, lambda db, _: sorted({row.store_id for row in db.trash()}))
     return [item for item in items if item.value.startswith(word)]
 
 
 def template_names(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
-    """The names of templates that start with a word."""
+    """Complete a template name."""
     items = _from_database(context, lambda db, _: list(db.templates()))
     return [item for item in items if item.value.startswith(word)]
 
 
 def stream_names(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
-    """The names of streams that start with a word, in the store that --store names."""
+    """Complete a stream name from the store selected by --store."""
 
     def names(db: pyesdb.Database, store_id: str | None) -> list[str]:
         return list(db.store(store_id).streams(prefix=word, limit=STREAMS_MAX))
@@ -44,7 +44,7 @@ def stream_names(context: click.Context, _: click.Parameter, word: str) -> list[
 def subscription_names(
     context: click.Context, _: click.Parameter, word: str
 ) -> list[CompletionItem]:
-    """The names of subscriptions that start with a word, in the store that --store names."""
+    """Complete a subscription name from the store selected by --store."""
 
     def names(db: pyesdb.Database, store_id: str | None) -> list[str]:
         return [info.name for info in db.store(store_id).subscriptions()]

@@ -13,7 +13,7 @@ _META_KEY = "pyesdb.selection"
 
 
 def selection_options(command: F) -> F:
-    """Add the options. `selection` returns their values; the command gets no parameter."""
+    """Add the event filter options. The command reads them with `selection`, not as parameters."""
     for name, metavar, text in reversed(OPTIONS):
         command = click.option(
             name,
@@ -51,6 +51,6 @@ def filter_values() -> dict[str, Sequence[str]]:
 
 
 def selection() -> pyesdb.Selector | None:
-    """The selector of this command line: an event must match all options. None: everything."""
+    """Build a selector that requires all given filters to match; None if there are no filters."""
     filters = click.get_current_context().meta.get(_META_KEY, {})
     return filter_selector(filters, lambda why: click.UsageError(f"--{why}"))

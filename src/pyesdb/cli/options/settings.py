@@ -1,6 +1,6 @@
 """The common options (--data or --url, --store, --config, --json), and one per store setting.
 
-They may come before or after the name of the command; the last one counts.
+Common options may precede or follow the command name. If one is repeated, the last value wins.
 """
 
 import json
@@ -40,7 +40,7 @@ def current() -> Settings:
 
 
 def _keep(context: click.Context, parameter: click.Parameter, value: Any) -> None:
-    if value == "":  # an unset variable in a script: never use the default instead
+    if value == "":  # probably an unset shell variable, so do not fall back to the default
         raise click.BadParameter(
             "The value is empty. Specify a value, or omit the option.", context, parameter
         )
@@ -49,7 +49,7 @@ def _keep(context: click.Context, parameter: click.Parameter, value: Any) -> Non
 
 
 def _keep_directory(context: click.Context, parameter: click.Parameter, value: Any) -> None:
-    """Keep the database directory. Reject JSON, which is an event's data in the wrong place."""
+    """Save the --data directory. Reject JSON, which was probably meant as the event's data."""
     if value and not is_address(value):
         check_not_an_address(value)
     word = value.strip() if value else ""
@@ -66,9 +66,9 @@ def _keep_directory(context: click.Context, parameter: click.Parameter, value: A
 
 
 def _keep_folder(context: click.Context, parameter: click.Parameter, value: Any) -> None:
-    """Keep a directory in which the command creates files. It cannot be a server's address."""
+    """Save --data for a command that creates local files. Reject a server address."""
     _keep_directory(context, parameter, value)
-    if folder := context.ensure_object(Settings).data:  # also if it came before the command
+    if folder := context.ensure_object(Settings).data:  # --data may precede the command name
         check_not_an_address(folder)
 
 
@@ -150,7 +150,7 @@ def common_options(command: F) -> F:
 
 
 def backup_options(command: F) -> F:
-    """For `store backup`, whose own --dir names the directory of the backups."""
+    """Like `database_options`, but without the --dir alias: `store backup` has its own --dir."""
     return plain_data_option(url_option(config_option(json_option(command))))
 
 
@@ -171,7 +171,7 @@ def is_remote() -> bool:
 
 
 def local_directory(path: str | None = None) -> str | None:
-    """Return the directory for a command that needs local files, or None for the environment's."""
+    """Return the database directory, or None if the environment decides. Reject a server."""
     directory = path or current().data
     target = target_of(directory)
     if directory is None and is_address(target):
@@ -250,12 +250,12 @@ def _setting_option(setting: Setting) -> Callable[[F], F]:
 
 
 def flag(name: str) -> str:
-    """The option of a setting."""
+    """Convert a setting's name to its command-line flag."""
     return f"--{name.replace('_', '-')}"
 
 
 def _keep_setting(context: click.Context, param: click.Parameter, values: tuple[str, ...]) -> None:
-    """Keep one value. A list takes any number of options, each with one or more values."""
+    """Save a setting's value. Only a list option may be repeated; its values are concatenated."""
     name = param.name or ""
     parsed = [_parse_setting(name, value) for value in values]
     if parsed and text.KINDS[name] == "list" and None not in parsed:

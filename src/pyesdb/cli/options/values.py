@@ -38,12 +38,12 @@ class AsOf(ParamType):
 
 
 class Moment(ParamType):
-    """A time, or a time of today. A time without a zone is UTC."""
+    """A timestamp, or a clock time such as 14:02 (today). A time without a zone is UTC."""
 
     name = "TIME"
 
     def convert(self, value: Any, param: Any, ctx: Any) -> datetime:
-        """Return the time with its zone."""
+        """Parse the value into a timezone-aware datetime."""
         text = str(value)
         try:
             if text[2:3] == ":":
@@ -81,7 +81,7 @@ class _Duration(ParamType):
     name = "DURATION"
 
     def convert(self, value: Any, param: Any, ctx: Any) -> float:
-        """Return the seconds of a duration, more than 0."""
+        """Parse a positive duration into seconds."""
         try:
             seconds = text.duration(str(value), "it")
         except pyesdb.InvalidConfig as error:
@@ -92,10 +92,10 @@ class _Duration(ParamType):
 
 
 class _DurationWithUnit(_Duration):
-    """A duration that decides what is removed. It needs a unit: 30 may have meant days."""
+    """A duration that controls deletion. The unit is required: a bare 30 might mean days."""
 
     def convert(self, value: Any, param: Any, ctx: Any) -> float:
-        """Return the seconds of a duration that has a unit."""
+        """Parse a duration into seconds, rejecting a bare number."""
         seconds = super().convert(value, param, ctx)
         if str(value).strip().replace(".", "", 1).isdigit():
             self.fail(
@@ -110,7 +110,7 @@ class _Time(ParamType):
     name = "TIME"
 
     def convert(self, value: Any, param: Any, ctx: Any) -> datetime:
-        """Return the time with its zone."""
+        """Parse the value into a timezone-aware datetime."""
         try:
             moment = datetime.fromisoformat(str(value))
         except ValueError:
@@ -140,11 +140,11 @@ def _utf8(word: str | bytes) -> bytes:
 
 
 def json_value(word: str | bytes, what: str) -> Any:
-    """Decode a JSON text. The usage error names `what`."""
+    """Decode a JSON text. `what` names the argument in the usage error."""
     data = _utf8(word)
     try:
-        value = json.loads(data, parse_constant=_refuse)  # its errors name the position
-        msgspec.json.decode(data)  # stricter, like the reader of the event
+        value = json.loads(data, parse_constant=_refuse)  # for errors that give a position
+        msgspec.json.decode(data)  # also apply the stricter parser that will read the event
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise click.UsageError(f"{what} is not JSON: {explain_malformed(data, error)}") from None
     return value
@@ -155,7 +155,7 @@ def _refuse(word: str) -> None:
 
 
 def json_text(word: str | bytes, what: str) -> msgspec.Raw:
-    """Decode a JSON text that is stored as typed: numbers keep their digits."""
+    """Validate JSON and return it verbatim, so that numbers lose no precision."""
     json_value(word, what)
     return msgspec.json.decode(_utf8(word), type=msgspec.Raw)
 
@@ -169,7 +169,7 @@ def json_object(word: str | bytes, what: str) -> dict[str, Any]:
 
 
 def json_fields(word: str | bytes, what: str) -> dict[str, msgspec.Raw]:
-    """Decode the fields of a JSON object, each as typed. Null has no fields."""
+    """Split a JSON object into its verbatim field values. `null` gives an empty dict."""
     if _utf8(word).strip() == b"null":
         return {}
     json_object(word, what)

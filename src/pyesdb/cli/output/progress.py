@@ -32,7 +32,7 @@ class _Line:
 
 
 class _Rich:
-    """A bar drawn by rich."""
+    """A progress bar drawn by the `rich` package."""
 
     def __init__(self, what: str, bar: Any) -> None:
         self._bar = bar
@@ -70,7 +70,7 @@ def _new_bar(what: str) -> Bar:
 
 @contextmanager
 def progress(what: str) -> Generator[Bar]:
-    """Show a bar. Pass its `at(done, total)` as `on_progress=`. Total 0: not known."""
+    """Show a bar. Pass its `at(done, total)` as `on_progress=`. A total of 0 means unknown."""
     bar = _new_bar(what)
     try:
         yield bar

@@ -75,7 +75,7 @@ class JsonCommand(click.Command):
 
 
 def print_result(words: str, document: Document) -> None:
-    """Print the only answer of a command: a sentence for people, a document for programs."""
+    """Print a command's single result: `document` under --json, otherwise `words`."""
     if current().json:
         line(document)
     else:
@@ -102,7 +102,7 @@ def base64_of(data: bytes) -> str:
 
 
 def table(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
-    """Print rows for people; as a rich table if rich is installed and stdout is a terminal.
+    """Print a human-readable table, using `rich` if it is installed and stdout is a terminal.
 
     Numbers are aligned to the right. `text.cell` formats times and escapes control characters.
     """
@@ -226,7 +226,7 @@ def _is_valid_json(record: pyesdb.RecordedEvent | pyesdb.Snapshot) -> bool:
 
 
 def event_line(recorded: pyesdb.RecordedEvent, console: Any) -> None:
-    """Print an event for people, on one line."""
+    """Print an event as one human-readable line."""
     moment = text.when(recorded.time)
     stream = text.printable(recorded.stream)
     place = f"{recorded.position:>8}  {moment}  {stream}@{recorded.version}"
@@ -261,6 +261,6 @@ def _encode(value: object) -> object:
 
 
 def fields(document: msgspec.Struct) -> dict[str, Any]:
-    """The fields of a document that are printed."""
+    """Return a document's fields as a dict, omitting UNSET values."""
     values = msgspec.structs.asdict(document)
     return {name: value for name, value in values.items() if value is not UNSET}

@@ -29,7 +29,7 @@ STILL_IN_BUCKET = "The bucket has the data until the shipper erases it. See `pye
 
 
 def not_erased(store_id: str) -> str:
-    """The end of the sentence about a purge that not all nodes of a cluster have confirmed."""
+    """Return the message suffix for a purge that some cluster nodes have not confirmed."""
     return (
         "a node may still have its data. When all nodes run, check with "
         f"`pyesdb store erase {store_id} --missing-ok`"
@@ -37,7 +37,7 @@ def not_erased(store_id: str) -> str:
 
 
 def one_line(stored: bytes) -> str:
-    """Stored JSON on one line. It is unchanged unless it has line breaks or tabs."""
+    """Return stored JSON as one line, reformatting it only if it has line breaks or tabs."""
     if b"\n" in stored or b"\r" in stored or b"\t" in stored:
         stored = msgspec.json.format(stored, indent=0)
     return stored.decode()
@@ -82,7 +82,7 @@ def cell(value: object) -> str:
 
 
 def colourise(word: str, width: int = 0) -> str:
-    """A word in its colour, padded. click.echo removes the colour if this is not a terminal."""
+    """Pad and colour a status word. `click.echo` strips the colour outside a terminal."""
     padded, style_name = f"{word:<{width}}", style(word)
     if not style_name or os.environ.get("NO_COLOR"):
         return padded
@@ -95,5 +95,5 @@ def style(word: str) -> str:
 
 
 def is_number(value: object) -> bool:
-    """Whether a cell is a number, or empty in a column of numbers."""
+    """Whether a value fits a numeric column: an integer or None."""
     return value is None or (isinstance(value, int) and not isinstance(value, bool))

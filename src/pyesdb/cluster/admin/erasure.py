@@ -58,7 +58,7 @@ _ANSWER_S = 2.0
 _POLL_S = 0.05
 _NAMED_MAX = 3
 _COUNTED_PER_S = 2_000
-"""An erasure counts at most this many stores a second, so it polls large streams less often."""
+"""Rate limit for progress polling, in stores per second: large streams are polled less often."""
 
 
 class Erasure:
@@ -76,7 +76,7 @@ class Erasure:
         self._periods = node.periods
 
     def running(self) -> AbstractContextManager[None]:
-        """Finish erasures that no caller waits for, for the duration of a block."""
+        """Resume unfinished erasures in the background while the `with` block runs."""
         return self._node.periodic_tasks.running("erasure", self._resume_erasures, EVERY_S)
 
     def _resume_erasures(self) -> None:
@@ -138,7 +138,7 @@ class Erasure:
     def _drain_streams(self, streams: set[str]) -> None:
         """Retire shared streams, and wait while their stores leave.
 
-        Raises Unavailable if they stop leaving, or if a node does not answer.
+        Raises Unavailable if the stores make no progress, or if a node does not answer.
         """
         records = self._periods.records
 
@@ -245,7 +245,7 @@ class Erasure:
             raise
 
     def _wait_for_drafts(self) -> None:
-        """Wait for the temporary copies that exist now. They may be copies of any store."""
+        """Wait until all current staging folders are gone, since any of them may hold the data."""
         drafts.sweep(self._node)
         with typed_errors(self._node.layout.drafts):
             folders = [path for path in self._node.layout.drafts.iterdir() if path.is_dir()]
@@ -285,7 +285,7 @@ class Erasure:
 
 
 def _wait(is_done: Callable[[], bool], default_reason: str) -> None:
-    """Repeat a step until it succeeds. Raises Unavailable with the last reason why it did not."""
+    """Poll `is_done` until it is true. After `WAIT_S`, raise Unavailable with the last reason."""
     deadline = time.monotonic() + WAIT_S
     while True:
         try:

@@ -78,7 +78,7 @@ _RETRY_S = 0.5
 _RECORDED_MAX = 200
 """At most this many records are sent to the catalog together."""
 _LEAVING_S = 60.0
-"""How long to wait for the former shared streams while no store leaves them."""
+"""Recovery gives up if no store leaves the retired shared streams for this long."""
 REPORT_EVERY_S = 60.0
 
 _Records = tuple[LogRecord, LogRecord]
@@ -169,7 +169,7 @@ class Recovery:
                     raise Unavailable(
                         "The new log servers have no majority at the moment: try again."
                     )
-                # entries may have arrived since
+                # plan again, because entries may have arrived since the first plan
                 plan, lost = self._build_plan(records, existing, all_anew=True)
             elif plan.logs and self._delete_unusable():
                 plan, lost = self._plan()
@@ -206,7 +206,7 @@ class Recovery:
             self._set_aside(log)
         old_streams: set[str] = set()
         for log in [log for log in logs if log.store_id == SYSTEM]:
-            if self._cluster.node in (*log.late, *log.differing):  # its records are not the newest
+            if self._cluster.node in (*log.late, *log.differing):  # delegate: our catalog is stale
                 (member,) = [peer for peer in self._cluster.others if peer.name == log.node]
                 result = self._peers.database(member).administer(RecoverLogs())
                 return replace(result, all_anew=plan.all_anew)
@@ -281,7 +281,7 @@ class Recovery:
                 self._peers.ask(member, request)
 
     def _read_log_records(self) -> dict[int, LogRecord]:
-        """Return the records of all logs. They must be read before the streams are listed."""
+        """Return the catalog's record for each log. Call this before listing the NATS streams."""
         catalog = node_of(self._database).catalog
         stores = [*catalog.records().values(), *catalog.trash()]
         return {
@@ -315,7 +315,7 @@ class Recovery:
 
         `chain` belongs to the chosen replica, and `record` is from `_read_log_records`.
         """
-        if record is None:  # it is new, or only the catalog of another node has it
+        if record is None:  # the store is new, or only another node's catalog lists it
             return not self._has_periods
         if record != self._replication.streams.record_of(log.incarnation):
             return False

@@ -80,7 +80,7 @@ class LostSharedStreams:
         """The streams that were lost in the previous round."""
 
     def run(self) -> None:
-        """Take the next steps for the streams that two consecutive rounds have found lost.
+        """Advance the recovery of each stream that was found lost in two consecutive rounds.
 
         Raises PyesdbError if the catalog or the log servers do not answer.
         """
@@ -133,7 +133,7 @@ class LostSharedStreams:
         return [key for key in keys if self._leaderless[key] >= LEADERLESS_ROUNDS]
 
     def _is_my_turn(self, key: str) -> bool:
-        """Nodes take turns, because each attempt makes all nodes sync the files of all stores."""
+        """Whether to try now. Nodes take turns: each attempt syncs the stores on every node."""
         loss, stores = self._losses[key], self._records.count_stores(key)
         loss.idle_rounds = loss.idle_rounds + 1 if stores == loss.stores else 0
         loss.stores, placement = stores, self._replication.placement
@@ -152,7 +152,7 @@ class LostSharedStreams:
         return answers
 
     def _group_stores(self, key: str) -> list[list[int]]:
-        """Split the stores of a stream into requests. `upkeep.sleeping` removes erased stores."""
+        """Batch a stream's stores, skipping erased stores, which `upkeep.sleeping` removes."""
         stores = set(self._records.stores_in(key))
         live = sorted(stores.difference(self._node.catalog.erased_among(stores)))
         return [live[start : start + STORES_MAX] for start in range(0, len(live), STORES_MAX)]
@@ -174,7 +174,7 @@ class LostSharedStreams:
             ):
                 replicas.setdefault(copy.incarnation, []).append(copy)
             for store, copies in replicas.items():
-                is_stuck = all(copy.problem for copy in copies)  # it must not hold up the others
+                is_stuck = all(copy.problem for copy in copies)  # must not block other stores
                 last = self._last_readable(store, key, loss.parts)
                 if not is_stuck and all(copy.entry < last for copy in copies):
                     raise Unavailable(
@@ -185,7 +185,7 @@ class LostSharedStreams:
         self._records.abandoned.add(key)
 
     def _last_readable(self, store: int, key: str, parts: PartIndex) -> int:
-        """Return an entry that a store's log has reached, judging by the readable parts."""
+        """Return a lower bound for the store's last log entry, from the readable parts."""
         record = self._records.of(store)
         ends = record.ended_periods()
         entries = [
@@ -207,7 +207,7 @@ class LostSharedStreams:
             )
 
     def _end_group(self, key: str, stores: list[int]) -> int:
-        """Replace the records of the stores on which all nodes report; returns their number."""
+        """Update the log record of each store that all nodes report on. Return how many changed."""
         records = {store: self._records.of(store) for store in stores}
         stores = [
             store

@@ -13,7 +13,7 @@ _NAMED_MAX = 5
 
 
 def stream_problems(stores: Iterable[ReplicatedStore]) -> Iterator[str]:
-    """Summarize the problem that all stores of a shared stream have."""
+    """Yield one warning per shared stream and problem, with the number of affected stores."""
     counts = Counter((store.shared_stream, store.problem) for store in stores)
     for (stream, problem), count in sorted(counts.items()):
         if stream and problem:
@@ -21,7 +21,7 @@ def stream_problems(stores: Iterable[ReplicatedStore]) -> Iterator[str]:
 
 
 def held_streams(records: LogRecords, replicas: Iterable[CopyState]) -> Iterator[str]:
-    """Name the stores whose failed replicas cannot end their periods in a retired stream."""
+    """Yield a warning for each retired stream whose deletion is blocked by failed replicas."""
     failed = {replica.incarnation: replica.store_id for replica in replicas if replica.problem}
     for stream in sorted(records.shared_streams().difference(records.listed.streams)):
         ids = sorted([failed[key] for key in records.stores_in(stream) if key in failed])
@@ -39,7 +39,7 @@ def held_streams(records: LogRecords, replicas: Iterable[CopyState]) -> Iterator
 def differing_defaults(defaults: Mapping[str, str]) -> Iterator[str]:
     """Warn if the nodes' `raft_group` differs, because they would end each other's periods.
 
-    `defaults` has the value of each node; "" for a release without the setting.
+    `defaults` maps each node to its `raft_group`, or to "" if its release lacks the setting.
     """
     by_node = {node: value for node, value in sorted(defaults.items()) if value}
     if len(set(by_node.values())) > 1:

@@ -52,7 +52,7 @@ class ShortLogs:
         self._reported: dict[StreamCheck, str] = {}
 
     def run(self) -> None:
-        """Take the next step for each short stream. Raises Unavailable without the catalog."""
+        """Try to replace each short stream. Raises Unavailable if the catalog is unreachable."""
         placement, checks = self._replication.placement, self._replication.short_logs()
         self._deleted = {check: facts for check, facts in self._deleted.items() if check in checks}
         self._reported = {check: text for check, text in self._reported.items() if check in checks}

@@ -98,7 +98,7 @@ class Overview:
 
     @contextmanager
     def running(self) -> Generator[None]:
-        """Poll the other nodes, for the duration of a block."""
+        """Poll the other nodes in the background while the `with` block runs."""
         tasks, others = node_of(self._database).periodic_tasks, self._cluster.others
         with tasks.running("overview", lambda: ask_each(others, self._poll, ASK_S), WATCH_S):
             tasks.run_soon("overview")
@@ -140,7 +140,7 @@ class Overview:
         return [by_id[store_id] for store_id in sorted(by_id)]
 
     def samples(self, first_reads_s: float) -> list[StoreSample]:
-        """Return the samples that the other reachable nodes take of their replicas."""
+        """Collect store samples from the other reachable nodes."""
         request = ListSamples(first_reads_s)
         answers = answers_of(self._peers, self._cluster.others, request, COPIES_S)
         return [sample for answer in answers.values() for sample in answer]
@@ -283,7 +283,7 @@ class Overview:
         return {name: state for name, state in sorted(states.items()) if state is not None}
 
     def _ready_stores(self) -> set[int]:
-        """The incarnations of the stores that exist."""
+        """Return the incarnations of the stores that the catalog marks as ready."""
         records = node_of(self._database).catalog.records().values()
         return {record.incarnation for record in records if record.ready}
 
@@ -398,7 +398,7 @@ class Overview:
 
 
 def _with_stream(store: ReplicatedStore, period: Period | None) -> ReplicatedStore:
-    """Name the stream of a store's open period, if that stream is shared."""
+    """Return `store` with `shared_stream` set, if its open period is in a shared stream."""
     if store.asleep or period is None or not is_shared(period.stream):
         return store
     return msgspec.structs.replace(store, shared_stream=period.stream)

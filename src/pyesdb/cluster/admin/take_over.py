@@ -58,7 +58,7 @@ from pyesdb.runtime.telemetry.log import logger
 PLAN = ".pyesdb.take-over.json"
 """The file that lists the logs still to be created.
 
-Its list is emptied once all store logs exist, and the file exists until no log is missing.
+The list is emptied once all store logs exist. The file is deleted once the catalog's log exists.
 """
 _ANSWER_S = 60.0
 """How long the other nodes may take to answer once their log servers are connected."""
@@ -266,7 +266,7 @@ def undo_take_over(base: Path) -> None:
 
 
 def _undo_take_over(base: Path, database: str) -> None:
-    (base / directory.CLUSTER_FILES[0]).unlink(missing_ok=True)  # it may join another cluster next
+    (base / directory.CLUSTER_FILES[0]).unlink(missing_ok=True)  # allow joining another cluster
     directory.set_format(base, database)
     (base / PLAN).unlink()
 

@@ -54,14 +54,14 @@ class VanishedStreams:
         self._reported: set[Period] = set()
 
     def running(self) -> AbstractContextManager[None]:
-        """Call `run` periodically, for the duration of a block."""
+        """Call `run` periodically while the `with` block runs."""
         return self._node.periodic_tasks.running("vanished", self.run, EVERY_S)
 
     def run(self) -> None:
         """End the periods whose streams are missing in two rounds in a row. Raises Unavailable.
 
-        Once is not enough, because a busy server may not know a new stream yet. Short streams are
-        replaced on the same thread, because they are missing for a moment.
+        One miss is not enough, as a busy server may not know a new stream yet. Short streams are
+        replaced on the same thread, because replacement makes them briefly look vanished.
         """
         self._short_logs.run()
         self._shared.run()

@@ -27,7 +27,7 @@ from pyesdb.runtime.telemetry.log import logger
 DATABASE = "database"
 """The key of the database identity in the log's metadata."""
 MACHINE = "machine"
-"""The key of the machine version that all nodes supported when they formed the cluster."""
+"""Metadata key for the machine version that all nodes supported when they formed the cluster."""
 _RETRY_S = 0.5
 _PATIENCE_S = 10.0
 """After this time, a waiting node logs what it is waiting for."""
@@ -73,7 +73,7 @@ def _make_catalog(replication: Replication, cluster: Cluster, others: list[Prese
     """Create the catalog's log for an empty database, and return the database identity."""
     if leftovers := leftover_logs(replication):
         first = cluster.members[0].name
-        if cluster.node != first:  # with two nodes, one could delete the other's new logs
+        if cluster.node != first:  # only one node deletes, or it could hit another's new logs
             raise Unavailable(
                 f"Node {first} has to delete the logs of an earlier cluster: see the log messages "
                 "of that node."

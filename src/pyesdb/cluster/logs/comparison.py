@@ -207,7 +207,7 @@ def _is_damaged(replica: CopyState) -> bool:
 
 
 def _count_votes(candidate: CopyState, copies: Mapping[str, CopyState]) -> int:
-    """Count the replicas that have a prefix of the candidate's history, or all of it."""
+    """Count the replicas whose history may equal the candidate's, or be a prefix of it."""
     return sum(_may_be_prefix(replica, candidate) for replica in copies.values() if replica.chain)
 
 

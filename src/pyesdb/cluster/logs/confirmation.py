@@ -3,7 +3,7 @@
 Raft assumes that a server keeps what it has synced. A server that restarts with a damaged file can
 instead elect a leader that lacks committed entries. Only the files of the store reveal that.
 
-An entry is identified by its number and by the time that its leader gave it.
+An entry is identified by its sequence number and the timestamp that the leader assigned.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from typing import NamedTuple
 from pyesdb.engine.log.periods import Progress
 
 _SEARCH_MAX = 256
-"""The most entries searched for a replica's timestamp. This covers what a lagging server kept."""
+"""Search at most this many entries for a replica's timestamp: enough for a lagging server."""
 
 
 class Extent(NamedTuple):
-    """The entries of a stream, as its leader reports them."""
+    """The range of entries in a NATS stream, as reported by its leader."""
 
     first: int
     last: int
@@ -92,7 +92,7 @@ def judge(
     replicas: Mapping[str, Progress],
     missing: Mapping[str, Progress],
 ) -> Verdict:
-    """Judge a stream on the node `own`. `voters` are the nodes that should have a replica.
+    """Decide if node `own` may use a stream. `voters` are the nodes that should have a replica.
 
     `replicas` are the answers of the nodes, and `missing` is the result of `find_missing`.
     """
