@@ -209,7 +209,7 @@ class Tools:
         """
         result = self._db.store(store or None).sql(sql, parameters)
         columns = [name[:64] for name in result.columns]
-        rows = _fit(json_rows(result), len(escape_separators(msgspec.json.encode(columns))))
+        rows = _fit_items(json_rows(result), len(escape_separators(msgspec.json.encode(columns))))
         truncated = result.truncated or rows.is_cut or len(rows.items) < len(result.rows)
         answer = {"columns": columns, "rows": rows.items, "truncated": truncated}
         return msgspec.json.encode(answer | {"head": result.head}).decode()
@@ -244,7 +244,7 @@ class _Fitting(msgspec.Struct):
     is_cut: bool = False
 
 
-def _fit(items: Sequence[Any], used: int = 0) -> _Fitting:
+def _fit_items(items: Sequence[Any], used: int = 0) -> _Fitting:
     """Return the first items that fit in an answer. If none fits, truncate the first."""
     capacity = remaining = ANSWER_BYTES_MAX - _FRAME_BYTES - used
     for count, item in enumerate(items):
@@ -259,7 +259,7 @@ def _fit(items: Sequence[Any], used: int = 0) -> _Fitting:
 
 def _page(name: str, items: list[dict[str, Any]], key: str, next_key: object, **more: Any) -> str:
     """Encode the items that fit. If some do not, `next` is the `key` of the last one that does."""
-    page = _fit(items).items
+    page = _fit_items(items).items
     if len(page) < len(items):
         next_key = items[len(page) - 1][key]
     return msgspec.json.encode({name: page, "next": next_key, **more}).decode()

@@ -119,7 +119,7 @@ def _parse_tls(
         raise InvalidTarget("tls=off contradicts tls_ca, which implies TLS. Remove one of them.")
     if not authority or "\0" in authority:
         raise InvalidTarget("tls_ca needs the path of a file with the authority's certificate.")
-    authority = _absolute(authority)
+    authority = _make_absolute(authority)
     tls_context(authority)  # fail early on a wrong path; later the client waits for the file
     return True, authority
 
@@ -148,11 +148,11 @@ def _find_token(in_address: str) -> tuple[Secret, str | None]:
         return check_token(os.environ["PYESDB_TOKEN"], "PYESDB_TOKEN"), None
     if not os.environ.get("PYESDB_TOKEN_FILE"):
         return Secret(""), None
-    path = _absolute(os.environ["PYESDB_TOKEN_FILE"])
+    path = _make_absolute(os.environ["PYESDB_TOKEN_FILE"])
     return read_token(path), path
 
 
-def _absolute(path: str) -> str:
+def _make_absolute(path: str) -> str:
     """Make a path absolute, so that it stays valid if the working directory changes.
 
     Symbolic links are not resolved, because a mounted secret is rotated by changing a link.

@@ -221,12 +221,12 @@ class BlockingConnection:
         self._send_frame(bytes([_PONG]) + binary(data, masked=True)[1:])
 
     def _send_frame(self, frame: bytes | memoryview) -> None:
-        while (count := self._transfer("send", frame)) < len(frame):
+        while (count := self._socket_io("send", frame)) < len(frame):
             self._half_sent = True
             frame = memoryview(frame)[count:]
         self._half_sent = False
 
-    def _transfer(self, method: str, data: bytes | memoryview) -> int:
+    def _socket_io(self, method: str, data: bytes | memoryview) -> int:
         """Send or receive some bytes. After the deadline, try only once, without waiting."""
         while True:
             if (sock := self._socket) is None:
@@ -281,7 +281,7 @@ class BlockingConnection:
         return bytes(self._buffer[: self._receive_into(self._buffer)])
 
     def _receive_into(self, buffer: memoryview) -> int:
-        if not (count := self._transfer("recv_into", buffer)):
+        if not (count := self._socket_io("recv_into", buffer)):
             raise ConnectionError("the server closed the connection")
         return count
 

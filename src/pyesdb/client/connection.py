@@ -247,14 +247,14 @@ class RemoteConnection:
 
         def on_done(_: bytes, __: int, error: PyesdbError | None) -> None:
             if error is not None:
-                self._renew_watch_of_all()
+                self._reset_all_stores_watch()
 
         if not self._watches_all:
             self._watches_all = True
             body = _encode(m.Watch(on=True))
             self.call(OutgoingCall("watch", m.ALL_STORES, None, body, _WATCH_S), on_done)
 
-    def _renew_watch_of_all(self) -> None:
+    def _reset_all_stores_watch(self) -> None:
         """Mark the watch inactive and wake its waiters, whose next call raises any fatal error."""
         self._watches_all = False
         self.stores_changed.notify()
@@ -265,7 +265,7 @@ class RemoteConnection:
         if self._identity != link.welcome.database:
             self._identity, self.catalog = link.welcome.database, 0
         if link is self.link:
-            self._renew_watch_of_all()
+            self._reset_all_stores_watch()
         for history in live_values(self._histories):
             if self.homes.of(history.store_id) is link:
                 history.check_database(link.welcome)
@@ -279,7 +279,7 @@ class RemoteConnection:
         if link is self.link:
             for other in self.homes.links[1:]:
                 other.reconnector.shut_down(error)
-            self._renew_watch_of_all()
+            self._reset_all_stores_watch()
         for history in live_values(self._histories):
             history.changes.notify_all()
 

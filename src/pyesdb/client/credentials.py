@@ -44,13 +44,13 @@ def read_token(path: str) -> Secret:
 def tls_context(authority: str | None) -> ssl.SSLContext:
     """Return a context that trusts a CA file (None: the system's CAs). Raises InvalidTarget."""
     try:
-        state = _system_state() if authority is None else Path(authority).read_bytes()
-        return _context(authority, state)
+        state = _system_ca_fingerprint() if authority is None else Path(authority).read_bytes()
+        return _cached_tls_context(authority, state)
     except OSError as error:
         raise InvalidTarget(f"tls_ca={authority} cannot be used: {error}") from None
 
 
-def _system_state() -> tuple[object, ...]:
+def _system_ca_fingerprint() -> tuple[object, ...]:
     """Return a value that changes when the system's CAs, SSL_CERT_FILE or SSL_CERT_DIR change."""
     paths = ssl.get_default_verify_paths()
     state: list[object] = []
@@ -62,6 +62,6 @@ def _system_state() -> tuple[object, ...]:
 
 
 @lru_cache(maxsize=8)
-def _context(authority: str | None, _state: object) -> ssl.SSLContext:
+def _cached_tls_context(authority: str | None, _state: object) -> ssl.SSLContext:
     """Create a context. It is cached per `_state`, because loading CAs takes longer than a call."""
     return ssl.create_default_context(cafile=authority)

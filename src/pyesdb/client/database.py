@@ -267,7 +267,7 @@ class SyncRemoteDatabase(RemoteDatabase):
     def warn_if_open(self) -> None:
         """Warn that the database was not closed, and close it."""
         if self.connection.link.end_error is None:
-            _warn(self)
+            _warn_unclosed(self)
         if not self._is_finalizing():  # during interpreter shutdown, the link's thread cannot run
             self.close()
 
@@ -337,10 +337,10 @@ class AsyncRemoteDatabase(RemoteDatabase):
     def warn_if_open(self) -> None:
         """Warn if the database is still open. Do not close it, because its loop may be gone."""
         if self.connection.link.end_error is None:
-            _warn(self)
+            _warn_unclosed(self)
 
 
-def _warn(database: RemoteDatabase) -> None:
+def _warn_unclosed(database: RemoteDatabase) -> None:
     warnings.warn(
         f"Unclosed database {database}: use `with`, or call close().", ResourceWarning, stacklevel=4
     )

@@ -71,14 +71,14 @@ class Dialer:
     async def connect(self, host: str, port: int, connect_s: float) -> WebSocket:
         """Open a connection and complete the WebSocket handshake."""
         for _ in range(_TOKENS_MAX):
-            url, token = self._endpoint(host, port)
+            url, token = self._load_endpoint(host, port)
             result = await self._handshake(url, token, host, port, connect_s)
             if not isinstance(result, PyesdbError):
                 return result
             if isinstance(result, Unauthenticated):
                 if token and not self._token:
                     self._stale_token = token
-                _, next_token = self._endpoint(host, port)
+                _, next_token = self._load_endpoint(host, port)
                 if next_token != token:
                     continue
                 if self._file_problem:  # the new token may be written in a moment
@@ -93,7 +93,7 @@ class Dialer:
         """Return the URL, token and peer address for a second connection to `first`'s server."""
         if first is None or first in self._proxied:  # the token must not be sent to a proxy
             raise ConnectionError("the first connection is lost, or goes through a proxy")
-        url, token = self._endpoint(host, port)
+        url, token = self._load_endpoint(host, port)
         return url, token, first.transport.get_extra_info("peername")[:2]
 
     def is_final(self, error: PyesdbError) -> bool:
@@ -109,7 +109,7 @@ class Dialer:
             text += ". Check the address, and that `pyesdb serve` runs there"
         return ConnectionLost(text)
 
-    def _endpoint(self, host: str, port: int) -> tuple[str, Secret]:
+    def _load_endpoint(self, host: str, port: int) -> tuple[str, Secret]:
         """Return a host's URL and token. Each call rereads the token file or the local token."""
         if (path := self._address.token_file) is not None:
             try:

@@ -248,19 +248,19 @@ class Link:
                 was_waking, self._is_wake_pending = self._is_wake_pending, True
             if not was_waking:
                 if threading.get_ident() == self._thread:  # the loop is awake
-                    self.loop.call_soon(self._take_new)
+                    self.loop.call_soon(self._dispatch_new_calls)
                 else:
-                    self.loop.call_soon_threadsafe(self._take_new)
+                    self.loop.call_soon_threadsafe(self._dispatch_new_calls)
             elif len(self._new) >= _BATCH_CALLS and threading.get_ident() == self._thread:  # noqa: SIM102
                 # a user's task cannot interrupt the link in the middle of a step
                 if asyncio.current_task(self.loop) not in (None, self.reconnector.task):
-                    self._take_new()
+                    self._dispatch_new_calls()
         except RuntimeError:  # the loop was closed a moment ago
             self.check()
             raise
         except BaseException:  # from a signal handler; later calls would rely on this wake-up
             with suppress(RuntimeError):
-                self.loop.call_soon_threadsafe(self._take_new)
+                self.loop.call_soon_threadsafe(self._dispatch_new_calls)
             raise
 
     def after_sending(self, function: Callable[[], None]) -> None:
@@ -284,7 +284,7 @@ class Link:
             self._waiting.remove(call)
             self._complete(call, b"", 0, _not_sent_error(call, self.reconnector))
 
-    def _take_new(self) -> None:
+    def _dispatch_new_calls(self) -> None:
         with self._mutex:
             self._is_wake_pending = False
             new, self._new = self._new, deque()
@@ -297,11 +297,11 @@ class Link:
             if call.end < self._fires_at:
                 self._arm(call.end)
             if not self.connected:
-                self._limit_waiting(call)
+                self._limit_connection_wait(call)
                 self.reconnector.resume()
         self._send_waiting()
 
-    def _limit_waiting(self, call: PendingCall) -> None:
+    def _limit_connection_wait(self, call: PendingCall) -> None:
         """Fail the query of a follower or consumer if disconnected after `_CONNECTION_WAIT_S`."""
 
         def check() -> None:
@@ -415,7 +415,7 @@ class Link:
                 self._complete(call, b"", 0, _not_sent_error(call, self.reconnector))
             else:
                 self._waiting.appendleft(call)
-                self._limit_waiting(call)
+                self._limit_connection_wait(call)
 
     def receive(self, data: BytesLike) -> None:
         """Handle the messages of one frame. Raises an error if the connection must end."""

@@ -116,7 +116,7 @@ class _GreenLoop(asyncio.SelectorEventLoop):
     """An event loop that never switches to another greenlet while asyncio sees it as running."""
 
     def __init__(self) -> None:
-        self._outside = _OutsideSelector(self.stop)
+        self._outside = _NonBlockingSelector(self.stop)
         super().__init__(self._outside)
 
     def run_forever(self) -> None:
@@ -143,7 +143,7 @@ class _GreenLoop(asyncio.SelectorEventLoop):
         return asyncio.wrap_future(result, loop=self)
 
 
-class _OutsideSelector(selectors.BaseSelector):
+class _NonBlockingSelector(selectors.BaseSelector):
     """Stops its loop instead of blocking. `wait` then blocks for the timeout, outside the loop."""
 
     def __init__(self, stop_loop: Callable[[], None]) -> None:

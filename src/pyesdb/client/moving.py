@@ -57,15 +57,15 @@ class LinkMover:
         if self._reconnector.task is None:
             self._reconnector.start_additional()
         elif self._reconnector.socket is not None:
-            self._probe()
+            self._restart_probes()
 
     def record_health(self, welcome: Welcome) -> None:
         """Record the health of the current node, and probe for a better node."""
         self._unreachable, self.outage = welcome.unheard, welcome.outage
         if self._reconnector.can_move:
-            self._probe()
+            self._restart_probes()
 
-    def _probe(self) -> None:
+    def _restart_probes(self) -> None:
         self.stop()
         count = self._unreachable
         hosts, current = self._reconnector.address.hosts, self._reconnector.place

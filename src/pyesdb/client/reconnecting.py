@@ -224,7 +224,7 @@ class Reconnector:
             if self._skips_pause:
                 self._skips_pause = False
             elif self._calls.closed is None:
-                self._report_lost()
+                self._log_connection_loss()
                 await asyncio.sleep(pause_s * (0.5 + random()))
                 pause_s = min(_RETRY_MAX_S, pause_s * 2)
 
@@ -288,7 +288,7 @@ class Reconnector:
         kinds = self._calls.kinds_in_flight()
         return (self.blocking_call_waits() or bool(kinds)) and "job" not in kinds
 
-    def _report_lost(self) -> None:
+    def _log_connection_loss(self) -> None:
         """Log a lost connection now, because an idle follower makes no call that would fail."""
         now = self._calls.loop.time()
         if not self._is_loss_logged and now >= self._reported_at + _WARN_EVERY_S:

@@ -96,7 +96,7 @@ class RemoteStore:
         limit = self.timeout_s if timeout_s is None else timeout_s
         return self._call("command", codec.encode_command(command), limit, command.id)
 
-    def _query(self, query: q.Query[Any], timeout_s: float | None) -> OutgoingCall:
+    def _query_call(self, query: q.Query[Any], timeout_s: float | None) -> OutgoingCall:
         limit = self.timeout_s if timeout_s is None else timeout_s
         latest = self.connection.reads_latest() and not isinstance(query, _FROM_ANY_REPLICA)
         latest = latest and not q.accepts_lag.get()
@@ -118,7 +118,7 @@ class RemoteStore:
     def read_ahead(self, read: q.ReadStream | q.ReadAll) -> ReadAhead:
         """Create the prefetcher for a long read."""
         next_page = partial(q.ContinueRead, read, columns=True)
-        return ReadAhead(self.connection, lambda state: self._query(next_page(state), None))
+        return ReadAhead(self.connection, lambda state: self._query_call(next_page(state), None))
 
     def _job(self, job: Job[Any]) -> OutgoingCall:
         if job.CHANGES:
@@ -187,7 +187,7 @@ class RemoteStore:
         if isinstance(answer, q.Examined) and answer.scanned_id:
             self.history.record_event(answer.scanned, answer.scanned_id)
 
-    def _result(self, job: Job[T], value: Value) -> T:
+    def _job_result(self, job: Job[T], value: Value) -> T:
         """Decode a job's result, and correct `erased`, which older nodes set wrongly."""
         result, welcome = self._answer(job, value), self.connection.link.welcome
         if isinstance(result, ScavengeResult) and result.erased and welcome and welcome.shared:
@@ -207,7 +207,7 @@ class SyncRemoteStore(RemoteStore):
         self, query: q.Query[T], timeout_s: float | None = None, ahead: ReadAhead | None = None
     ) -> T:
         """Run a query and return its result."""
-        outgoing = self._query(query, timeout_s)
+        outgoing = self._query_call(query, timeout_s)
         return self._answer(query, call(self.connection, outgoing, ahead=ahead))
 
     def catch_up(self, timeout_s: float) -> None:
@@ -222,7 +222,7 @@ class SyncRemoteStore(RemoteStore):
     def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
         """Run a job on the server. If `on_progress` raises an error, the job is cancelled."""
         check_progress(on_progress)
-        return self._result(job, call(self.connection, self._job(job), on_progress))
+        return self._job_result(job, call(self.connection, self._job(job), on_progress))
 
 
 R = TypeVar("R", SyncRemoteStore, "AsyncRemoteStore")
@@ -233,7 +233,7 @@ class _ReadPosition(Generic[R]):
 
     def __init__(self, store: R, query: q.ReadStream | q.ReadAll) -> None:
         self._store = store
-        self._query = query
+        self._query_call = query
         self._page: q.Page | None = None
         self._pages = 0
         self._ahead: ReadAhead | None = None
@@ -251,14 +251,14 @@ class _ReadPosition(Generic[R]):
 
     def _next(self) -> q.Query[q.Page]:
         if self._page is None or self._page.following is None:
-            return self._query
-        return q.ContinueRead(self._query, self._page.following, columns=True)
+            return self._query_call
+        return q.ContinueRead(self._query_call, self._page.following, columns=True)
 
     def _take(self, page: q.Page) -> list[RecordedEvent]:
         self._page, self.is_done = page, page.following is None
         self._pages += 1
         if self._pages == AFTER_PAGES:
-            self._ahead = self._store.read_ahead(self._query)
+            self._ahead = self._store.read_ahead(self._query_call)
         return page.events
 
 
@@ -303,7 +303,7 @@ class AsyncRemoteStore(RemoteStore):
         self, query: q.Query[T], timeout_s: float | None = None, ahead: ReadAhead | None = None
     ) -> T:
         """Run a query and return its result."""
-        outgoing = self._query(query, timeout_s)
+        outgoing = self._query_call(query, timeout_s)
         return self._answer(query, await call_async(self.connection, outgoing, ahead=ahead))
 
     async def catch_up(self, timeout_s: float) -> None:
@@ -317,4 +317,4 @@ class AsyncRemoteStore(RemoteStore):
 
     async def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
         """Run a job on the server. Cancelling stops the job."""
-        return self._result(job, await call_async(self.connection, self._job(job), on_progress))
+        return self._job_result(job, await call_async(self.connection, self._job(job), on_progress))

@@ -70,7 +70,7 @@ class CheckedCopy:
         check_tls(self._source, self._host)
         if texts != self._read():
             raise RequestError(f"{self._source.cert} changed while it was checked. Try again.")
-        self._write(texts)
+        self._write_copy(texts)
 
     def renew(self, validate: Callable[[], object]) -> bool:
         """Copy the files if they have changed and pass the check. Return True if they were copied.
@@ -85,7 +85,7 @@ class CheckedCopy:
             validate()
         except PyesdbError as error:
             if self._copied != previous:
-                self._write(previous)
+                self._write_copy(previous)
             if texts != self._refused:
                 logger.warning("nats-server keeps its previous certificate: %s", error)
             self._refused, self._retry_at = texts, time.monotonic() + RETRY_S
@@ -100,18 +100,18 @@ class CheckedCopy:
     def _read(self) -> dict[Path, str]:
         """Read the operator's files, and return the text for each file of the copy."""
         cert, key, ca = self._source
-        texts = {self.tls.cert: "\n".join([_text(file) for file in dict.fromkeys((cert, key))])}
+        texts = {self.tls.cert: "\n".join([_read_pem(file) for file in dict.fromkeys((cert, key))])}
         if ca is not None and self.tls.ca is not None:
-            texts[self.tls.ca] = _text(ca)
+            texts[self.tls.ca] = _read_pem(ca)
         return texts
 
-    def _write(self, texts: dict[Path, str]) -> None:
+    def _write_copy(self, texts: dict[Path, str]) -> None:
         for file, text in texts.items():
             write_private(file, text)
         self._copied = texts
 
 
-def _text(file: Path) -> str:
+def _read_pem(file: Path) -> str:
     try:
         return file.read_text("ascii", "ignore")
     except OSError:

@@ -115,7 +115,7 @@ def join(
         _check_settings(config)
         base.mkdir(mode=0o700, parents=True, exist_ok=True)
         marker = directory.read_marker(base)
-        takeover = _take_over(cluster, base, marker, config)
+        takeover = _begin_take_over(cluster, base, marker, config)
         if takeover is None:
             _claim_directory(cluster, base)
         else:
@@ -237,7 +237,7 @@ def _check_settings(config: Config | None) -> None:
         )
 
 
-def _take_over(
+def _begin_take_over(
     cluster: Cluster, base: Path, marker: directory.Marker | None, config: Config | None
 ) -> TakeOver | None:
     """Begin a take-over if the directory holds a standalone database. Otherwise return None."""

@@ -51,7 +51,7 @@ def work(name: str, rebuild: str | None, store_id: str | None, listen: str | Non
     # basicConfig has no effect if the application has configured logging
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     if rebuild is None:
-        probes = nullcontext() if listen is None else _listening(worker, listen)
+        probes = nullcontext() if listen is None else _serving_probes(worker, listen)
         with probes, stop_on_signal(signal.SIGINT, worker.stop):
             run_in_loop(worker.run(target))
         return
@@ -83,7 +83,7 @@ def _reporting_outages() -> Generator[None]:
 
 
 @contextmanager
-def _listening(worker: "Worker | AsyncWorker", address: str) -> Generator[None]:
+def _serving_probes(worker: "Worker | AsyncWorker", address: str) -> Generator[None]:
     from pyesdb.worker.probes import serving
 
     parts = re.fullmatch(r"(?:([\w.-]+|\[[\w:.%]+\]):)?(\d{1,5})", address, re.ASCII)

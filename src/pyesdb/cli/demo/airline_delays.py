@@ -70,7 +70,7 @@ class Updater:
 
     def _project(self, carrier: str) -> None:
         store = self.run.store(carrier)
-        projector = projection.projector(store, _file(self.run))
+        projector = projection.projector(store, _read_model_path(self.run))
         if projector.catch_up().position and carrier not in self.run.rebuilt:
             if self._stopped.is_set():
                 return
@@ -82,7 +82,7 @@ class Updater:
         self._stopped.set()
 
 
-def _file(run: Run) -> Path:
+def _read_model_path(run: Run) -> Path:
     return run.scratch / "delays.db"
 
 
@@ -103,8 +103,8 @@ def delays_per_airline(run: Run) -> Step:
     """Bring the read model up to date and compare it with the csv."""
     watch = Stopwatch()
     for carrier in run.airline_codes:
-        projection.catch_up(run.store(carrier), _file(run))
-    with closing(sqlite3.connect(_file(run))) as connection:
+        projection.catch_up(run.store(carrier), _read_model_path(run))
+    with closing(sqlite3.connect(_read_model_path(run))) as connection:
         rows = connection.execute("SELECT * FROM delays").fetchall()
     seconds = watch.seconds
     delays = {

@@ -78,11 +78,11 @@ def read(path: Path) -> dict[str, list[Flight]]:
     """Read the flights by carrier, in file order. Raises UsageError for any other file."""
     flights: dict[str, list[Flight]] = {}
     hours: dict[str, int] = {}
-    with _text(path) as file:
+    with _open_csv(path) as file:
         rows = csv.DictReader(file)
         try:
             for row in rows:
-                flights.setdefault(row["carrier"], []).append(_flight(row, hours))
+                flights.setdefault(row["carrier"], []).append(_parse_flight(row, hours))
         except (KeyError, ValueError, TypeError) as error:
             raise click.UsageError(
                 f"{path}, line {rows.line_num}: not a row of flights.csv ({error!r})."
@@ -123,7 +123,7 @@ def event(flight: Flight, occurrence: Occurrence) -> pyesdb.NewEvent:
         "destination": flight.tags[1][-3:],
     }
     if kind == SCHEDULED:
-        data["departs"] = _iso(flight.scheduled)
+        data["departs"] = _format_minute(flight.scheduled)
         data["distance_miles"] = flight.distance
     elif kind == DEPARTED:
         data["delay_minutes"] = occurrence.minute - flight.scheduled
@@ -136,7 +136,7 @@ def event(flight: Flight, occurrence: Occurrence) -> pyesdb.NewEvent:
     return pyesdb.NewEvent(kind, data, tags=flight.tags, time=time)
 
 
-def _flight(row: dict[str, str], hours: dict[str, int]) -> Flight:
+def _parse_flight(row: dict[str, str], hours: dict[str, int]) -> Flight:
     hour = hours.get(row["time_hour"])
     if hour is None:
         text = row["time_hour"].replace("Z", "+00:00")
@@ -167,12 +167,12 @@ def _clock(hhmm: str) -> int:
     return int(hhmm) // 100 * 60 + int(hhmm) % 100
 
 
-def _iso(minute: int) -> str:
+def _format_minute(minute: int) -> str:
     return datetime.fromtimestamp(minute * 60, UTC).strftime("%Y-%m-%dT%H:%MZ")
 
 
 @contextmanager
-def _text(path: Path) -> Generator[TextIO]:
+def _open_csv(path: Path) -> Generator[TextIO]:
     """Open the csv inside a .zip (its first .csv), a .gz, or the file itself."""
     try:
         if zipfile.is_zipfile(path):

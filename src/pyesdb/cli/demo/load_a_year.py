@@ -86,7 +86,7 @@ def count_everything(run: Run) -> Step:
     for carrier, counts in run.counted.items():
         numbers = "".join(f"{counts.types[name]:>11,}" for name in TYPES)
         lines.append(f"{carrier}  {run.airlines.get(carrier, ''):24.24}{numbers}")
-    mismatches = _differences(run)
+    mismatches = _find_mismatches(run)
     if not mismatches:
         lines.append(
             "equal to the csv by airline and type; positions without a gap, every aircraft in "
@@ -127,7 +127,7 @@ def _read(run: Run, carrier: str) -> StoreCounts:
     return counts
 
 
-def _differences(run: Run) -> list[str]:
+def _find_mismatches(run: Run) -> list[str]:
     mismatches: list[str] = []
     for carrier, counts in run.counted.items():
         if counts.types != run.expected.types[carrier]:

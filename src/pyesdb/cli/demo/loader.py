@@ -56,7 +56,7 @@ def part_of(planned: dict[str, list[flights.Flight]], part: int, parts: int) -> 
     return sorted(planned, key=lambda code: (-len(planned[code]), code))[part::parts]
 
 
-def _work(
+def _pending_batches(
     db: pyesdb.Database,
     source: str,
     planned: dict[str, list[flights.Flight]],
@@ -88,7 +88,7 @@ def main() -> None:
     planned = flights.read(source.path)
     codes = part_of(planned, options.part, options.parts)
     with pyesdb.open(options.data, create=False) as db:
-        work = _work(db, source.name, planned, codes, options.days)
+        work = _pending_batches(db, source.name, planned, codes, options.days)
         _run(work, source.name, hold_last=options.hold_last)
 
 

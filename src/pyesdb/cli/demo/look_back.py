@@ -25,7 +25,7 @@ class Log:
 
 def follow_an_aircraft(run: Run) -> Step:
     """Print the route log of the busiest aircraft, read from its stream."""
-    carrier, stream = _busiest(run)
+    carrier, stream = _busiest_aircraft(run)
     watch = Stopwatch()
     log = _route_log(run.store(carrier), stream)
     seconds = watch.seconds
@@ -45,7 +45,7 @@ def follow_an_aircraft(run: Run) -> Step:
     )
 
 
-def _busiest(run: Run) -> tuple[str, str]:
+def _busiest_aircraft(run: Run) -> tuple[str, str]:
     sizes = {
         (carrier, stream): size
         for carrier, counts in run.counted.items()
@@ -72,14 +72,14 @@ def _route_log(store: Store, stream: str) -> Log:
         if event.type == "FlightArrived":
             log.minutes += data["air_minutes"]
             log.miles += miles[data["flight"]]
-            ending = f"arrived {_delay(data['delay_minutes'])}"
+            ending = f"arrived {_format_delay(data['delay_minutes'])}"
         else:
             ending = event.type.removeprefix("Flight").lower()
         log.lines.append(f"{event.time:%d %b %H:%MZ}  {route}  {ending}")
     return log
 
 
-def _delay(minutes: int) -> str:
+def _format_delay(minutes: int) -> str:
     if minutes == 0:
         return "on time"
     return f"{abs(minutes)} min {'late' if minutes > 0 else 'early'}"
@@ -127,7 +127,7 @@ def _delays(store: Store, selector: Selector) -> tuple[int, int]:
 
 def world_as_of(run: Run) -> Step:
     """Read all stores as of the start of a day. Bisection finds the position of that date."""
-    moment = _middle(run)
+    moment = _middle_day_start(run)
     watch = Stopwatch()
     counts: Counter[str] = Counter()
     departed: Counter[str] = Counter()
@@ -151,7 +151,7 @@ def world_as_of(run: Run) -> Step:
     )
 
 
-def _middle(run: Run) -> datetime:
+def _middle_day_start(run: Run) -> datetime:
     """The start of the middle day of the flights; of the second day if there are two."""
     all_counts = run.counted.values()
     first = min(counts.first for counts in all_counts if counts.first)

@@ -21,7 +21,7 @@ def race_for_gates(run: Run) -> Step:
     store = run.db.store(OPERATIONS)
     watch = Stopwatch()
     with ThreadPoolExecutor(len(FLIGHTS)) as dispatchers:
-        outcomes = [_race(store, gate, dispatchers) for gate in GATES]
+        outcomes = [_race_for_gate(store, gate, dispatchers) for gate in GATES]
     seconds = watch.seconds
     winners = Counter(name for taken in outcomes for name in taken)
     fair = all(len(taken) == 1 for taken in outcomes)
@@ -36,16 +36,16 @@ def race_for_gates(run: Run) -> Step:
     )
 
 
-def _race(store: pyesdb.Store, gate: str, dispatchers: ThreadPoolExecutor) -> list[str]:
+def _race_for_gate(store: pyesdb.Store, gate: str, dispatchers: ThreadPoolExecutor) -> list[str]:
     """The flights that got the gate. The condition of the append must allow only one."""
     start = Barrier(len(FLIGHTS))
     selector = select.tags(gate)
-    if previous_holder := _holder(store.read_all(select=selector)):
+    if previous_holder := _gate_holder(store.read_all(select=selector)):
         store.append(None, NewEvent("GateReleased", {"flight": previous_holder}, tags=[gate]))
 
     def dispatch(flight: str) -> bool:
         seen = store.read_all(select=selector)
-        holder = _holder(seen)
+        holder = _gate_holder(seen)
         start.wait(timeout=60)
         if holder is not None:
             return False
@@ -60,7 +60,7 @@ def _race(store: pyesdb.Store, gate: str, dispatchers: ThreadPoolExecutor) -> li
     return [flight for flight, won in zip(FLIGHTS, outcomes, strict=True) if won]
 
 
-def _holder(events: pyesdb.Events) -> str | None:
+def _gate_holder(events: pyesdb.Events) -> str | None:
     """Return the flight that holds a gate, according to the gate's events."""
     flight = None
     for event in events:
@@ -73,7 +73,7 @@ def remove_an_airline(run: Run) -> Step:
     carrier = MERGED if MERGED in run.airline_codes else run.airline_codes[-1]
     removed = run.removed = store_id(carrier)
     others = [name for name in run.db.list_stores() if name != removed]
-    before = {name: _head(run.db, name) for name in others}
+    before = {name: _read_head(run.db, name) for name in others}
     handle = run.db.store(removed)
     aircraft = len(list(handle.streams()))
     watch = Stopwatch()
@@ -85,7 +85,7 @@ def remove_an_airline(run: Run) -> Step:
             "still listed": removed not in run.db.list_stores(),
             "still found": _raises(lambda: run.db.store(removed).info(), pyesdb.StoreNotFound),
             "old handle works": _raises(lambda: handle.exists("x"), pyesdb.StoreRemoved),
-            "other stores changed": before == {name: _head(run.db, name) for name in others},
+            "other stores changed": before == {name: _read_head(run.db, name) for name in others},
         }.items()
         if not ok
     ]
@@ -105,7 +105,7 @@ def remove_an_airline(run: Run) -> Step:
     )
 
 
-def _head(db: pyesdb.Database, name: str) -> tuple[int, str]:
+def _read_head(db: pyesdb.Database, name: str) -> tuple[int, str]:
     newest = db.store(name).read_all(backwards=True, limit=1).first()
     return (newest.position, str(newest.id)) if newest else (0, "")
 

@@ -99,8 +99,8 @@ def run_demo(path: Path | None, *, year: bool, keep: bool) -> int:
 def _steps(run: Run, cluster: LocalCluster, seconds: float) -> Iterator[Step]:
     yield _create_stores(run, cluster, seconds)
     yield _load(run, cluster)
-    yield _compare(run, cluster)
-    yield _count(run, cluster)
+    yield _compare_nodes(run, cluster)
+    yield _count_on_killed_node(run, cluster)
 
 
 def _create_stores(run: Run, cluster: LocalCluster, seconds: float) -> Step:
@@ -162,11 +162,11 @@ def _load(run: Run, cluster: LocalCluster) -> Step:
     )
 
 
-def _compare(run: Run, cluster: LocalCluster) -> Step:
+def _compare_nodes(run: Run, cluster: LocalCluster) -> Step:
     """Wait until all nodes have all entries, and compare their chains."""
     watch = Stopwatch()
     while True:
-        by_node = {node.name: _chains(node) for node in cluster.nodes}
+        by_node = {node.name: _read_chains(node) for node in cluster.nodes}
         equal = len({tuple(sorted(chains.items())) for chains in by_node.values()}) == 1
         if equal or watch.seconds > CATCH_UP_TIMEOUT_S:
             break
@@ -190,13 +190,13 @@ def _compare(run: Run, cluster: LocalCluster) -> Step:
     )
 
 
-def _chains(node: LocalNode) -> dict[str, tuple[int, str]]:
+def _read_chains(node: LocalNode) -> dict[str, tuple[int, str]]:
     """The last entry and the chain of each store on one node."""
     with pyesdb.open(node.url, read_only=True) as db:
         return {copy.store_id: (copy.entry, copy.chain) for copy in copies(db)}
 
 
-def _count(run: Run, cluster: LocalCluster) -> Step:
+def _count_on_killed_node(run: Run, cluster: LocalCluster) -> Step:
     """Read everything back from the node that was killed."""
     watch = Stopwatch()
     node = cluster.nodes[0]

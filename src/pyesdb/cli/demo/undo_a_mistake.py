@@ -39,9 +39,9 @@ def undo_a_deletion(run: Run) -> Step:
         watch = Stopwatch()
         operations.restore_store(db, store.id, at=before_the_mistake, as_="before")
         store.append(stream, [_to_new_event(event) for event in db.store("before").read(stream)])
-        seconds, recovered = watch.seconds, _content(store, stream)
+        seconds, recovered = watch.seconds, _read_contents(store, stream)
 
-    is_intact = erased == count and recovered == _content(run.store(carrier), stream)
+    is_intact = erased == count and recovered == _read_contents(run.store(carrier), stream)
     return Step(
         TITLE,
         f"{stream}: {erased:,} events deleted and scavenged, {len(recovered):,} back in "
@@ -57,5 +57,5 @@ def _to_new_event(event: pyesdb.RecordedEvent) -> NewEvent:
     return NewEvent(event.type, event.json(), tags=event.tags, time=event.time)
 
 
-def _content(store: pyesdb.Store, stream: str) -> list[object]:
+def _read_contents(store: pyesdb.Store, stream: str) -> list[object]:
     return [(event.type, event.json(), event.tags, event.time) for event in store.read(stream)]

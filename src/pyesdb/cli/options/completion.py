@@ -17,18 +17,18 @@ STREAMS_MAX = 200
 
 def store_ids(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
     """Complete a store id."""
-    return _from_database(context, lambda db, _: list(db.list_stores(prefix=word)))
+    return _read_candidates(context, lambda db, _: list(db.list_stores(prefix=word)))
 
 
 def removed_ids(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
     """Complete the id of a store in the trash."""
-    items = _from_database(context, lambda db, _: sorted({row.store_id for row in db.trash()}))
+    items = _read_candidates(context, lambda db, _: sorted({row.store_id for row in db.trash()}))
     return [item for item in items if item.value.startswith(word)]
 
 
 def template_names(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
     """Complete a template name."""
-    items = _from_database(context, lambda db, _: list(db.templates()))
+    items = _read_candidates(context, lambda db, _: list(db.templates()))
     return [item for item in items if item.value.startswith(word)]
 
 
@@ -38,7 +38,7 @@ def stream_names(context: click.Context, _: click.Parameter, word: str) -> list[
     def names(db: pyesdb.Database, store_id: str | None) -> list[str]:
         return list(db.store(store_id).streams(prefix=word, limit=STREAMS_MAX))
 
-    return _from_database(context, names)
+    return _read_candidates(context, names)
 
 
 def subscription_names(
@@ -49,7 +49,7 @@ def subscription_names(
     def names(db: pyesdb.Database, store_id: str | None) -> list[str]:
         return [info.name for info in db.store(store_id).subscriptions()]
 
-    return [item for item in _from_database(context, names) if item.value.startswith(word)]
+    return [item for item in _read_candidates(context, names) if item.value.startswith(word)]
 
 
 def one_of(words: Sequence[str]) -> Callable[[click.Context, click.Parameter, str], list[str]]:
@@ -71,7 +71,7 @@ def files(_: click.Context, __: click.Parameter, word: str) -> list[CompletionIt
     return [CompletionItem(word, type="file")]
 
 
-def _from_database(
+def _read_candidates(
     context: click.Context, names: Callable[[pyesdb.Database, str | None], list[str]]
 ) -> list[CompletionItem]:
     """Read candidates, or none after an error: a message would garble the line being typed."""

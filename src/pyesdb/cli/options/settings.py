@@ -39,7 +39,7 @@ def current() -> Settings:
     return click.get_current_context().ensure_object(Settings)
 
 
-def _keep(context: click.Context, parameter: click.Parameter, value: Any) -> None:
+def _save_option(context: click.Context, parameter: click.Parameter, value: Any) -> None:
     if value == "":  # probably an unset shell variable, so do not fall back to the default
         raise click.BadParameter(
             "The value is empty. Specify a value, or omit the option.", context, parameter
@@ -48,7 +48,7 @@ def _keep(context: click.Context, parameter: click.Parameter, value: Any) -> Non
         setattr(context.ensure_object(Settings), parameter.name, value)
 
 
-def _keep_directory(context: click.Context, parameter: click.Parameter, value: Any) -> None:
+def _on_data_option(context: click.Context, parameter: click.Parameter, value: Any) -> None:
     """Save the --data directory. Reject JSON, which was probably meant as the event's data."""
     if value and not is_address(value):
         check_not_an_address(value)
@@ -60,22 +60,22 @@ def _keep_directory(context: click.Context, parameter: click.Parameter, value: A
             context,
             parameter,
         )
-    _keep(context, parameter, value)
+    _save_option(context, parameter, value)
 
     _check_one_target(context)
 
 
 def _keep_folder(context: click.Context, parameter: click.Parameter, value: Any) -> None:
     """Save --data for a command that creates local files. Reject a server address."""
-    _keep_directory(context, parameter, value)
+    _on_data_option(context, parameter, value)
     if folder := context.ensure_object(Settings).data:  # --data may precede the command name
         check_not_an_address(folder)
 
 
-def _keep_url(context: click.Context, parameter: click.Parameter, value: Any) -> None:
+def _on_url_option(context: click.Context, parameter: click.Parameter, value: Any) -> None:
     if value and not is_address(value):
         raise click.BadParameter("An address has the form pyesdb://HOST:PORT", context, parameter)
-    _keep(context, parameter, value)
+    _save_option(context, parameter, value)
     _check_one_target(context)
 
 
@@ -86,7 +86,7 @@ def _check_one_target(context: click.Context) -> None:
 
 
 def _option(*names: str, **attributes: Any) -> Callable[[F], F]:
-    keep = {"--data": _keep_directory, "--url": _keep_url}.get(names[0], _keep)
+    keep = {"--data": _on_data_option, "--url": _on_url_option}.get(names[0], _save_option)
     attributes.setdefault("callback", keep)
     return click.option(*names, expose_value=False, **attributes)
 
@@ -215,7 +215,7 @@ def setting_options(command: F) -> F:
         "pairs",
         multiple=True,
         expose_value=False,
-        callback=_keep_pairs,
+        callback=_on_set,
         metavar="KEY=VALUE",
         help="Any setting by its name; null or none resets it to its inherited value.",
     )(command)
@@ -242,7 +242,7 @@ def _setting_option(setting: Setting) -> Callable[[F], F]:
         setting.name,
         multiple=True,
         expose_value=False,
-        callback=_keep_setting,
+        callback=_on_setting,
         metavar="|".join(choices) or _METAVAR[text.KINDS[setting.name]],
         shell_complete=one_of(choices),
         help=f"{setting.about[0].upper()}{setting.about[1:]}.",
@@ -254,7 +254,7 @@ def flag(name: str) -> str:
     return f"--{name.replace('_', '-')}"
 
 
-def _keep_setting(context: click.Context, param: click.Parameter, values: tuple[str, ...]) -> None:
+def _on_setting(context: click.Context, param: click.Parameter, values: tuple[str, ...]) -> None:
     """Save a setting's value. Only a list option may be repeated; its values are concatenated."""
     name = param.name or ""
     parsed = [_parse_setting(name, value) for value in values]
@@ -265,7 +265,7 @@ def _keep_setting(context: click.Context, param: click.Parameter, values: tuple[
             _set_once(context, name, value)
 
 
-def _keep_pairs(context: click.Context, parameter: click.Parameter, pairs: tuple[str, ...]) -> None:
+def _on_set(context: click.Context, parameter: click.Parameter, pairs: tuple[str, ...]) -> None:
     for pair in pairs:
         key, equals, value = pair.partition("=")
         if not equals or not key:

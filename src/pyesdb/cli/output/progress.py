@@ -12,7 +12,7 @@ from pyesdb.cli.options.settings import current
 _WIDTH = 32
 
 
-class _Line:
+class _PlainBar:
     """A bar without rich: one line that is overwritten, once per percent."""
 
     def __init__(self, what: str) -> None:
@@ -31,7 +31,7 @@ class _Line:
             click.echo(f"\r{'':<{len(self._what) + _WIDTH + 9}}\r", err=True, nl=False)
 
 
-class _Rich:
+class _RichBar:
     """A progress bar drawn by the `rich` package."""
 
     def __init__(self, what: str, bar: Any) -> None:
@@ -54,7 +54,7 @@ class _NoBar:
         pass
 
 
-Bar = _Line | _Rich | _NoBar
+Bar = _PlainBar | _RichBar | _NoBar
 
 
 def _new_bar(what: str) -> Bar:
@@ -64,8 +64,8 @@ def _new_bar(what: str) -> Bar:
         from rich.console import Console
         from rich.progress import Progress
     except ImportError:
-        return _Line(what)
-    return _Rich(what, Progress(console=Console(stderr=True), transient=True))
+        return _PlainBar(what)
+    return _RichBar(what, Progress(console=Console(stderr=True), transient=True))
 
 
 @contextmanager

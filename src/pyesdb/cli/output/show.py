@@ -44,7 +44,7 @@ def to_json(document: object) -> str:
     """
     if isinstance(document, msgspec.Struct):
         parts: list[str] = []
-        for stored, pairs in groupby(fields(document).items(), _is_stored):
+        for stored, pairs in groupby(fields(document).items(), _is_raw_json):
             if stored:
                 parts += [f'"{name}": {text.one_line(bytes(value))}' for name, value in pairs]
             else:
@@ -57,12 +57,12 @@ def to_json(document: object) -> str:
     return text.printable(json_text)  # \u009b means the same in JSON, and a terminal ignores it
 
 
-def _is_stored(field: tuple[str, Any]) -> bool:
+def _is_raw_json(field: tuple[str, Any]) -> bool:
     return isinstance(field[1], msgspec.Raw)
 
 
 def _dumps(value: object) -> str:
-    return json.dumps(value, ensure_ascii=False, allow_nan=False, default=_encode)
+    return json.dumps(value, ensure_ascii=False, allow_nan=False, default=_json_default)
 
 
 class JsonCommand(click.Command):
@@ -158,14 +158,14 @@ def _print_stacked(console: Any, headers: Sequence[str], rows: list[list[str]]) 
         console.print(_apply_style(first), soft_wrap=True)
         for header, word in zip(headers[1:], others, strict=True):
             parts = "  ", (f"{header:<{width}}", "bold"), "  ", (word, text.style(word))
-            console.print(_literal(*parts), soft_wrap=True)
+            console.print(_literal_text(*parts), soft_wrap=True)
 
 
 def _apply_style(word: str) -> Any:
-    return _literal((word, text.style(word)))
+    return _literal_text((word, text.style(word)))
 
 
-def _literal(*parts: str | tuple[str, str]) -> Any:
+def _literal_text(*parts: str | tuple[str, str]) -> Any:
     """Join optionally styled strings into a `Text`, in which rich parses no markup or emoji."""
     from rich.text import Text
 
@@ -239,7 +239,7 @@ def event_line(recorded: pyesdb.RecordedEvent, console: Any) -> None:
         click.echo(f"{place}  {kind}  {data}{tags}")
         return
     parts = (place, "dim"), "  ", (kind, "bold cyan"), "  ", data, (tags, "magenta")
-    console.print(_literal(*parts), soft_wrap=True)
+    console.print(_literal_text(*parts), soft_wrap=True)
 
 
 def _print_columns(headers: Sequence[str], rows: list[list[str]], right: Sequence[bool]) -> None:
@@ -252,7 +252,7 @@ def _print_columns(headers: Sequence[str], rows: list[list[str]], right: Sequenc
         click.echo("  ".join(cells).rstrip())
 
 
-def _encode(value: object) -> object:
+def _json_default(value: object) -> object:
     if isinstance(value, datetime):
         return value.isoformat()
     if isinstance(value, msgspec.Struct):

@@ -69,11 +69,11 @@ def stores_left(
             stores = set(missing)
         stores |= {log.incarnation for log in logs.values() if name in log.nodes}
         stores |= ready - logs.keys()
-        counts[name] = len(stores) or _count_shared(node, replication, name)
+        counts[name] = len(stores) or _count_shared_streams(node, replication, name)
     return counts
 
 
-def _count_shared(node: Node, replication: Replication, name: str) -> int:
+def _count_shared_streams(node: Node, replication: Replication, name: str) -> int:
     """Count the shared streams that have a replica on a node, or do not answer."""
     keys = set(node.periods.records.shared_streams() if node.periods else ())
     with suppress(Unavailable):

@@ -185,7 +185,7 @@ class Erasure:
             if request.incarnation:
                 _wait(partial(self._clean_replica, request), "Its copy is not rewritten yet")
             else:
-                _wait(partial(self._is_gone, request.store_id, purged), "It has a copy")
+                _wait(partial(self._is_purged, request.store_id, purged), "It has a copy")
             names = dict.fromkeys(filter(None, [request.incarnation, *purged]), request.store_id)
             if any(purged.values()):
                 _wait(partial(clean_catalog_replica, node), "Its catalog is not rewritten yet")
@@ -262,7 +262,7 @@ class Erasure:
         is_current = runtime.peek(progress.last_applied) >= request.last
         return is_current and clean_replica(node, runtime) and erase_journal(node, runtime)
 
-    def _is_gone(self, store_id: str, purged: Collection[int]) -> bool:
+    def _is_purged(self, store_id: str, purged: Collection[int]) -> bool:
         """Whether the id's path holds no purged store. A new store may have taken the id."""
         path = self._node.layout.file(store_id)
         return not path.exists() or commit.incarnation_of(path, None) not in (*purged, None)

@@ -128,7 +128,7 @@ class Recovery:
             Handler(ListLogServers, lambda _, __: self._server.group.remote_servers()),
             Handler(PlanRecovery, lambda _, __: self.plan()),
             Handler(RecoverLogs, lambda _, __: self.recover()),
-            Handler(SetCopyAside, lambda _, request: self._set_own_aside(request)),
+            Handler(SetCopyAside, lambda _, request: self._set_replica_aside(request)),
         )
 
     def generation_for(self, database: str) -> int:
@@ -136,7 +136,7 @@ class Recovery:
         own = node_of(self._database).database
         return self._server.data.generation if database in ("", own) else 0
 
-    def _set_own_aside(self, request: SetCopyAside) -> None:
+    def _set_replica_aside(self, request: SetCopyAside) -> None:
         set_aside(node_of(self._database), request.store_id, request.incarnation)
 
     def plan(self) -> LogRecovery:
@@ -171,7 +171,7 @@ class Recovery:
                     )
                 # plan again, because entries may have arrived since the first plan
                 plan, lost = self._build_plan(records, existing, all_anew=True)
-            elif plan.logs and self._delete_unusable():
+            elif plan.logs and self._delete_unusable_streams():
                 plan, lost = self._plan()
             logs = [log for log in plan.logs if log.node]
             if self._has_periods:
@@ -186,7 +186,7 @@ class Recovery:
         keys = periods.records.shared_streams() if periods else ()
         return {key for key in keys if self._replication.shared.is_unusable(key)}
 
-    def _delete_unusable(self) -> bool:
+    def _delete_unusable_streams(self) -> bool:
         """Make all nodes abandon the unusable streams, and delete them. False if there is none."""
         keys = self._unusable_streams()
         for key in keys:
@@ -203,7 +203,7 @@ class Recovery:
         """Give the catalog a new log, then record the other stores as asleep."""
         stores = [log for log in logs if log.store_id != SYSTEM]
         for log in stores:  # first, because a node exits if its catalog is replaced
-            self._set_aside(log)
+            self._set_diverged_aside(log)
         old_streams: set[str] = set()
         for log in [log for log in logs if log.store_id == SYSTEM]:
             if self._cluster.node in (*log.late, *log.differing):  # delegate: our catalog is stale
@@ -220,10 +220,10 @@ class Recovery:
             retire_streams(records, records.listed.streams)  # they may be lost, too
         for start in range(0, len(stores), _RECORDED_MAX):
             _record_asleep(records, stores[start : start + _RECORDED_MAX], lost)
-        self._delete_retired(records, old_streams)
+        self._delete_retired_streams(records, old_streams)
         return plan
 
-    def _delete_retired(self, records: LogRecords, old_streams: set[str]) -> None:
+    def _delete_retired_streams(self, records: LogRecords, old_streams: set[str]) -> None:
         """Delete retired streams as soon as their stores have left them. Raises Unavailable.
 
         The catalog may have lost the traces that would lead an erasure to these streams.
@@ -256,7 +256,7 @@ class Recovery:
                     raise
                 time.sleep(_RETRY_S)
 
-    def _set_aside(self, log: NewLog) -> None:
+    def _set_diverged_aside(self, log: NewLog) -> None:
         for name in log.differing:
             self._request_set_aside(name, SetCopyAside(log.store_id, log.incarnation))
             logger.warning(
@@ -266,7 +266,7 @@ class Recovery:
             )
 
     def _create_log(self, log: NewLog) -> None:
-        self._set_aside(log)
+        self._set_diverged_aside(log)
         facts = {DATABASE: node_of(self._database).database} if log.store_id == SYSTEM else {}
         period = self._replication.streams.record_of(log.incarnation).current or FIRST
         self._replication.create(log.store_id, log.incarnation, log.entry, facts, period)
@@ -274,7 +274,7 @@ class Recovery:
 
     def _request_set_aside(self, name: str, request: SetCopyAside) -> None:
         if name == self._cluster.node:
-            self._set_own_aside(request)
+            self._set_replica_aside(request)
             return
         for member in self._cluster.others:
             if member.name == name:

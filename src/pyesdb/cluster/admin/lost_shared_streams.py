@@ -105,12 +105,12 @@ class LostSharedStreams:
         for key in filter(self._is_my_turn, due):
             try:
                 if key not in vanished:
-                    self._delete(key)
+                    self._delete_stream(key)
                 self._end_periods(key)
             except DatabaseClosed:
                 raise
             except PyesdbError as error:
-                self._report(key, error)
+                self._log_obstacle(key, error)
 
     def _find_vanished(self) -> set[str]:
         logs, abandoned = self._replication, self._records.abandoned
@@ -139,7 +139,7 @@ class LostSharedStreams:
         loss.stores, placement = stores, self._replication.placement
         return stores > 0 and loss.idle_rounds >= TURN_ROUNDS * placement.nodes.index(placement.own)
 
-    def _report(self, key: str, obstacle: PyesdbError) -> None:
+    def _log_obstacle(self, key: str, obstacle: PyesdbError) -> None:
         if self._losses[key].obstacle != str(obstacle):
             self._losses[key].obstacle = str(obstacle)
             logger.error("The shared stream %s is lost, and stores wait for it: %s", key, obstacle)
@@ -151,13 +151,13 @@ class LostSharedStreams:
             raise Unavailable(f"They resume when {' and '.join(silent)} can report on its copies.")
         return answers
 
-    def _group_stores(self, key: str) -> list[list[int]]:
+    def _batch_stores(self, key: str) -> list[list[int]]:
         """Batch a stream's stores, skipping erased stores, which `upkeep.sleeping` removes."""
         stores = set(self._records.stores_in(key))
         live = sorted(stores.difference(self._node.catalog.erased_among(stores)))
         return [live[start : start + STORES_MAX] for start in range(0, len(live), STORES_MAX)]
 
-    def _delete(self, key: str) -> None:
+    def _delete_stream(self, key: str) -> None:
         """Delete a stream, unless that would lose entries. Raises Unavailable.
 
         A node that is down may have the lost message. After a power cut of all nodes, the other
@@ -166,7 +166,7 @@ class LostSharedStreams:
         loss = self._losses[key]
         if loss.parts is None:
             loss.parts = self._replication.streams.read_parts(key)
-        for stores in self._group_stores(key):
+        for stores in self._batch_stores(key):
             request = ListCopies(store_ids=tuple(map(self._node.catalog.id_of, stores)))
             replicas: dict[int, list[CopyState]] = {}
             for copy in chain(
@@ -175,7 +175,7 @@ class LostSharedStreams:
                 replicas.setdefault(copy.incarnation, []).append(copy)
             for store, copies in replicas.items():
                 is_stuck = all(copy.problem for copy in copies)  # must not block other stores
-                last = self._last_readable(store, key, loss.parts)
+                last = self._last_readable_entry(store, key, loss.parts)
                 if not is_stuck and all(copy.entry < last for copy in copies):
                     raise Unavailable(
                         f"It has entries that no copy of store {copies[0].store_id} has. If that "
@@ -184,7 +184,7 @@ class LostSharedStreams:
         self._replication.streams.delete_stream(key)
         self._records.abandoned.add(key)
 
-    def _last_readable(self, store: int, key: str, parts: PartIndex) -> int:
+    def _last_readable_entry(self, store: int, key: str, parts: PartIndex) -> int:
         """Return a lower bound for the store's last log entry, from the readable parts."""
         record = self._records.of(store)
         ends = record.ended_periods()
@@ -197,10 +197,10 @@ class LostSharedStreams:
 
     def _end_periods(self, key: str) -> None:
         """Drop a vanished stream from its stores' records. Raises Unavailable if none changed."""
-        groups = self._group_stores(key)
+        groups = self._batch_stores(key)
         if count := sum(self._end_group(key, stores) for stores in groups):
             logger.warning("The shared stream %s is lost, so %d of its stores left it.", key, count)
-        elif groups and groups == self._group_stores(key):
+        elif groups and groups == self._batch_stores(key):
             raise Unavailable(
                 f"The copies of store {self._node.catalog.id_of(groups[0][0])} differ, or cannot "
                 "be read. If that lasts, run `pyesdb cluster status`."

@@ -57,24 +57,24 @@ class ShortLogs:
         self._deleted = {check: facts for check, facts in self._deleted.items() if check in checks}
         self._reported = {check: text for check, text in self._reported.items() if check in checks}
         for check in sorted(checks, key=lambda check: check.question.incarnation):
-            if self._is_mine(check) and (period := self._open_period(check)):
+            if self._is_mine(check) and (period := self._find_open_period(check)):
                 try:
                     self._replace(check, period, check.replicas[placement.own].entry)
                 except DatabaseClosed:
                     raise
                 except PyesdbError as error:
-                    self._report(check, error)
+                    self._log_obstacle(check, error)
 
     def _is_mine(self, check: StreamCheck) -> bool:
         placement = self._replication.placement
         try:
             is_newest = newest_node(placement.nodes, check.replicas) == placement.own
         except Unavailable as error:
-            self._report(check, error)
+            self._log_obstacle(check, error)
             return False
         return is_newest and check.lacks_own_entries
 
-    def _report(self, check: StreamCheck, obstacle: PyesdbError) -> None:
+    def _log_obstacle(self, check: StreamCheck, obstacle: PyesdbError) -> None:
         if self._reported.get(check) != str(obstacle):
             self._reported[check] = str(obstacle)
             logger.error(
@@ -84,7 +84,7 @@ class ShortLogs:
                 obstacle,
             )
 
-    def _open_period(self, check: StreamCheck) -> Period | None:
+    def _find_open_period(self, check: StreamCheck) -> Period | None:
         """Return the period of a stream, unless it has ended. Raises Unavailable."""
         incarnation = check.question.incarnation
         if incarnation:

@@ -115,7 +115,7 @@ class Overview:
 
     def drain(self, request: DrainNode) -> None:
         """Move a node's stores to the other nodes, or undo that."""
-        self._check_name(request.node)
+        self._check_node_name(request.node)
         node, placement = node_of(self._database), self._replication.placement
         drain(node, self._cluster, placement, request.node, drained=request.drained)
 
@@ -156,10 +156,10 @@ class Overview:
         for member in self._cluster.others:
             if member.name == node:
                 return self._peers.database(member)
-        self._check_name(node)
+        self._check_node_name(node)
         return backend_of(self._database)
 
-    def _check_name(self, node: str) -> None:
+    def _check_node_name(self, node: str) -> None:
         names = [member.name for member in self._cluster.members]
         if node not in names:
             choices = ", ".join(names)
@@ -208,7 +208,7 @@ class Overview:
             name: count + len(set[int]().union(*trash.values()))
             for name, count in remaining.items()
         }
-        certificates = self._certificates(reports)
+        certificates = self._certificates_by_node(reports)
         duplicates = find_duplicates(self._cluster, running, self._peers)
         for index, node in enumerate(nodes):
             if fault := duplicates.get(node.name) or certificate_problem(
@@ -270,7 +270,7 @@ class Overview:
                 )
         return sizes
 
-    def _certificates(
+    def _certificates_by_node(
         self, reports: Mapping[str, _NodeReport | PyesdbError]
     ) -> dict[str, CertificateState]:
         """Return the certificate of each node that has reported one, by node name."""

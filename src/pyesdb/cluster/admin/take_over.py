@@ -118,7 +118,7 @@ class TakeOver:
 
     def finish(self) -> None:
         """Turn the directory into a node's directory. The caller must then call `make_logs`."""
-        self._require_fsync()
+        self._switch_to_fsync()
         plan = msgspec.json.encode(self._stores).decode()
         write_private(self._base / PLAN, plan)
         directory.set_format(self._base, self._database.identity, directory.CLUSTERED)
@@ -166,7 +166,7 @@ class TakeOver:
             return node.layout.file(record.store_id)
         return reconcile.trash_folder(node, record) / "store.db"
 
-    def _require_fsync(self) -> None:
+    def _switch_to_fsync(self) -> None:
         """Set the durability of all stores to "fsync", because a cluster supports no other."""
         node = self._database.node
         records = [record for record in node.catalog.records().values() if record.exists]
@@ -207,7 +207,7 @@ def make_logs(base: Path, replication: Replication) -> None:
         try:
             if not _record_as_asleep(base, stores):
                 for store in stores:
-                    after = _last_state(base / store.file).seq
+                    after = _sync_and_read_state(base / store.file).seq
                     replication.create(store.store_id, store.incarnation, after)
         except PyesdbError:
             logger.error(
@@ -217,7 +217,7 @@ def make_logs(base: Path, replication: Replication) -> None:
             )
             raise
         write_private(plan, "[]")  # from now on, other nodes may copy the stores
-    after = _last_state(directory.Layout(base).file(SYSTEM)).seq
+    after = _sync_and_read_state(directory.Layout(base).file(SYSTEM)).seq
     metadata = replication.create(SYSTEM, 0, after, {DATABASE: database})
     if metadata[DATABASE] != database:
         _undo_take_over(base, database)
@@ -241,7 +241,7 @@ def _record_as_asleep(base: Path, stores: list[PlannedLog]) -> bool:
     versions = {incarnation: version for version, incarnation, _ in rows}
     commands: list[Command] = []
     for store in stores:
-        last = _last_state(base / store.file)
+        last = _sync_and_read_state(base / store.file)
         asleep = LogRecord(versions.get(store.incarnation, 0), (), last.seq, last.chain)
         commands.append(record_command(store.incarnation, asleep))
     if commands:
@@ -308,7 +308,7 @@ def _can_be_read(path: Path) -> bool:
     return True
 
 
-def _last_state(path: Path) -> State:
+def _sync_and_read_state(path: Path) -> State:
     """Sync the files of a closed store to disk, and return its state after the last entry."""
     for file in (path, path.with_name(f"{path.name}-wal")):
         with suppress(FileNotFoundError):

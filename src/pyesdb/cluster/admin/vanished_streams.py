@@ -67,7 +67,7 @@ class VanishedStreams:
         self._shared.run()
         before, self._missed = self._missed, set()
         logs = self._periods.due_for_upkeep() if self._periods.is_on else {}
-        missing = self._find_missing(
+        missing = self._find_missing_streams(
             {store: log.current for store, log in logs.items() if log.current}
         )
         if missing:  # another node may have ended the period, and deleted its stream
@@ -79,7 +79,7 @@ class VanishedStreams:
                 if period in before:
                     self._end_or_report(incarnation, record)
 
-    def _find_missing(self, periods: Mapping[int, Period]) -> dict[int, Period]:
+    def _find_missing_streams(self, periods: Mapping[int, Period]) -> dict[int, Period]:
         """Select the periods whose own streams are missing or abandoned.
 
         A first period is left to the operator, because its stream may not have been created yet.

@@ -38,7 +38,7 @@ def compare_replicas(
     last = log.last if log else max([replica.entry for replica in copies.values()], default=0)
     statuses = [_replica_status(node, copies, last) for node in nodes]
     is_complete = {status.node for status in statuses}.issuperset(hosts)
-    is_set_back = is_complete and log is not None and _is_set_back(copies.values(), log)
+    is_set_back = is_complete and log is not None and _all_end_before_log(copies.values(), log)
     for index, status in enumerate(statuses):
         if status.problem and status.node in copies:
             remedy = _remedy_for(status, statuses, copies, hosts)
@@ -58,7 +58,7 @@ def compare_replicas(
     )
 
 
-def _is_set_back(copies: Iterable[CopyState], log: LogSize) -> bool:
+def _all_end_before_log(copies: Iterable[CopyState], log: LogSize) -> bool:
     """Whether all replicas of a sleeping store can be read, and end before its log begins."""
     return log.is_asleep and all(
         replica.chain and replica.entry + 1 < log.first for replica in copies
