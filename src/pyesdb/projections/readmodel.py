@@ -16,9 +16,9 @@ class Dialect:
     may_alter: str
     """Returns whether this user may add columns to that table."""
     join_texts: str
-    """The aggregate function that joins texts with a separator."""
+    """The SQL aggregate that concatenates strings with a separator."""
     lock_row: str = ""
-    """Makes a SELECT wait for other writers of its row, and lock it."""
+    """The clause that makes a SELECT lock its row, after waiting for other writers."""
     lock_schema: str = ""
     """Prevents other projections from creating tables until the transaction ends."""
 
@@ -50,7 +50,7 @@ class ReadModel(Protocol):
 
     dialect: Dialect
     blocking: bool
-    """Whether its calls block. If so, the async API runs them on a thread."""
+    """True if this model's methods block, so the async API must run them on a thread."""
 
     @property
     def tx(self) -> Any:
@@ -58,7 +58,7 @@ class ReadModel(Protocol):
         ...
 
     async def open(self, *, reading: bool) -> None:
-        """Connect. `reading`: change nothing, and treat a missing read model as empty."""
+        """Connect. If `reading`, change nothing, and treat a missing read model as empty."""
         ...
 
     async def close(self) -> None:
@@ -94,15 +94,15 @@ class ReadModel(Protocol):
         ...
 
     async def rollback(self) -> None:
-        """Roll back any open transaction. Never raises, which would hide the original error."""
+        """Roll back any open transaction. Never raises, so as not to hide the original error."""
         ...
 
     async def execute(self, statement: str, **values: Any) -> int:
-        """Run a statement with :names. Returns the number of changed rows."""
+        """Run a statement with named parameters. Returns the number of changed rows."""
         ...
 
     async def fetch(self, statement: str, **values: Any) -> Any:
-        """The first row of a statement with :names, or None."""
+        """Run a query with named parameters, and return its first row or None."""
         ...
 
     def connection_error(self, error: BaseException | None) -> BaseException | None:
@@ -123,7 +123,7 @@ class ReadModel(Protocol):
 
 
 def chain(error: BaseException | None) -> Iterator[BaseException]:
-    """An error and its causes."""
+    """Yield an error, then each exception in its cause or context chain."""
     while error is not None:
         yield error
         error = error.__cause__ or error.__context__

@@ -12,11 +12,11 @@ import msgspec
 import pyesdb
 
 SELECTIONS_MAX = 8
-"""A checkpoint remembers this many selections, so that its row stays small."""
+"""A checkpoint records at most this many selections, so that its row stays small."""
 
 
 class Selection(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The events that reach a handler: `select` matches, and `types` has the type. None: any."""
+    """Filters a handler's events by `select` and `types`. A filter of None matches every event."""
 
     select: pyesdb.Selector | None = None
     types: frozenset[str] | None = None
@@ -37,7 +37,7 @@ class Selection(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Use(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A selection, and the position at which another one last took over. None: it is current."""
+    """A selection, and the position at which it was last replaced (None while it is current)."""
 
     selection: Selection
     until: int | None = None
@@ -71,14 +71,14 @@ def switch_selection(uses: Uses, selection: Selection, position: int) -> Uses:
 
 @dataclass(frozen=True)
 class Absence:
-    """After position `after`, `others` have advanced the checkpoint instead of `selection`."""
+    """A period, starting at `after`, in which `others` advanced the checkpoint, not `selection`."""
 
     selection: Selection
     after: int
     others: Uses
 
     def candidates(self, selector: pyesdb.Selector) -> pyesdb.Selector | None:
-        """Narrow the projection's selector to events that may be missing. None: there are none."""
+        """Narrow `selector` to events that may have been skipped; None if there can be none."""
         own, types = self.selection, set[str]()
         for other in (use.selection for use in self.others):
             if other.select not in (None, own.select):

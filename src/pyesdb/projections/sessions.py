@@ -28,7 +28,7 @@ def session_for(database_key: object, connect: Callable[[], Awaitable[Any]]) -> 
 
 
 class LockSession:
-    """Connects for its first lock, and disconnects after its last one, unless it is kept."""
+    """A session that stays connected only while it holds a lock or `keep` is in effect."""
 
     def __init__(self, database_key: object, connect: Callable[[], Awaitable[Any]]) -> None:
         self._database_key = database_key
@@ -133,7 +133,7 @@ async def check(connection: Any) -> None:
 
 
 def _forget() -> None:
-    """Runs in a forked child: the sessions belong to its parent."""
+    """Drop the parent's sessions in a forked child."""
     global _mutex
     _mutex = new_lock()
     _sessions.clear()

@@ -26,7 +26,7 @@ from pyesdb.projections.store_files import refuse_store_file
 log = logging.getLogger(__name__)
 
 BUSY_S = 0.5
-"""How long SQLite itself waits for another writer. Then we check for a stop and continue."""
+"""SQLite's busy timeout. After each timeout, we check for a stop request and retry."""
 PAUSE_S = 0.01
 _BEGIN, _BEGIN_READING = "BEGIN IMMEDIATE /* projection */", "BEGIN /* projection */"
 _COMMIT, _ROLLBACK = "COMMIT /* projection */", "ROLLBACK /* projection */"
@@ -34,7 +34,7 @@ _COMMIT, _ROLLBACK = "COMMIT /* projection */", "ROLLBACK /* projection */"
 # authorizer does not see a cached statement again.
 
 FILE = "PRAGMA database_list"
-"""Its third column is the file of the main database. Unlike a query, it needs no lock."""
+"""Lists database files (third column). A pragma is used because a query would need a lock."""
 
 _WRITING = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE}
 """Actions that write. Creating or dropping a table writes to the schema table."""
@@ -84,7 +84,7 @@ class FileIdentity:
         self._inode = _inode(file) if file else None
 
     def check(self) -> None:
-        """Raise Ended if there is another file now, or none."""
+        """Raise Ended if the file has been replaced or removed."""
         if not self._file:
             return
         inode = _inode(self._file)
@@ -129,7 +129,7 @@ class SqliteModel:
 
     @property
     def tx(self) -> sqlite3.Connection:
-        """The connection."""
+        """The connection that handlers use."""
         if self._connection is None:
             raise RuntimeError("The read model is not open.")
         return self._connection
@@ -255,7 +255,7 @@ class SqliteModel:
     async def fetch(self, statement: str, **values: Any) -> Any:
         """See `ReadModel.fetch`."""
         cursor = self.tx.cursor()
-        cursor.row_factory = None  # the caller's connection may have one
+        cursor.row_factory = None  # override any row factory on the caller's connection
         return cursor.execute(statement, values).fetchone()
 
     async def release_connection(self, *, idle: bool) -> None:
@@ -277,7 +277,7 @@ class SqliteModel:
         return self._check_attached_writes() if self._written else ""
 
     def _check_attached_writes(self) -> str:
-        """The error if a handler wrote to the file of a store in an attached database."""
+        """Return an error message if a handler wrote to an attached store file."""
         cursor = self.tx.cursor()
         cursor.row_factory = None
         for _, name, file in cursor.execute(FILE).fetchall():

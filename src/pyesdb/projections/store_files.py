@@ -38,7 +38,7 @@ def file_of(target: Any) -> str:
 
 
 def _is_in_database(path: Path) -> bool:
-    """Whether the path is that of a store's file inside a database directory."""
+    """Whether the path points to a store file inside a database directory."""
     if path.name != "store.db" or len(path.parents) < 3:
         return False
     base = path.parents[2]

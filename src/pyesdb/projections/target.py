@@ -94,6 +94,6 @@ def _new_model(package: str, target: Target, *, is_async: bool) -> ReadModel:
         return PostgresModel(target, is_async=is_async)
     from pyesdb.projections.alchemy import AlchemyModel
 
-    if file := file_of(target):  # before it connects
+    if file := file_of(target):  # check before SQLAlchemy connects
         refuse_store_file(file)
     return AlchemyModel(target, is_async=is_async)

@@ -46,7 +46,7 @@ class App:
                 "A server needs a local directory, not an address. Open the database by its path."
             )
         self.database = database
-        """This reference keeps the database open: a garbage-collected database is closed."""
+        """Held to keep the database open: garbage collection would close it."""
         self._origins = check_origins(options.access.get("origins", ()))
         self._site: Site | None = None
         self.service = Service(backend, options)

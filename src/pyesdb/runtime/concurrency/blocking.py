@@ -28,7 +28,7 @@ async def run_inline(step: Coroutine[Any, Any, T]) -> T:
 
 
 async def resolve(answer: Any) -> Any:
-    """The result of a driver's call. An asynchronous driver returns an awaitable."""
+    """Return a driver's result, awaiting it first if the driver is asynchronous."""
     return await answer if inspect.isawaitable(answer) else answer
 
 

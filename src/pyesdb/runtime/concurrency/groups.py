@@ -82,7 +82,7 @@ class Group:
         """Return True if `waiter` gets the turn. Otherwise it is woken when the turn is free."""
         with self._mutex:
             turn = self._turns.setdefault(_loop_of(waiter), _Turn())
-            turn.queue[waiter] = None  # first, so that a waiter that leaves meanwhile finds it
+            turn.queue[waiter] = None  # enqueue first, so a concurrent `leave` sees the waiter
             if turn.holder is None:
                 turn.holder = waiter
             if turn.holder is waiter:
@@ -123,7 +123,7 @@ class Groups:
         self._mutex = new_rlock()
         self._groups: WeakValueDictionary[int, Group] = WeakValueDictionary()
         self.used = False
-        """Whether a group has ever existed. Commits check this, as it is faster than `bool`."""
+        """Whether a group has ever existed. Commits read this flag: `bool(self)` is slower."""
 
     def __bool__(self) -> bool:
         return bool(self._groups)
@@ -164,7 +164,7 @@ class Groups:
             group.notify_all()
 
     def leave(self, *, of_all: bool = False) -> list[Member]:
-        """Make the consumers of closed databases, or `of_all` databases, release their events.
+        """Make orphaned consumers (all consumers, if `of_all`) release their events.
 
         Returns the consumers that have events to release.
         """
@@ -177,7 +177,7 @@ def close_members(groups: Iterable[Groups], *, of_all: bool = False) -> None:
 
     `of_all` includes the consumers of open databases. It is used when the process exits.
     """
-    if sys.is_finalizing():  # other threads never run again
+    if sys.is_finalizing():  # other threads cannot run during interpreter shutdown
         return
     leaving = [member for store_groups in groups for member in store_groups.leave(of_all=of_all)]
     deadline = time.monotonic() + CLOSING_S

@@ -40,7 +40,7 @@ def _retrieve_exception(future: "asyncio.Future[Any]") -> None:
 
 
 class Cancellable:
-    """A progress callback that ends the work when its call was cancelled."""
+    """A progress callback that aborts the work once the call is cancelled."""
 
     def __init__(self, on_progress: Callable[[int, int], None] | None) -> None:
         self._on_progress = on_progress

@@ -24,9 +24,9 @@ from pyesdb.runtime.telemetry.log import logger
 STOP_S = 1.0
 """How long the end of a block waits for work in progress, which may wait for another process."""
 _WAITING_MAX = 3
-"""A thread ends if this many other threads are waiting."""
+"""At most this many threads wait for a task; surplus threads exit."""
 _STAGGER_S = 0.013
-"""Tasks begin this far apart, because tasks that are due together need a thread each."""
+"""The offset between task start times. Tasks that are due together would need a thread each."""
 
 
 @dataclass(eq=False)
@@ -123,7 +123,7 @@ class PeriodicTasks:
         with self._mutex:
             self._is_stopped = True
             self._changed.notify_all()
-        if not sys.is_finalizing():  # a daemon thread never runs again then
+        if not sys.is_finalizing():  # daemon threads cannot run during interpreter shutdown
             deadline = time.monotonic() + 5.0
             for thread in self._started.copy() - {threading.current_thread()}:
                 thread.join(max(0.0, deadline - time.monotonic()))
@@ -132,7 +132,7 @@ class PeriodicTasks:
         """Wait until no other thread runs a removed task. The caller holds the mutex."""
         self._changed.notify_all()
         idle = 0, threading.get_ident()
-        if not sys.is_finalizing():  # a daemon thread never runs again then
+        if not sys.is_finalizing():  # daemon threads cannot run at shutdown
             self._finished.wait_for(lambda: task.thread in idle, STOP_S)
 
     def _start(self) -> None:

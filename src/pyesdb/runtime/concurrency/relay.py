@@ -39,11 +39,11 @@ The duration of a job does not show that, because each further thread makes all 
 LATE_S = 0.1
 """If slow jobs delay another job for this long, further threads share them."""
 SLOW_THREADS_MAX = 32
-"""Slow jobs may only lack processor time, so they get fewer threads than blocked jobs."""
+"""The thread limit for slow jobs. It is below THREADS_MAX, as they may just be starved of CPU."""
 THREADS_MAX = 512
-"""If this many jobs are blocked, the whole disk has probably stalled."""
+"""The thread limit. If this many jobs are blocked, the whole disk has probably stalled."""
 GATHERED_JOBS_MAX = 64
-"""Gathered items are passed on after this many jobs at the latest."""
+"""Gathered items are flushed after at most this many jobs."""
 LINGER_S = 2.0
 """How long a thread waits for new work before it ends."""
 
@@ -80,7 +80,7 @@ class Relay:
         self._gathered: dict[Callable[[list[Any]], None], list[Any]] = {}
         self._turn: int | None = None
         self._spare: int | None = None
-        """The one thread that waits for work."""
+        """The id of the single idle thread, if there is one."""
         self._working = 0
         """The number of threads that run jobs."""
         self._last_progress = 0.0
@@ -116,7 +116,7 @@ class Relay:
         return future
 
     def hold(self, function: Callable[[list[T]], None], items: list[T]) -> bool:
-        """See `gather`. Returns False if this thread lacks the turn, and so is not watched."""
+        """Buffer items for `gather`. False if this thread lacks the turn, and so is unwatched."""
         with self._mutex:
             if self._turn != threading.get_ident():
                 return False
@@ -125,7 +125,7 @@ class Relay:
 
     def shutdown(self) -> None:
         """Refuse new jobs, and wait for the submitted jobs."""
-        if sys.is_finalizing():  # other threads never run again
+        if sys.is_finalizing():  # other threads cannot run at shutdown
             return
         with self._mutex:
             self._is_shut_down = True
@@ -163,7 +163,7 @@ class Relay:
                     return
 
     def _run_jobs(self, thread_id: int) -> None:
-        """Run jobs. Without the turn, continue only while the queue is held up."""
+        """Run queued jobs. A thread without the turn continues only while the queue is stalled."""
         for _ in range(GATHERED_JOBS_MAX):
             with self._mutex:
                 if not self._jobs:

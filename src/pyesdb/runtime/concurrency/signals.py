@@ -101,7 +101,7 @@ class Signal:
     """Wakes its waiters once. `on_wait()` is called each time a waiter is added."""
 
     def __init__(self, on_wait: Callable[[], None] = lambda: None) -> None:
-        # reentrant, because garbage collection may end a waiting task while this thread holds it
+        # Use an RLock: garbage collection may end a waiting task while this thread holds the lock.
         self._mutex = new_rlock()
         self._on_wait = on_wait
         self.waiting: dict[Waiter, None] = {}
@@ -154,7 +154,7 @@ class Head(Signal):
         """The last position that this process committed. Only the leader advances it."""
         self._seen = 0
         self.notified = 0
-        """All waiters were notified of a head at least as high as this."""
+        """The head position up to which all waiters have been notified."""
 
     @property
     def position(self) -> int:

@@ -20,7 +20,7 @@ def start_thread(function: Callable[..., None], *args: object) -> bool:
 
     This is one C call, so a signal arrives before or after it and never in between.
     """
-    if sys.is_finalizing():  # it would never run
+    if sys.is_finalizing():  # a thread started during interpreter shutdown never runs
         return False
     try:
         _thread.start_new_thread(function, args)

@@ -20,7 +20,7 @@ from itertools import count
 from pyesdb.runtime.telemetry.log import logger
 
 Action = Callable[[], float | None]
-"""Does what is due without blocking. Returns when to be called again (monotonic), or None."""
+"""A non-blocking timer callback. It returns the monotonic time of its next run, or None."""
 
 
 class Timer:

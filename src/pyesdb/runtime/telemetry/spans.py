@@ -90,7 +90,7 @@ def is_in_span() -> bool:
     trace: Any = sys.modules.get(OPENTELEMETRY)
     try:
         return trace.get_current_span() is not trace.INVALID_SPAN
-    except AttributeError:  # it is not imported, or another thread is importing it
+    except AttributeError:  # OpenTelemetry is not imported, or is still being imported
         return False
 
 
@@ -146,7 +146,7 @@ def process_span(name: str, events: Sequence[RecordedEvent]) -> SpanBlock:
 
 @contextmanager
 def _use_all_spans(tracer: Tracer, name: str, events: Sequence[RecordedEvent]) -> Generator[None]:
-    """A span has only one parent, so a batch from several appends adds a span to each trace."""
+    """Open a span in each recent append's trace, because a span can have only one parent."""
     appends: dict[str, list[RecordedEvent]] = {}
     for event in events:
         appends.setdefault(traceparent_in(raw_metadata(event)), []).append(event)

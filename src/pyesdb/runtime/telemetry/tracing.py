@@ -6,10 +6,10 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 
 OPENTELEMETRY = "opentelemetry.trace"
-"""Frequent calls look for this name in `sys.modules` before they do anything for tracing."""
+"""Hot paths skip tracing unless this module is in `sys.modules`."""
 
 relayed: ContextVar[str | None] = ContextVar("relayed", default=None)
-"""The argument of the enclosing `relaying` block."""
+"""The traceparent passed to the enclosing `relaying` block; None outside such a block."""
 
 
 def traceparent() -> str:
@@ -17,7 +17,7 @@ def traceparent() -> str:
     if (parent := relayed.get()) is not None:
         return parent
     get_span = getattr(sys.modules.get(OPENTELEMETRY), "get_current_span", None)
-    if get_span is None:  # the application does not use it, or another thread is importing it
+    if get_span is None:  # OpenTelemetry is not imported, or is still being imported
         return ""
     context = get_span().get_span_context()
     if not context.is_valid:

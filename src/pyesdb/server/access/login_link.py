@@ -12,7 +12,7 @@ VALID_S = 300.0
 
 
 class LoginLink:
-    """Issues codes that stand for the local token. Only the newest code works, and only once."""
+    """Issues one-time codes that substitute for the local token. Only the newest code is valid."""
 
     def __init__(self) -> None:
         self._digest, self._expires = b"", 0.0

@@ -48,8 +48,8 @@ class Paths:
         return re.compile(f"({'|'.join(map(re.escape, longest_first))}){_PATH_SUFFIX}")
 
     def text(self, text: str, identity: Identity | None) -> str:
-        """Clean a recorded reason. `identity` is None for an unauthenticated client."""
-        # paths first, because a directory like "data 2 (copy)" has the form of a process
+        """Strip paths and command lines from text. `identity` is None if unauthenticated."""
+        # Strip paths first: a directory like "data 2 (copy)" also matches `_COMMAND_LINE`.
         return _COMMAND_LINE.sub("", self._without_paths(text, identity))
 
     def _redact_part(self, part: Part, identity: Identity | None) -> Part:

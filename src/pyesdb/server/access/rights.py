@@ -59,7 +59,7 @@ class Identity(NamedTuple):
 
 
 _WRITER_QUERIES = (q.CommandOutcome, q.TrackedPosition)
-"""The queries that a writer must run to resume after a crash."""
+"""Queries that need "write" instead of "read": a writer runs them to resume after a crash."""
 
 
 def needs(what: object, store_id: str) -> list[Need]:
@@ -70,7 +70,7 @@ def needs(what: object, store_id: str) -> list[Need]:
     match what:
         case c.AppendEvents():
             return [("write", store_id)]
-        case q.Sql():  # it can occupy a CPU for seconds
+        case q.Sql():  # needs "manage" because a statement can occupy a CPU for seconds
             return [("manage", store_id)]
         case q.Query():
             return [("write" if isinstance(what, _WRITER_QUERIES) else "read", store_id)]

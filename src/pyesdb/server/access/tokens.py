@@ -107,7 +107,7 @@ class Tokens:
         )
 
     async def _catch_up(self, digest: bytes) -> None:
-        """Read the tokens that other nodes have added. Raises Unavailable if in doubt."""
+        """Fetch new tokens. Raises Unavailable if the barrier fails and `digest` is unknown."""
         is_confirmed = await self._barriers.catch_up()
         await self.refresh()
         if not is_confirmed and digest not in self._by_digest:

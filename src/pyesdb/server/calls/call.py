@@ -158,7 +158,7 @@ class ClientState:
 
     def resume(self) -> None:
         """Start the work that was deferred until the client had read its answers."""
-        with self._mutex:  # even if nothing seems held: a thread may be about to add work
+        with self._mutex:  # lock even if the list looks empty: a thread may be about to append
             deferred, self._deferred = self._deferred, []
         for work in deferred:
             work()

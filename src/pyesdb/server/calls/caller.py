@@ -131,7 +131,7 @@ class Caller:
                     halted_stores.add(call.message.store)
                     self._commands.start(commands)
                     commands = []
-                    self._commands.forward_halted()  # or this call would overtake them
+                    self._commands.forward_halted()  # first, so this call cannot overtake them
                 if router is None and is_halted:
                     call.refuse(halted_error())
                     continue
@@ -156,7 +156,7 @@ class Caller:
             return shared.is_halted(call.message)
         if not self.client.identity.is_forwarded:
             return False
-        # The client would not see this node's `stale_since`.
+        # Route stale reads elsewhere: the client would not see this node's `stale_since`.
         message = call.message
         return shared.needs_halted_catalog(message) or shared.reads_halted_replica(message)
 
@@ -255,7 +255,7 @@ class Caller:
         self.client.gone |= isinstance(error, (AccessDenied, RequestError))
         if not self.ended.done():
             self.ended.set_exception(error)
-            self.ended.exception()  # or asyncio warns if the protocol never reads it
+            self.ended.exception()  # mark it as retrieved, so that asyncio does not warn
 
     def close(self) -> None:
         """Disconnect the client. Its queued commands are still stored, unless they time out."""

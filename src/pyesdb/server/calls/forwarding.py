@@ -156,7 +156,7 @@ class Router:
         elsewhere = error if isinstance(error, StoreElsewhere) else None
         if elsewhere is not None:
             self._forwarding.mark_elsewhere(elsewhere)
-            error = None  # nothing was done here
+            error = None  # this node did not run the call
         if _remaining_s(call) <= 0:
             call.refuse(error or deadline_error())
         elif self._client.shared.health.is_stopping and error is None:

@@ -20,18 +20,18 @@ from typing import Any
 from pyesdb.runtime.telemetry.log import logger
 
 AWAY_S = 0.01
-"""The longest pause of the loop. The standby thread wakes this often while there is work."""
+"""How long the loop may stay stopped; also the standby thread's poll interval during work."""
 
 
 class StandbyLoop(asyncio.SelectorEventLoop):
-    """An event loop with `run_outside`."""
+    """An event loop that a standby thread takes over if work in `run_outside` takes too long."""
 
     def __init__(self) -> None:
         super().__init__()
         self._work: Callable[[], None] | None = None
         """The work that is about to run, or is running."""
         self._must_return = False
-        """True once `stop` was called. The loop also stops for each piece of work."""
+        """True after `stop`. Distinguishes a real stop from a pause for `run_outside`."""
         self._mutex = threading.RLock()  # a signal handler may schedule a callback
         self._absent_thread_id: int | None = None
         """The id of the loop's thread, while it works and no thread runs the loop."""

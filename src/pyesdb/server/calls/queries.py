@@ -157,7 +157,7 @@ def find(call: ClientCall) -> None:
 
 def is_quick(query: q.Query[Any]) -> bool:
     """True if a query reads few rows. A read of an earlier state may skip any number of rows."""
-    if isinstance(query, q.ReadStream):  # only its first page
+    if isinstance(query, q.ReadStream):  # only the first page is read on the loop
         return query.until is None and query.until_time is None
     return isinstance(query, _SINGLE_ROW_QUERIES)
 

@@ -119,7 +119,7 @@ def _administer(
         identity.name, identity.host, f"pyesdb {client.version}", call.message.id.hex()
     ):
         node = client.shared.database.node
-        # a reader must not add events
+        # Ignore the key of a read-only request: readers must not add catalog events.
         is_keyed = request.CHANGES and keyed.is_keyed(call.message.id)
         try:
             if isinstance(request, files.TransferRequest):
@@ -249,7 +249,7 @@ class RecordedRequests:
 def _answer(database: EmbeddedDatabase, request: a.Request[Any], event: RequestEvent) -> Any:
     if event.refusal:
         raise keyed.repeated_refusal(event.refusal)
-    if isinstance(request, files.RestoreSent):  # `transfers` has run it as this request
+    if isinstance(request, files.RestoreSent):  # `transfers` ran it as a RestoreBackup
         request = a.RestoreBackup(request.name, request.as_)
     handler = database.handlers.get(type(request))
     return handler and handler.resume and handler.resume(database.node, validate(request), event)
@@ -303,7 +303,7 @@ class Requests:
     def __init__(self) -> None:
         self._mutex = threading.Lock()
         self._by_id: OrderedDict[tuple[str, bytes], RunningRequest] = OrderedDict()
-        """Oldest first. To find the oldest entry, a plain dict would scan its deleted entries."""
+        """Oldest first. Keep the OrderedDict: a dict scans deleted entries to find its first."""
 
     def get(self, client: str, id_: bytes) -> tuple[RunningRequest, bool]:
         """Return the request with this id, and whether it is new. The caller runs a new request.
@@ -318,7 +318,7 @@ class Requests:
                 earlier = None
             if earlier is not None and not earlier.is_postponed:
                 return earlier, False
-            self._by_id.pop((client, id_), None)  # it moves to the end
+            self._by_id.pop((client, id_), None)  # so that it is reinserted as the newest
             self._evict_answered()
             request = self._by_id[client, id_] = RunningRequest()
             return request, True

@@ -49,7 +49,7 @@ class Service:
         self._handlers = CommonHandlers(QuickQueries(), RequestRunner(database), forwarding)
         self._watch_task: asyncio.Task[None] | None = None
         self._refresh_waiter: AsyncWaiter | None = None
-        """The waiter of `_watch`, once it has read the tokens. A change unregisters it."""
+        """Registered by `_watch` for the tokens it has read; a catalog change unregisters it."""
 
     async def identify(self, scope: Scope) -> Identity:
         """Return the identity of the sender of an ASGI request.

@@ -59,7 +59,7 @@ class ServiceOptions(NamedTuple):
     keep_free_bytes: int | None = None
     certificate: Callable[[], CertificateState | None] = lambda: None
     backups: Mapping[str, float] | None = None
-    """When the newest scheduled backup of each store began."""
+    """The start time of each store's latest scheduled backup."""
     overview: Overview | None = None
     recovery: Recovery | None = None
     nodes: Callable[[int | None], Sequence[Address]] | None = None

@@ -25,7 +25,7 @@ from pyesdb.server.access.rights import Identity
 THREADS = 8
 """The size of the thread pool, for all tokens."""
 QUERIES_PER_TOKEN, QUERIES_ALONE = 1, 4
-"""How many queries of one token may run at once: while other tokens are active, and otherwise.
+"""A token's limit on concurrent queries: when other tokens are active, and when it is alone.
 
 Queries are CPU-bound, so more threads would hardly be faster and would delay other tokens.
 """
@@ -117,7 +117,7 @@ class _WorkQueue:
                 self._running -= 1
                 return None
         try:
-            self._start_once(next_work)  # after the work of other tokens
+            self._start_once(next_work)  # queues behind other tokens' work
         except RuntimeError:
             return next_work
         return None
@@ -165,7 +165,7 @@ class Share:
         self.waiting = _WorkQueue(lambda: WAITING_OF_ONE, pool.submit)
         self.long = _WorkQueue(lambda: LONG_OF_ONE, _start_thread)
         self.sql = _WorkQueue(lambda: 1, start_sql or _start_thread)
-        """One statement of the token at a time joins the server's queue, so tokens take turns."""
+        """Admits one SQL statement at a time to the server's queue, so that tokens take turns."""
         self.connections = 0
         self.unread_bytes = 0
         """Bytes of answers that the token's clients have not read."""

@@ -205,7 +205,7 @@ class Transfers:
                 self.space.check()
                 on_step(done, total)
 
-            if transfer.written is None:  # otherwise this is a repeated request
+            if transfer.written is None:  # a repeated request reuses the file
                 if isinstance(request, files.WriteTrashBackup):
                     record, source = find_in_trash(node, request.store_id, request.incarnation)
                     write = partial(write_trash_backup, node, record, source)

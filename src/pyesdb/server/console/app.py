@@ -58,7 +58,7 @@ Handler = Callable[[Visit], Awaitable[Response]]
 
 
 class _Endpoint(NamedTuple):
-    """An ASGI application. Starlette would pass a `Request` to a function, and only for GET."""
+    """Wraps a handler as an ASGI app: Starlette treats a plain function as a GET-only view."""
 
     answer: Callable[[Handler, Scope, Receive, Send], Awaitable[None]]
     handler: Handler
@@ -118,7 +118,7 @@ class Console:
         except e.Unauthenticated as error:
             if visit.options.authenticate is None:
                 response = login.ask_to_log_in(visit)
-            else:  # the application around this server has its own login
+            else:  # the enclosing application handles login
                 response = await _error_page(visit, error)
         except e.PyesdbError as error:
             response = await _error_page(visit, error)
@@ -202,7 +202,7 @@ async def _render_question(
     question = await visit.handle.run(partial(action, visit))
     subject = await visit.handle.run(partial(forms.subject_of, visit, question))
     if form and form.text("subject") not in ("", subject):
-        form = None  # its values are outdated, and would undo the other change
+        form = None  # discard the stale values, which would undo the concurrent change
     warning, error = (error, None) if isinstance(error, ConfirmationRequired) else (None, error)
     view = View(
         "question.html", question=question, subject=subject, form=form, error=error, warning=warning
@@ -214,7 +214,7 @@ async def _submit(
     visit: Visit, action: Action, form: Form, allowance: audit_log.AuditQuota
 ) -> ActionResult | View:
     user = visit.handle.identity.name
-    is_limited = not visit.may("manage")  # that right can append to the catalog anyway
+    is_limited = not visit.may("manage")  # managers can append to the catalog anyway
     if is_limited:
         allowance.check(user)
     question = await action(visit)
@@ -249,7 +249,7 @@ async def _error_page(visit: Visit, error: e.PyesdbError) -> Response:
     if isinstance(error, e.StoreNotFound):
         frame.remember_store(visit, exists=False)
     view, status = View("error.html", error=error), usual_status(type(error))
-    if isinstance(error, e.Unauthenticated):  # 401 would need a challenge header
+    if isinstance(error, e.Unauthenticated):  # send 403, because 401 requires WWW-Authenticate
         status = 403
     if hasattr(visit, "handle"):
         with suppress(e.PyesdbError):

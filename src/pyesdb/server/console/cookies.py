@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 SESSION_S = 12 * 3600
 YEAR_S = 365 * 86_400
 _UNSIGNED = ("theme", "zone")
-"""Preferences must survive a restart, which changes the key. Their readers validate them."""
+"""Unsigned, because a restart changes the signing key. Code that reads them must validate them."""
 
 
 def signing_key(cluster_secret: str | None) -> bytes:
@@ -61,13 +61,13 @@ class Cookies:
         return self._signature("id", self._request.cookies.get(f"{self._prefix}-{kind}", ""))[:32]
 
     def set(self, kind: str, value: list[str], lifetime_s: int) -> None:
-        """Set a cookie with the response."""
+        """Queue a cookie for the response."""
         encoded = msgspec.json.encode((clock.now_us() + lifetime_s * 1_000_000, value))
         payload = base64.urlsafe_b64encode(encoded).decode().rstrip("=")
         self._changes[kind] = f"{payload}.{self._signature(kind, payload)}", lifetime_s
 
     def delete(self, kind: str) -> None:
-        """Delete a cookie with the response."""
+        """Queue a cookie's deletion for the response."""
         self._changes[kind] = "", 0
 
     def _signature(self, kind: str, payload: str) -> str:

@@ -68,9 +68,9 @@ def check_started_here(visit: Visit) -> None:
 
 
 async def subject_of(visit: Visit, question: ActionForm) -> str:
-    """Return a digest of what a question is about. Its form sends the digest back."""
+    """Return a digest of the action's target. The form echoes it, so that changes are detected."""
     incarnation = None
-    if visit.store_id and visit.may("read"):  # this also works for a failed store
+    if visit.store_id and visit.may("read"):  # DescribeStore works even on a failed store
         incarnation = (await visit.handle.administer(DescribeStore(visit.store_id))).incarnation
     elif visit.store_id:
         incarnation = (await visit.handle.backend(visit.store_id)).incarnation
@@ -78,8 +78,8 @@ async def subject_of(visit: Visit, question: ActionForm) -> str:
 
 
 async def check_answer(visit: Visit, question: ActionForm, form: Form) -> None:
-    """Raise an error if the question's subject has changed, or the typed name is wrong."""
-    subject = form.text("subject")  # the form of `ui.post` skips the question, and has none
+    """Raise if the action's target has changed, or the user mistyped the confirmation name."""
+    subject = form.text("subject")  # empty for `ui.post` forms, which skip confirmation
     if subject and subject != await subject_of(visit, question):
         raise ConflictError(
             "This was changed or replaced after you opened the form, so your action was not run. "

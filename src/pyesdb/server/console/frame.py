@@ -28,13 +28,13 @@ class Frame(NamedTuple):
 
 
 def leave_message(visit: Visit, done: ActionResult) -> None:
-    """Keep the message of an action for the next page."""
+    """Store an action's message in a cookie, for display on the next page."""
     message = [done.message[:_MESSAGE_CHARACTERS_MAX], *(done.offer or ())]
     visit.cookies.set("message", message, _MESSAGE_S)
 
 
 async def frame_of(visit: Visit, view: View) -> Frame:
-    """Return the frame of a page. A live update does not replace the frame, so it gets none."""
+    """Return a page's frame, or an empty one for a live update, which does not redraw it."""
     if visit.is_poll:
         return Frame([], [])
     message = visit.cookies.get("message")

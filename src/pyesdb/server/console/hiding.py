@@ -10,7 +10,7 @@ from pyesdb.server.console.routes import Form
 
 SETTINGS = ("max_age", "max_count")
 Limits = Mapping[str, Any]
-"""Settings by name. None is no limit, and a missing setting is left to the server."""
+"""Limits by setting name. None means unlimited; an omitted setting uses the server's value."""
 
 
 def confirm(form: Form, streams: str, before: Limits, after: Limits) -> None:

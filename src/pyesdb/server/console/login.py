@@ -27,7 +27,7 @@ _RECORD_S = 5.0
 
 
 async def authenticate(handles: Handles, logouts: Logouts, visit: Visit) -> None:
-    """Give a visit its database handle. Raises Unauthenticated if the user must log in."""
+    """Authenticate, and set `visit.handle`. Raises Unauthenticated if the user must log in."""
     options, session = visit.options, visit.cookies.get("session")
     needs_no_cookie = options.authenticate or options.access.get("open_to_all")
     if not (session or needs_no_cookie or "authorization" in visit.request.headers):
@@ -41,7 +41,7 @@ async def authenticate(handles: Handles, logouts: Logouts, visit: Visit) -> None
 
 
 def _has_ended(handles: Handles, logouts: Logouts, token: str, session: str) -> bool:
-    """Check the logouts of this process, and the logouts that the catalog has from any node."""
+    """True if this process or the catalog has recorded a logout for the session."""
     now = clock.now_us()
     return logouts.refuses(token, session, now) or handles.logouts.refuses(token, session, now)
 
@@ -93,13 +93,13 @@ async def _read_token_digest(visit: Visit) -> bytes | None:
 
 
 async def log_out(handles: Handles, logouts: Logouts, visit: Visit) -> Response:
-    """End the session, also for copies of its cookie, and delete the cookies."""
+    """End the session, which invalidates any copy of its cookie, and delete the cookies."""
     response: Response = RedirectResponse(visit.url("/login"), 303)
     try:
         if visit.cookies.get("session"):
             await _end_session(handles, logouts, visit)
     except Unauthenticated:
-        pass  # it has already ended
+        pass  # the session has already ended
     except (PyesdbError, TimeoutError):
         error = Unavailable(
             "This browser is logged out, but the logout may not have been recorded. If the "
@@ -117,7 +117,7 @@ async def _end_session(handles: Handles, logouts: Logouts, visit: Visit) -> None
     now = clock.now_us()
     until = now + SESSION_S * 1_000_000
     logouts.add(token, session, until, now)
-    if visit.options.access.get("cluster"):  # a single server's cookies end at its restart
+    if visit.options.access.get("cluster"):  # a single server's restart invalidates its cookies
         async with asyncio.timeout(_RECORD_S):
             await visit.handle.record(
                 SESSION_PREFIX + token, LOGGED_OUT, {"id": session, "until": until}

@@ -1,4 +1,4 @@
-"""Finds what a typed or pasted text names in a store: streams, a position or an event's id."""
+"""Resolves search text to streams, or to an event by its position or id."""
 
 from __future__ import annotations
 

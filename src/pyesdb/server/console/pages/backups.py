@@ -45,7 +45,7 @@ async def backups(visit: Visit) -> View:
 
 @action("/stores/{store}/backups/restore", needs="manage")
 async def restore(visit: Visit) -> ActionForm:
-    """Create a store as this one was at a time."""
+    """Restore this store to a point in time, as a new store."""
 
     async def submit(form: Form) -> View:
         target = check_store_id(form.trimmed("id"))
@@ -86,7 +86,7 @@ def _invalid_time(form: Form) -> RequestError:
 
 @action("/stores/{store}/backups/erase", needs="manage")
 async def erase(visit: Visit) -> ActionForm:
-    """Delete the past of a store from the bucket."""
+    """Delete a store's backup history from the bucket."""
     store_id, back = visit.store_id, visit.url("/stores/{store}/backups")
 
     async def submit(_: Form) -> ActionResult:

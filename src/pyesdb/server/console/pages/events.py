@@ -25,7 +25,7 @@ _US = 1_000_000
 
 
 class Period(NamedTuple):
-    """The columns of a chart. Every `labelled`-th column has a label."""
+    """A chart's time range, divided into columns. `labelled` is the interval between labels."""
 
     columns: int
     step_s: int
@@ -164,7 +164,7 @@ async def _histogram(visit: Visit) -> Histogram:
 
 
 async def _choose_period(visit: Visit, end: datetime) -> str:
-    """Choose a period: less than an hour if that has all events, else the shortest that has any."""
+    """Choose a sub-hour period that covers all events, or else the shortest non-empty long one."""
     lengths = [0, *[period.columns * period.step_s * _US for period in PERIODS.values()]]
     times = tuple(to_us(end) - length for length in lengths)
     head, *starts = await visit.ask(b.PositionsAt(times))
@@ -176,6 +176,6 @@ async def _choose_period(visit: Visit, end: datetime) -> str:
 
 @page("/stores/{store}/code")
 async def code(visit: Visit) -> View:
-    """Show the read of a list of events as code."""
+    """Show code snippets that read the listed events."""
     has_words = any(term.kind == "word" for term in filter_line.parse(visit.trimmed("q")))
     return View("code.html", snippets=snippets.read(visit), has_words=has_words)

@@ -40,7 +40,7 @@ async def server(visit: Visit) -> View:
 
 @action("/server/drain", needs="admin")
 async def drain(visit: Visit) -> ActionForm:
-    """Move all stores off a node. With the parameter `undo`, let the node have stores again."""
+    """Move all stores off a node. With the parameter `undo`, let the node host stores again."""
     name, is_undo, back = visit.required("node"), bool(visit.text("undo")), visit.url("/server")
     cluster = await visit.handle.administer(a.DescribeCluster())
     if name not in {node.name for node in cluster.nodes}:

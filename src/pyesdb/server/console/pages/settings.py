@@ -38,7 +38,7 @@ async def _describe_store(visit: Visit) -> str:
 
 @page("/stores/{store}/settings")
 async def settings(visit: Visit) -> View:
-    """Show the use of each limit, the settings with their origin, and the replicas."""
+    """Show usage against each limit, each setting with its source, and the replicas."""
     listing = await attempt(visit.handle.administer(m.ListStoreRows(store_id=visit.store_id)))
     cluster = None
     if visit.options.nodes and visit.may("admin"):

@@ -1,4 +1,4 @@
-"""Read-only SQL on one store. A statement changes nothing, so it is in the address if it fits."""
+"""Read-only SQL on one store. Statements have no side effects, so short ones go in the URL."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from pyesdb.server.gateway.bodies import read_body
 _CELLS_MAX = 5_000
 """A page shows no more cells than this. A download has the whole result."""
 _ADDRESS_MAX = 4_000
-"""The longest address with a statement. By default, nginx refuses a request line above 8 KiB."""
+"""The maximum length of a URL with SQL. By default, nginx refuses a request line above 8 KiB."""
 _POSITION = re.compile(r"(\w+_)?position|(min|max)\(position\)", re.IGNORECASE)
 _IDENTIFIER = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
@@ -58,7 +58,7 @@ async def _run(visit: Visit, statement: str) -> SqlResult:
 
 
 async def _statement(visit: Visit) -> str:
-    """Return the statement in the form or the address."""
+    """Return the SQL from the POST body or the URL."""
     if visit.request.method != "POST":
         return visit.text("sql").strip()
     fields = await visit.handle.decode(await read_body(visit.request.scope), decode)

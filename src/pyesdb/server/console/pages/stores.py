@@ -25,7 +25,7 @@ async def stores(visit: Visit) -> View:
     totals = await visit.handle.administer(m.SumUpStores(period))
     if not visit.text("period") and _steps(totals) <= charts.YOUNG_MINUTES:
         period, totals = "15m", await visit.handle.administer(m.SumUpStores("15m"))
-    # Without a chosen period, the curves of a young server leave out the time before its start.
+    # Unless the user chose a period, omit the time before the server started.
     steps = 0 if visit.text("period") else _steps(totals)
     show: Any = visit.choice("show", "all", "attention", "active", "idle")
     sort: Any = visit.choice("sort", *dict.fromkeys(("events", *get_args(m.StoreOrder))))
@@ -61,7 +61,7 @@ def _steps(totals: m.Totals) -> int:
 
 @action("/new-store", needs="manage")
 async def create_store(visit: Visit) -> ActionForm:
-    """Create a store. Its other settings are on its page of settings."""
+    """Create a store. The remaining settings can be edited on its settings page."""
 
     async def submit(form: Form) -> ActionResult:
         store_id = form.required("id").strip()

@@ -1,4 +1,4 @@
-"""One stream: its lanes and its time line."""
+"""The page for one stream: a chart with a lane per event type, and a timeline."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def stream(visit: Visit) -> View:
     info = await visit.store.stream_info(name)
     version = whole_number(visit.trimmed("q").removeprefix("v"))
     if (whole_number(visit.trimmed("q")) or 0) > info.version:
-        version = None  # a number in the data
+        version = None  # too high for a version, so search the data for the number
     last = visit.number("to") if version is None else version
     line = visit.trimmed("q") if version is None else ""
     store, previews, oldest, newest = await asyncio.gather(
@@ -99,7 +99,7 @@ async def stream(visit: Visit) -> View:
 
 
 async def _search(visit: Visit, name: str, line: str, last: int | None) -> b.PreviewPage:
-    """Read one event more than a page shows, for the gap of the last row."""
+    """Read a page plus one event, which is needed to compute the last row's time gap."""
     top = visit.number("top")
     query = b.Previews(
         before=visit.number("before") if top is None else top + 1,

@@ -108,7 +108,7 @@ async def truncate(visit: Visit) -> ActionForm:
 
 @action("/stores/{store}/stream/delete", needs="write")
 async def delete(visit: Visit) -> ActionForm:
-    """Delete a stream, unless it has grown since the question counted its events."""
+    """Delete a stream, unless events were appended after the confirmation form was shown."""
     info = await visit.store.stream_info(visit.required("name"))
 
     async def submit(form: Form) -> ActionResult:
@@ -129,7 +129,7 @@ async def delete(visit: Visit) -> ActionForm:
 
 @action("/stores/{store}/stream/tombstone", needs="manage")
 async def tombstone(visit: Visit) -> ActionForm:
-    """Delete a stream, and block its name, unless it has grown since the question."""
+    """Delete a stream and block its name, unless it has grown since the form was shown."""
     info = await visit.store.stream_info(visit.required("name"))
 
     async def submit(form: Form) -> ActionResult:

@@ -30,7 +30,7 @@ _SAMPLED_MAX = 100
 
 
 def page_of(visit: Visit) -> str:
-    """Return the address of the subscription in the parameter `name`."""
+    """Return the page URL for the subscription in the parameter `name`."""
     return visit.url("/stores/{store}/subscription", name=visit.text("name"))
 
 
@@ -123,7 +123,7 @@ async def subscription(visit: Visit) -> View:
 
 
 def _conditions(clause: Clause) -> list[list[str]]:
-    """Write a clause in the terms of the filter line. An event matches one term of each list."""
+    """Convert a clause to lists of filter terms. An event must match one term in each list."""
 
     def any_of(kind: str, names: tuple[str, ...]) -> list[str]:
         rest = [f"{len(names) - _NAMES_SHOWN:,} more"] if names[_NAMES_SHOWN:] else []
@@ -170,7 +170,7 @@ def _parse_settings(form: Form) -> Any:
         "order": form.text("order") or None,
         "on_poison": form.text("on_poison") or None,
     }
-    if values["order"] == "none":  # events without an order never wait for a parked event
+    if values["order"] == "none":  # unordered delivery never waits for a parked event
         values["on_poison"] = "park_event"
     return {name: value for name, value in values.items() if value is not None}
 
