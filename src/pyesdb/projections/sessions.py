@@ -132,11 +132,11 @@ async def check(connection: Any) -> None:
     await _fetch_value(connection, "SELECT 1")
 
 
-def _forget() -> None:
+def _reset_after_fork() -> None:
     """Drop the parent's sessions in a forked child."""
     global _mutex
     _mutex = new_lock()
     _sessions.clear()
 
 
-inherited.in_child(_forget)
+inherited.in_child(_reset_after_fork)

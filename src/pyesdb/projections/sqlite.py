@@ -193,7 +193,7 @@ class SqliteModel:
             self._begun = True
             try:
                 if not reading and not self._is_set_up:
-                    self._set_up()
+                    self._enable_wal()
                 self.tx.execute(_BEGIN_READING if reading else _BEGIN)
             except sqlite3.OperationalError as error:
                 self._begun = False
@@ -207,7 +207,7 @@ class SqliteModel:
                 self._refused = False
                 return True
 
-    def _set_up(self) -> None:
+    def _enable_wal(self) -> None:
         """Set WAL mode, so that readers and the writer do not block each other.
 
         A power cut may lose the newest transactions with their checkpoints; their events are then

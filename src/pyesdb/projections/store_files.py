@@ -22,7 +22,7 @@ open under another name of the same file."""
 def refuse_store_file(path: str) -> None:
     """Raise RequestError if a file belongs to a store: its own file, a copy or a backup."""
     real = os.path.realpath(path)
-    if _is_in_database(Path(real)) or _has_tables_of_a_store(real):
+    if _is_in_database(Path(real)) or _has_store_tables(real):
         raise pyesdb.RequestError(
             f"{path!r} is the file of an event store, or a backup of one, and a projection would "
             "damage it. Nothing was written. Use another file for the read model."
@@ -45,7 +45,7 @@ def _is_in_database(path: Path) -> bool:
     return path.parents[1].name in _STORE_DIRECTORIES and (base / "pyesdb.json").exists()
 
 
-def _has_tables_of_a_store(path: str) -> bool:
+def _has_store_tables(path: str) -> bool:
     """Whether a file has the tables of a store. It is opened read-only."""
     try:
         stat = os.stat(path)

@@ -21,7 +21,7 @@ SQLAlchemy engine or connection. The async API takes the async connections, pool
 def read_model(target: Target, *, is_async: bool) -> ReadModel:
     """The read model for a target. Raises RequestError."""
     if isinstance(target, str) and "://" in target:
-        return _from_address(target, is_async=is_async)
+        return _model_from_url(target, is_async=is_async)
     if isinstance(target, str | os.PathLike):
         from pyesdb.projections.sqlite import SqliteModel
 
@@ -36,7 +36,7 @@ def read_model(target: Target, *, is_async: bool) -> ReadModel:
                 "AsyncProjection uses SQLite on its own thread: pass the path, not a connection"
             )
         return SqliteModel(target)
-    return _from_driver_object(target, is_async=is_async)
+    return _model_from_driver_object(target, is_async=is_async)
 
 
 def _path(target: "str | os.PathLike[Any]") -> str:
@@ -49,7 +49,7 @@ def _path(target: "str | os.PathLike[Any]") -> str:
     return path
 
 
-def _from_address(target: str, *, is_async: bool) -> ReadModel:
+def _model_from_url(target: str, *, is_async: bool) -> ReadModel:
     scheme = target.partition("://")[0]
     if scheme not in {"postgresql", "postgres"}:
         raise pyesdb.RequestError(
@@ -69,7 +69,7 @@ _ASYNC = {
 }
 
 
-def _from_driver_object(target: Target, *, is_async: bool) -> ReadModel:
+def _model_from_driver_object(target: Target, *, is_async: bool) -> ReadModel:
     kinds = {(cls.__module__.partition(".")[0], cls.__name__) for cls in type(target).__mro__}
     for library, package in (
         ("psycopg", "psycopg"), ("psycopg_pool", "psycopg"), ("sqlalchemy", "sqlalchemy"),

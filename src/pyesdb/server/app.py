@@ -67,7 +67,7 @@ class App:
             case "http":
                 await Exchange(scope, receive, send, self._health).run(self._serve_http)
             case "lifespan":
-                await _lifespan(receive, send)
+                await _serve_lifespan(receive, send)
             case _:
                 raise RuntimeError(f"Unsupported ASGI scope type: {scope['type']}")
 
@@ -127,7 +127,7 @@ def _wants_websocket(scope: Scope) -> bool:
     return any(name == b"sec-websocket-key" for name, _ in scope["headers"])
 
 
-async def _lifespan(receive: Receive, send: Send) -> None:
+async def _serve_lifespan(receive: Receive, send: Send) -> None:
     while True:
         message = await receive()
         await send({"type": f"{message['type']}.complete"})

@@ -164,7 +164,7 @@ class PeriodicTasks:
     def _take(self) -> _Task | None:
         """Wait for a task that is due. Returns None if this thread is not needed."""
         with self._mutex:
-            while len(self._awaited) < _WAITING_MAX and (task := self._earliest()):
+            while len(self._awaited) < _WAITING_MAX and (task := self._next_unclaimed_task()):
                 remaining_s = task.due - time.monotonic()
                 if remaining_s <= 0:
                     task.thread = threading.get_ident()
@@ -176,12 +176,12 @@ class PeriodicTasks:
             self._changed.notify_all()  # this thread's last task may now be the next one due
             return None
 
-    def _earliest(self) -> _Task | None:
+    def _next_unclaimed_task(self) -> _Task | None:
         """Return the next task that no thread runs or waits for."""
         free = [task for task in self._tasks.values() if not (task.thread or task in self._awaited)]
         return min(free, key=lambda task: task.due) if free and not self._is_stopped else None
 
     def _is_unattended(self) -> bool:
         """Whether another thread is needed, because no waiting thread wakes for the next task."""
-        task = self._earliest() if self._may_overlap else None
+        task = self._next_unclaimed_task() if self._may_overlap else None
         return task is not None and all(task.due < other.due for other in self._awaited)

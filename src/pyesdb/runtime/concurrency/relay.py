@@ -48,11 +48,11 @@ LINGER_S = 2.0
 """How long a thread waits for new work before it ends."""
 
 
-class _Current(threading.local):
+class _CurrentRelay(threading.local):
     relay: Relay | None = None
 
 
-_current = _Current()
+_current = _CurrentRelay()
 
 
 def gather(function: Callable[[list[T]], None], items: list[T]) -> None:

@@ -170,7 +170,7 @@ class Head(Signal):
         if position > self.own:
             self.own = position
         if position > self.notified:
-            self._notify_of(position)
+            self._notify_up_to(position)
 
     def on_read(self, position: int) -> None:
         """Record that a read found the store's head at `position`."""
@@ -178,9 +178,9 @@ class Head(Signal):
             return
         with self._mutex:  # if two calls overlap, the higher position wins
             self._seen = max(self._seen, position)
-        self._notify_of(position)
+        self._notify_up_to(position)
 
-    def _notify_of(self, position: int) -> None:
+    def _notify_up_to(self, position: int) -> None:
         """Notify before recording, so that the next caller notifies again after an interrupt."""
         self.notify()
         self.notified = position

@@ -50,7 +50,7 @@ class Paths:
     def text(self, text: str, identity: Identity | None) -> str:
         """Strip paths and command lines from text. `identity` is None if unauthenticated."""
         # Strip paths first: a directory like "data 2 (copy)" also matches `_COMMAND_LINE`.
-        return _COMMAND_LINE.sub("", self._without_paths(text, identity))
+        return _COMMAND_LINE.sub("", self._redact_paths(text, identity))
 
     def _redact_part(self, part: Part, identity: Identity | None) -> Part:
         if part.name == RECORDED:
@@ -59,7 +59,7 @@ class Paths:
             return part
         return Part(part.public)
 
-    def _without_quotes(self, error: BaseException, identity: Identity | None) -> Message:
+    def _redact_quoted_causes(self, error: BaseException, identity: Identity | None) -> Message:
         """Hide the private values of an error's causes, in case it quotes them without marks."""
         message, causes = message_of(error), [error]
         while (cause := causes[-1].__cause__ or causes[-1].__context__) and cause not in causes:
@@ -71,9 +71,9 @@ class Paths:
 
     def _redact_message(self, message: Message, identity: Identity | None) -> Message:
         public = Message(self._redact_part(part, identity) for part in message.parts)
-        return public.map(lambda text: self._without_paths(text, identity))
+        return public.map(lambda text: self._redact_paths(text, identity))
 
-    def _without_paths(self, text: str, identity: Identity | None) -> str:
+    def _redact_paths(self, text: str, identity: Identity | None) -> str:
         def describe_path(match: re.Match[str]) -> str:
             store = _STORE.match(match[0], len(self._base)) if match[1] == self._base else None
             if store is None or identity is None or not identity.may_see(store[1]):
@@ -90,12 +90,12 @@ class Paths:
         """Return the error without the server's paths and without private values."""
         if _is_admin(identity) or not isinstance(error, PyesdbError):
             return error
-        text = self._redact_message(self._without_quotes(error, identity), identity)
+        text = self._redact_message(self._redact_quoted_causes(error, identity), identity)
         if text == str(error):
             return error
         self._log(str(error))
         fields = {
-            name: self._without_paths(value, identity) if isinstance(value, str) else value
+            name: self._redact_paths(value, identity) if isinstance(value, str) else value
             for name, value in error.__dict__.items()
         }
         return error_for(error.code, text, fields)
@@ -125,9 +125,9 @@ class Paths:
                 problems = [
                     replace(
                         problem,
-                        where=self._without_paths(problem.where, identity),
-                        what=self._without_paths(problem.what, identity),
-                        advice=self._without_paths(problem.advice, identity),
+                        where=self._redact_paths(problem.where, identity),
+                        what=self._redact_paths(problem.what, identity),
+                        advice=self._redact_paths(problem.advice, identity),
                     )
                     for problem in answer.problems
                 ]

@@ -89,7 +89,7 @@ class Tokens:
                 )
             return Identity(CLUSTER, host=host, digest=digest)
         if not self._node.follows_catalog:
-            raise catalog_is_stuck()
+            raise stuck_catalog_error()
         if digest and digest == self._local:
             return Identity(LOCAL, host=host, digest=digest)
         if not (is_current and (digest in self._by_digest if digest else self._is_open_to_all)):
@@ -168,7 +168,7 @@ def _may_admit_without_token(node: Node) -> bool:
     return False
 
 
-def catalog_is_stuck() -> Unavailable:
+def stuck_catalog_error() -> Unavailable:
     """Return the error for clients of a node whose access tokens may be out of date.
 
     Other nodes and the cluster secret do not depend on the catalog, so they are still accepted.

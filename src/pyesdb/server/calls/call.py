@@ -142,7 +142,7 @@ class ClientState:
         while self.unflushed:
             self.unflushed.pop().flush()
 
-    def free_loop(self) -> StandbyLoop | None:
+    def available_loop(self) -> StandbyLoop | None:
         """Return the event loop if this client is a lone caller and the loop's thread is free."""
         loop = self.loop
         if self.share.is_lone() and isinstance(loop, StandbyLoop) and self._is_on_loop():
@@ -270,7 +270,7 @@ class ClientCall:
         client, sent = self.client, self.message
         share, is_cpu_bound = client.share, sent.kind == "query" or self.is_large
         put = share.queries.put if is_cpu_bound else share.waiting.put
-        loop = client.free_loop() if is_cpu_bound and share.is_sequential else None
+        loop = client.available_loop() if is_cpu_bound and share.is_sequential else None
         if loop and client.shared.cached_store(sent.store, sent.incarnation):  # a look-up may block
             put = loop.run_outside
 

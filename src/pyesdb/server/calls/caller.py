@@ -13,7 +13,7 @@ from pyesdb.model.errors import AccessDenied, PyesdbError, RateLimited, RequestE
 from pyesdb.model.results import ClientFigures
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.access.rights import Identity
-from pyesdb.server.access.tokens import catalog_is_stuck
+from pyesdb.server.access.tokens import stuck_catalog_error
 from pyesdb.server.calls import visible
 from pyesdb.server.calls.call import ClientCall, ClientState, Reply, halted_error, shutdown_error
 from pyesdb.server.calls.commands import ClientCommands
@@ -247,7 +247,7 @@ class Caller:
         identity = self.client.identity
         is_cluster_client = identity.is_forwarded or identity.name in (PEER, CLUSTER)
         if not is_cluster_client and not self.client.shared.database.node.follows_catalog:
-            self.end(catalog_is_stuck())
+            self.end(stuck_catalog_error())
         self._commands.forward_halted()
 
     def end(self, error: PyesdbError) -> None:

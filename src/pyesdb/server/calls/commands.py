@@ -105,7 +105,7 @@ class ClientCommands:
         if store in self._opening:
             self._opening[store].append((call, command))
         elif store.runtime.applier.open:
-            self._queue_first(call, command, store)
+            self._check_and_queue(call, command, store)
             return store
         else:
             self._opening[store] = [(call, command)]
@@ -121,9 +121,9 @@ class ClientCommands:
 
     def _queue_all(self, store: EmbeddedStore) -> None:
         for call, command in self._opening.pop(store):
-            call.attempt(self._queue_first, command, store)
+            call.attempt(self._check_and_queue, command, store)
 
-    def _queue_first(self, call: ClientCall, command: Command, store: EmbeddedStore) -> None:
+    def _check_and_queue(self, call: ClientCall, command: Command, store: EmbeddedStore) -> None:
         store.node.check_writable()
         store.runtime.used = time.monotonic()
         self._queue(call, command, store)
@@ -137,7 +137,7 @@ class ClientCommands:
         call.pending = queued = _QueuedCommand(call, store, command, self._on_settled)
         remaining_s = min(call.message.left_ms / 1000, limits.TIMEOUT_MAX_S)
         client.deadlines.add(call, client.loop.time() + remaining_s)
-        if isinstance(queue, WriteQueue) and queue.is_idle and (loop := client.free_loop()):
+        if isinstance(queue, WriteQueue) and queue.is_idle and (loop := client.available_loop()):
             queue.batch_size = client.share.batch_size
             queue.post_alone(queued, loop.run_outside)
         else:

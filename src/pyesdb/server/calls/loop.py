@@ -71,13 +71,13 @@ class StandbyLoop(asyncio.SelectorEventLoop):
             while True:
                 super().run_forever()
                 if self._work is not None:
-                    self._leave_for(self._work)
+                    self._run_with_standby(self._work)
                 if self._must_return:
                     return
         finally:
             self._must_return = False
 
-    def _leave_for(self, work: Callable[[], None]) -> None:
+    def _run_with_standby(self, work: Callable[[], None]) -> None:
         self._left_at = time.monotonic()
         self._absent_thread_id = threading.get_ident()
         if not self._standby_needed.is_set():
@@ -94,13 +94,13 @@ class StandbyLoop(asyncio.SelectorEventLoop):
         with self._mutex:
             is_replaced, self._absent_thread_id = self._absent_thread_id is None, None
         if is_replaced:
-            super().call_soon_threadsafe(self._recall)
+            super().call_soon_threadsafe(self._recall_standby)
             self._loop_released.acquire()
         failure, self._failure, self._work = self._failure, None, None
         if failure is not None:
             raise failure
 
-    def _recall(self) -> None:
+    def _recall_standby(self) -> None:
         self._is_recalled = True
         super().stop()
 

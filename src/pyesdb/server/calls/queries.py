@@ -82,11 +82,11 @@ class ClientQueries:
         call.client.guard(needs(query, call.message.store))
         store = call.store()
         if call.message.applied > store.runtime.applier.newest:  # the client saw a later log entry
-            call.on_loop(self._after_catching_up, store, query)
+            call.on_loop(self._answer_after_catch_up, store, query)
         else:
             _run_query(call, store, query)
 
-    def _after_catching_up(
+    def _answer_after_catch_up(
         self, call: ClientCall, store: EmbeddedStore, query: q.Query[Any]
     ) -> None:
         async def wait() -> None:

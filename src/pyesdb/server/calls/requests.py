@@ -237,10 +237,10 @@ class RecordedRequests:
             while len(last_events) > KEPT_MAX:
                 del last_events[next(iter(last_events))]
             if keyed.is_keyed(id_) and id_.hex() not in last_events:
-                self._check_unused(id_[: keyed.KEY_BYTES].hex())
+                self._check_key_unused(id_[: keyed.KEY_BYTES].hex())
             return last_events.get(id_.hex(), RequestEvent())
 
-    def _check_unused(self, key: str) -> None:
+    def _check_key_unused(self, key: str) -> None:
         for other_id, event in self._events.items():
             if other_id.startswith(key) and not event.refusal and event.type != CREATE_FAILED:
                 raise CommandMismatch

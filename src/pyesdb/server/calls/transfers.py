@@ -182,7 +182,7 @@ class Transfers:
     def _record_failure(self, key: tuple[str, bytes], error: PyesdbError) -> None:
         with self._mutex:
             if key in self._transfers:
-                self._failures.setdefault(key, _copy_of(error))
+                self._failures.setdefault(key, _copy_error(error))
             if len(self._failures) > TRANSFERS_MAX:
                 del self._failures[next(iter(self._failures))]
 
@@ -285,7 +285,7 @@ class Transfers:
 
     def _ended_error(self, key: tuple[str, bytes]) -> PyesdbError:
         error = self._failures.get(key)
-        return _abandoned_error() if error is None else _copy_of(error)
+        return _abandoned_error() if error is None else _copy_error(error)
 
     def _end(self, key: tuple[str, bytes]) -> None:
         """Delete the file of a transfer, once it is no longer in use."""
@@ -334,7 +334,7 @@ class Transfers:
         self._end_all(list(self._transfers))
 
 
-def _copy_of(error: PyesdbError) -> PyesdbError:
+def _copy_error(error: PyesdbError) -> PyesdbError:
     """Copy an error without its traceback, which would keep a part of the file in memory."""
     return error_for(error.code, message_of(error), error.__dict__)
 

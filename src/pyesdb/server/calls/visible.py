@@ -51,9 +51,9 @@ def administer(
     node = shared.database.node
     match request:
         case a.ListTemplates():
-            return _templates(node, identity)
+            return _list_templates(node, identity)
         case a.SummarizeCatalog():
-            return _summary(node, identity)
+            return _summarize_catalog(node, identity)
         case a.ListClients():
             return [client for client in shared.meter.clients() if client.name == identity.name]
         case a.Audit():
@@ -74,18 +74,18 @@ def default_store(database: EmbeddedDatabase, identity: Identity) -> str:
     return database.default if usable else DEFAULT
 
 
-def _templates(node: Node, identity: Identity) -> dict[str, dict[str, Any]]:
+def _list_templates(node: Node, identity: Identity) -> dict[str, dict[str, Any]]:
     hidden = hidden_templates(node, identity)
     templates = listing.templates(node)
     return {name: dict(settings) for name, settings in templates.items() if name not in hidden}
 
 
-def _summary(node: Node, identity: Identity) -> CatalogSummary:
+def _summarize_catalog(node: Node, identity: Identity) -> CatalogSummary:
     """Return the catalog summary without tokens and without stores that the client may not see."""
     erased = {
         id_: purged for id_, purged in node.catalog.purged_by_id().items() if identity.may_see(id_)
     }
-    return CatalogSummary(node.catalog.is_guarded(), None, _templates(node, identity), erased)
+    return CatalogSummary(node.catalog.is_guarded(), None, _list_templates(node, identity), erased)
 
 
 def _audit(node: Node, identity: Identity, request: a.Audit) -> Page:

@@ -78,7 +78,7 @@ class Console:
         self._logouts = Logouts()
         self._allowance = audit_log.AuditQuota()
         table: list[tuple[str, list[str], Handler]] = [
-            ("/static/{digest}/{name}", ["GET"], _static_file),
+            ("/static/{digest}/{name}", ["GET"], _serve_static_file),
             ("/login", ["GET", "POST"], partial(login.log_in, handles, self._logouts)),
             ("/logout", ["POST"], partial(login.log_out, handles, self._logouts)),
             ("/preferences", ["POST"], _save_preferences),
@@ -99,7 +99,7 @@ class Console:
             Route(path, _Endpoint(self._answer, handler), methods=methods)
             for path, methods, handler in table
         ]
-        fallback = Route("/{rest:path}", _Endpoint(self._answer, self._no_route))
+        fallback = Route("/{rest:path}", _Endpoint(self._answer, self._raise_not_found))
         self._router = Router([*routes, fallback], redirect_slashes=False)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -113,7 +113,7 @@ class Console:
             if request.method == "POST":
                 forms.check_origin(visit)
             if request.headers.get("sec-fetch-dest") != "document":
-                forms.check_own_page(visit)  # other sites may link to a page, but not load it
+                forms.refuse_cross_origin(visit)  # other sites may link to a page, but not load it
             response = await handler(visit)
         except e.Unauthenticated as error:
             if visit.options.authenticate is None:
@@ -127,7 +127,7 @@ class Console:
         visit.cookies.write(response)
         await response(scope, receive, send)
 
-    async def _no_route(self, visit: Visit) -> Response:
+    async def _raise_not_found(self, visit: Visit) -> Response:
         if visit.cookies.get("session"):  # so that the error page has the navigation
             await login.authenticate(self._handles, self._logouts, visit)
         raise e.NotFound("The console has no such page. Check the address.")
@@ -168,11 +168,11 @@ class Console:
         except (e.PyesdbError, ConfirmationRequired) as error:
             visit.handle = local_handle
             if visit.may(needs):
-                await forms.skip_file(form)
+                await forms.drain_upload(form)
             return await _render_question(visit, action, form, error)
         if isinstance(result, View):
             return await _render_view(visit, result)
-        frame.leave_message(visit, result)
+        frame.set_flash_message(visit, result)
         return RedirectResponse(result.url, 303)
 
 
@@ -257,7 +257,7 @@ async def _error_page(visit: Visit, error: e.PyesdbError) -> Response:
     return await render(visit, view, status, frame=None)
 
 
-async def _static_file(visit: Visit) -> Response:
+async def _serve_static_file(visit: Visit) -> Response:
     digest, contents = static_files()
     params = visit.request.path_params
     media_type = _MEDIA_TYPES.get(params["name"].rpartition(".")[2])

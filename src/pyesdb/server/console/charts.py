@@ -121,7 +121,7 @@ def columns(bars: Sequence[Column], description: str) -> Markup:
             label_count += 1
             shapes.append(_label(x + width * 0.375, 84, bar.label, is_minor=label_count % 2 == 1))
     shapes.append('<line class="axis" x1="5%" x2="100%" y1="68.5" y2="68.5"/>')
-    return _chart(shapes, 88, description)
+    return _render_svg(shapes, 88, description)
 
 
 def lanes(dots: Sequence[Dot], ticks: Sequence[tuple[float, str]], description: str) -> Markup:
@@ -140,7 +140,7 @@ def lanes(dots: Sequence[Dot], ticks: Sequence[tuple[float, str]], description: 
         ring = f'<circle class="ring {dot.colour}" {centre} r="8"/>' if dot.is_opened else ""
         circle = f'{ring}<circle class="{dot.colour}" {centre} r="5"/>'
         shapes.append(_link(circle, dot.title, dot.url))
-    return _chart(shapes, bottom + 20, description)
+    return _render_svg(shapes, bottom + 20, description)
 
 
 def share(part: float, whole: float) -> Markup:
@@ -152,7 +152,7 @@ def share(part: float, whole: float) -> Markup:
     )
 
 
-def _chart(shapes: list[str], height: int, description: str) -> Markup:
+def _render_svg(shapes: list[str], height: int, description: str) -> Markup:
     return Markup('<svg class="chart" height="{}" role="group" aria-label="{}">{}</svg>').format(
         height, description, Markup("".join(shapes))
     )

@@ -38,7 +38,7 @@ def check_origin(visit: Visit) -> None:
     check_browser(headers, None, visit.request.scope["scheme"])
 
 
-def check_own_page(visit: Visit) -> None:
+def refuse_cross_origin(visit: Visit) -> None:
     """Raise AccessDenied if the browser reports that another site's page caused the request."""
     if visit.is_cross_origin:
         raise AccessDenied(
@@ -55,7 +55,7 @@ def check_started_here(visit: Visit) -> None:
     """
     headers = dict(visit.request.scope["headers"])
     if b"sec-fetch-site" in headers:
-        check_own_page(visit)
+        refuse_cross_origin(visit)
         return
     headers[b"origin"] = headers.get(b"referer", b"")
     try:
@@ -121,7 +121,7 @@ async def read_form(visit: Visit) -> Form:
     return Form(values, visit.zone, key, file)
 
 
-async def skip_file(form: Form) -> None:
+async def drain_upload(form: Form) -> None:
     """Receive the rest of a refused upload. A browser shows no answer while it is still sending."""
     if form.file is not None:
         with suppress(RequestError):

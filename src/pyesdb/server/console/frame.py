@@ -27,7 +27,7 @@ class Frame(NamedTuple):
     trashed: int = 0
 
 
-def leave_message(visit: Visit, done: ActionResult) -> None:
+def set_flash_message(visit: Visit, done: ActionResult) -> None:
     """Store an action's message in a cookie, for display on the next page."""
     message = [done.message[:_MESSAGE_CHARACTERS_MAX], *(done.offer or ())]
     visit.cookies.set("message", message, _MESSAGE_S)

@@ -41,7 +41,7 @@ async def event_at(visit: Visit, position: int) -> RecordedEvent:
     return events[0]
 
 
-async def panel_at(visit: Visit, position: int, listed: Sequence[int] = ()) -> Panel:
+async def load_panel(visit: Visit, position: int, listed: Sequence[int] = ()) -> Panel:
     """Load an event. `listed` are the positions of the list around it. Raises NotFound."""
     event = await event_at(visit, position)
     query = b.Previews(after=position - 1, before=position + 1, limit=1, system=True)
@@ -60,10 +60,10 @@ async def panel_at(visit: Visit, position: int, listed: Sequence[int] = ()) -> P
 async def load_open_event(visit: Visit, listed: Sequence[int]) -> Panel | PyesdbError | None:
     """Load the event that the parameter `event` names, if there is one."""
     position = visit.number("event")
-    return None if position is None else await attempt(panel_at(visit, position, listed))
+    return None if position is None else await attempt(load_panel(visit, position, listed))
 
 
-async def parked_among(visit: Visit, positions: Sequence[int]) -> set[int]:
+async def find_parked(visit: Visit, positions: Sequence[int]) -> set[int]:
     """Return the positions of the events that a subscription has parked."""
     deliveries = await attempt(visit.ask(b.DeliveriesOf(tuple(positions)))) if positions else []
     if isinstance(deliveries, PyesdbError):  # the list is useful without the marks

@@ -83,7 +83,7 @@ async def add_token(visit: Visit) -> ActionForm:
     return ActionForm("New token", about, "Add token", submit, visit.url("/access"), fields)
 
 
-async def _other_token(visit: Visit) -> tuple[model.AccessToken, str]:
+async def _load_other_token(visit: Visit) -> tuple[model.AccessToken, str]:
     """Return the token in the parameter `name`, and a sentence about its clients."""
     name = visit.required("name")
     tokens = {token.name: token for token in await visit.handle.administer(a.ListTokens())}
@@ -103,7 +103,7 @@ async def _other_token(visit: Visit) -> tuple[model.AccessToken, str]:
 @action("/access/rotate", needs="admin")
 async def rotate_token(visit: Visit) -> ActionForm:
     """Replace a token by a new one with the same rights."""
-    token, warning = await _other_token(visit)
+    token, warning = await _load_other_token(visit)
     name, back = token.name, visit.url("/access")
 
     async def submit(_: Form) -> View:
@@ -119,7 +119,7 @@ async def rotate_token(visit: Visit) -> ActionForm:
 @action("/access/remove", needs="admin")
 async def remove_token(visit: Visit) -> ActionForm:
     """Remove a token."""
-    token, warning = await _other_token(visit)
+    token, warning = await _load_other_token(visit)
     name, back = token.name, visit.url("/access")
 
     async def submit(_: Form) -> ActionResult:

@@ -25,7 +25,7 @@ async def finish_erasure(visit: Visit, store_id: str) -> bool:
     return await attempt(visit.handle.administer(a.FinishBackupErasure(store_id))) is True
 
 
-async def _windows(visit: Visit) -> list[BackupWindow] | None:
+async def _list_backup_windows(visit: Visit) -> list[BackupWindow] | None:
     """Return the windows of all stores that have had this id, or None if there is no bucket."""
     try:
         return await visit.handle.administer(a.ListBackupWindows(visit.store_id))
@@ -39,7 +39,7 @@ async def _windows(visit: Visit) -> list[BackupWindow] | None:
 async def backups(visit: Visit) -> View:
     """Show the times to which a store can be restored. It reads the bucket, so it is not live."""
     visit.handle.require(visit.store_id, "manage")
-    windows, status = await attempt(_windows(visit)), await backup_status(visit)
+    windows, status = await attempt(_list_backup_windows(visit)), await backup_status(visit)
     return await store_view(visit, "backups.html", windows=windows, backup=status)
 
 

@@ -9,7 +9,7 @@ from pyesdb.model.encoding import is_json
 from pyesdb.model.errors import RequestError
 from pyesdb.server.console import payloads
 from pyesdb.server.console.forms import check_started_here
-from pyesdb.server.console.panel import event_at, panel_at
+from pyesdb.server.console.panel import event_at, load_panel
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import Visit, attempt, whole_number
 
@@ -25,7 +25,7 @@ def _position(visit: Visit) -> int:
 async def event(visit: Visit) -> View:
     """Show an event with its causes. The panels of other pages load the chain from here."""
     position = _position(visit)
-    panel = await panel_at(visit, position)
+    panel = await load_panel(visit, position)
     known_positions = [whole_number(word) for word in visit.text("known").split("-")]
     related = b.Related(
         position, visit.number("low"), visit.number("high"), tuple(filter(None, known_positions))

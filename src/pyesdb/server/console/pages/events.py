@@ -57,7 +57,7 @@ async def events(visit: Visit) -> View:
     """Show the newest events that match the filter."""
     previews, histogram, types, subscriptions, curves = await asyncio.gather(
         attempt(_search(visit)),
-        attempt(_histogram(visit)),
+        attempt(_load_histogram(visit)),
         attempt(visit.ask(b.EventTypes(limit=b.ROWS_MAX))),
         attempt(visit.ask(b.SubscriptionStates(limit=100))),
         attempt(_subscription_curves(visit)),
@@ -68,8 +68,8 @@ async def events(visit: Visit) -> View:
         visit,
         "events.html",
         found=previews,
-        offers=await _suggestions(visit, [] if isinstance(types, PyesdbError) else types.types),
-        looser="" if isinstance(previews, PyesdbError) else _looser_line(visit),
+        offers=await _suggest_matches(visit, [] if isinstance(types, PyesdbError) else types.types),
+        looser="" if isinstance(previews, PyesdbError) else _relax_filter(visit),
         histogram=histogram,
         types=types,
         types_shown=b.ROWS_MAX if visit.text("types") == "all" else TYPES_SHOWN,
@@ -77,7 +77,7 @@ async def events(visit: Visit) -> View:
         subscriptions_shown=SUBSCRIPTIONS_SHOWN,
         sampled={row.name: row for row in sample_rows},
         steps=steps,
-        parked=await panel.parked_among(visit, positions),
+        parked=await panel.find_parked(visit, positions),
         panel=await panel.load_open_event(visit, positions),
         first_steps=snippets.first_event(visit),
     )
@@ -109,7 +109,7 @@ async def _search(visit: Visit) -> b.PreviewPage:
     return await visit.ask(filter_line.search(visit.trimmed("q"), query))
 
 
-async def _suggestions(visit: Visit, types: list[b.TypeCount]) -> list[lookup.SearchResult]:
+async def _suggest_matches(visit: Visit, types: list[b.TypeCount]) -> list[lookup.SearchResult]:
     """Suggest index matches for the filter's text. A text search may not reach old events."""
     text = visit.trimmed("q")
     if not text or visit.is_poll or text.startswith(("type:", "stream:", "tag:", "data.")):
@@ -127,13 +127,13 @@ async def _suggestions(visit: Visit, types: list[b.TypeCount]) -> list[lookup.Se
     ]
 
 
-def _looser_line(visit: Visit) -> str:
+def _relax_filter(visit: Visit) -> str:
     """Return a filter that ignores letter case and JSON types, or "" if this one already does."""
     terms = filter_line.parse(visit.trimmed("q"))
     return filter_line.as_words(terms) if filter_line.selector_terms(terms) else ""
 
 
-async def _histogram(visit: Visit) -> Histogram:
+async def _load_histogram(visit: Visit) -> Histogram:
     as_of = visit.position_or_time("as_of")
     now = formats.now()
     end = as_of if isinstance(as_of, datetime) and to_datetime(0) < as_of < now else None

@@ -74,7 +74,7 @@ def _example(name: str, schema: Json) -> Any:
             return {key: _example(key, field) for key, field in fields.items() if key in included}
 
 
-def _operation(base: str, method: str, path: str, spec: Json) -> Operation:
+def _build_operation(base: str, method: str, path: str, spec: Json) -> Operation:
     parameters: list[Json] = spec["parameters"]
     inputs = [
         Input(p["name"], p["in"], p["required"], p.get("description", "")) for p in parameters
@@ -111,5 +111,5 @@ async def reference(visit: Visit) -> View:
         for method, spec in methods.items():
             text = f"{method} {path} {spec['summary']} {spec['tags'][0]}".lower()
             if all(word in text for word in words):
-                sections[spec["tags"][0]].append(_operation(base, method.upper(), path, spec))
+                sections[spec["tags"][0]].append(_build_operation(base, method.upper(), path, spec))
     return View("reference.html", base=base, sections={k: v for k, v in sections.items() if v})

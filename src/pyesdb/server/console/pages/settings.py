@@ -25,7 +25,7 @@ def _settings_url(visit: Visit) -> str:
     return visit.url("/stores/{store}/settings")
 
 
-async def _info(visit: Visit) -> StoreInfo:
+async def _load_store_info(visit: Visit) -> StoreInfo:
     return await visit.handle.administer(a.DescribeStore(visit.store_id))
 
 
@@ -56,7 +56,7 @@ async def settings(visit: Visit) -> View:
 @action("/stores/{store}/settings/edit", needs="manage")
 async def edit(visit: Visit) -> ActionForm:
     """Change a single setting, so that the form cannot undo concurrent changes to others."""
-    name, info = visit.choice("name", *BY_NAME, "template"), await _info(visit)
+    name, info = visit.choice("name", *BY_NAME, "template"), await _load_store_info(visit)
     if name == "template":
         names = dict.fromkeys(filter(None, [info.template, *await visit.db.templates()]))
         choices = {"": "None"} | {template: template for template in names}
@@ -208,7 +208,7 @@ async def scavenge(visit: Visit) -> ActionForm:
 @action("/stores/{store}/remove", needs="manage")
 async def remove(visit: Visit) -> ActionForm:
     """Move a store to the trash. If its setting `trash_keep` is 0, this erases it."""
-    keep_s = (await _info(visit)).config.trash_keep
+    keep_s = (await _load_store_info(visit)).config.trash_keep
 
     async def submit(_: Form) -> ActionResult:
         await visit.db.remove_store(visit.store_id)

@@ -25,7 +25,7 @@ _POSITION = re.compile(r"(\w+_)?position|(min|max)\(position\)", re.IGNORECASE)
 _IDENTIFIER = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
 
-async def _examples(visit: Visit) -> dict[str, str]:
+async def _build_examples(visit: Visit) -> dict[str, str]:
     """Return statements by title. Some use the type and the fields of the newest event."""
     examples = {
         "Events by type": "SELECT type, count(*) AS events, max(position) AS last_position\n"
@@ -57,7 +57,7 @@ async def _run(visit: Visit, statement: str) -> SqlResult:
     return await visit.store.sql(statement)
 
 
-async def _statement(visit: Visit) -> str:
+async def _read_statement(visit: Visit) -> str:
     """Return the SQL from the POST body or the URL."""
     if visit.request.method != "POST":
         return visit.text("sql").strip()
@@ -68,7 +68,7 @@ async def _statement(visit: Visit) -> str:
 @page("/stores/{store}/sql", takes_post=True)
 async def sql(visit: Visit) -> View | Response:
     """Show the form, and the result of the statement in the parameter `sql`."""
-    statement = await _statement(visit)
+    statement = await _read_statement(visit)
     address = visit.url(visit.path, sql=statement[:_ADDRESS_MAX])
     is_short = len(address) <= _ADDRESS_MAX
     if is_short and visit.request.method == "POST":
@@ -85,7 +85,7 @@ async def sql(visit: Visit) -> View | Response:
         links=["position" if _POSITION.fullmatch(name) else name.lower() for name in columns],
         rows_max=_CELLS_MAX // max(1, len(columns)),
         views=VIEWS,
-        examples=await _examples(visit),
+        examples=await _build_examples(visit),
     )
 
 
@@ -93,7 +93,7 @@ async def sql(visit: Visit) -> View | Response:
 async def download(visit: Visit) -> Response:
     """Run a statement again, and send its result as a file."""
     suffix = visit.choice("format", "csv", "json")
-    result = await _run(visit, await _statement(visit))
+    result = await _run(visit, await _read_statement(visit))
     if suffix == "csv":
         content = "".join(f"{line}\r\n" for line in csv_lines(result.columns, result.rows))
     else:

@@ -93,7 +93,7 @@ async def stream(visit: Visit) -> View:
         span=_format_span(sorted(ends), visit.zone),
         clock=clock,
         code=visit.url("/stores/{store}/code", name=name, q=line, **bound),
-        parked=await panel.parked_among(visit, positions),
+        parked=await panel.find_parked(visit, positions),
         panel=await panel.load_open_event(visit, positions),
     )
 
@@ -144,10 +144,10 @@ def _lanes(entries: list[Entry], open_position: int | None, zone: tzinfo) -> Lan
         )
         for (event, when, _, url), time in zip(entries, times, strict=True)
     ]
-    return Lanes(labels, dots, _ticks(start, length, zone))
+    return Lanes(labels, dots, _choose_ticks(start, length, zone))
 
 
-def _ticks(start: int, length: int, zone: tzinfo) -> list[tuple[float, str]]:
+def _choose_ticks(start: int, length: int, zone: tzinfo) -> list[tuple[float, str]]:
     """Return round times within a period that is given in microseconds, and their labels."""
     min_step_s = length / 1e6 / TICKS_MAX
     days = int(min_step_s // _DAY_S) + 1

@@ -117,12 +117,12 @@ async def subscription(visit: Visit) -> View:
         summary=summary,
         parked=parked,
         panel=await panel.load_open_event(visit, positions),
-        clauses=[_conditions(clause) for clause in clauses[:_CLAUSES_SHOWN]],
+        clauses=[_to_filter_terms(clause) for clause in clauses[:_CLAUSES_SHOWN]],
         more_clauses=len(clauses[_CLAUSES_SHOWN:]),
     )
 
 
-def _conditions(clause: Clause) -> list[list[str]]:
+def _to_filter_terms(clause: Clause) -> list[list[str]]:
     """Convert a clause to lists of filter terms. An event must match one term in each list."""
 
     def any_of(kind: str, names: tuple[str, ...]) -> list[str]:

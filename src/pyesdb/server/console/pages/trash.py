@@ -11,7 +11,7 @@ from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, 
 from pyesdb.server.console.visit import PAGE_ROWS, Visit
 
 
-async def _exists(visit: Visit, store_id: str) -> bool:
+async def _store_exists(visit: Visit, store_id: str) -> bool:
     try:
         await visit.handle.administer(a.DescribeStore(store_id))
     except (StoreNotFound, StoreRemoved):
@@ -65,7 +65,7 @@ async def recover(visit: Visit) -> ActionForm:
         )
 
     field = Field("as", "Recover it under the id", store.store_id, required=True)
-    if await _exists(visit, store.store_id):
+    if await _store_exists(visit, store.store_id):
         field = field._replace(value="", hint=f"Another store has the id {store.store_id} now.")
     about = (
         f"It was removed {formats.ago(store.removed)}, and returns with its events, "
