@@ -25,7 +25,7 @@ FLIGHTS_MAX = 1
 """A node has at most this many messages in flight to one stream."""
 GATHER_FROM = 4
 GATHER_S = 0.02
-"""From GATHER_FROM batches on, the next message waits this long for callers to write again."""
+"""After a message with GATHER_FROM or more batches, wait this long for its callers to write."""
 _EXPIRY_S = 0.5
 """How often unsettled batches are checked for expiry."""
 
@@ -153,7 +153,7 @@ class PartSender:
                     self._transport.call_later(0.0, self._flush)
 
     def encode(self, flight: Flight, prefix: Prefix) -> bytes:
-        """Encode a message for one attempt to send it. It may have no part left."""
+        """Encode a message for one send attempt. The message may have no parts left."""
         with self._mutex:
             parts = [
                 (origin.period, self._unsettled[origin][batch])
@@ -195,7 +195,6 @@ class PartSender:
             self._transport.send(flight)
 
     def _take(self) -> list[Batch]:
-        """Remove the batches of one message from the queue."""
         batches, space = list[Batch](), MESSAGE_BYTES
         while self._queue and len(batches) < PARTS_MAX:
             batch, size = next(iter(self._queue.items()))

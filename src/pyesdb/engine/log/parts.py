@@ -35,9 +35,9 @@ class Prefix(NamedTuple):
 
     messages: int
     time: int
-    """The time of the last of these messages (us)."""
+    """The timestamp of the prefix's last message (us)."""
     checksum: int
-    """A checksum of the times of all these messages."""
+    """A checksum over the timestamps of the prefix's messages."""
 
 
 _EMPTY = Prefix(0, 0, 0)
@@ -47,7 +47,7 @@ _decode_without_parts = msgspec.msgpack.Decoder(tuple[int, msgspec.Raw, Prefix])
 
 
 def encode_message(mark: int, parts: Sequence[Part], prefix: Prefix = _EMPTY) -> bytes:
-    """Encode a message. Its sender recognizes it by the random `mark`."""
+    """Encode a message. The random `mark` lets the sender recognize its own message."""
     return _encode((mark, parts, prefix))
 
 
@@ -72,7 +72,7 @@ class Location(NamedTuple):
 
 
 class _Cache:
-    """The batches of the messages that were added last, by message number."""
+    """Caches the batches of the most recently added messages, by message number."""
 
     def __init__(self) -> None:
         self.batches = OrderedDict[int, list[bytes]]()
@@ -123,7 +123,7 @@ class PartIndex:
         return mark, parts
 
     def prefix(self) -> Prefix:
-        """Identify the indexed messages."""
+        """Return the prefix that covers all indexed messages."""
         last = self.messages
         return Prefix(last, self.time_of(last), self._checksums[last]) if last else _EMPTY
 

@@ -48,9 +48,9 @@ class Progress(NamedTuple):
     entry: int = 0
     """The number of the last applied entry."""
     clock: int = 0
-    """The latest time among its entries (us); 0 if it is not known."""
+    """The latest timestamp of any applied entry (us); 0 if unknown."""
     closed: int = 0
-    """The entry of its last `Close`."""
+    """The entry number of the last applied `Close`."""
 
 
 class Period(msgspec.Struct, frozen=True, array_like=True):
@@ -59,7 +59,7 @@ class Period(msgspec.Struct, frozen=True, array_like=True):
     stream: str
     after: int
     chain: bytes = b""
-    """The chain after entry `after`; empty if it is not known."""
+    """The chain hash at entry `after`; empty if unknown."""
 
 
 FIRST = Period("", 0)
@@ -77,9 +77,9 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
     last: int | None = 0
     """The last entry of a store that sleeps; None while its newest period is open."""
     chain: bytes = b""
-    """The chain after entry `last`; empty if it is not known."""
+    """The chain hash at entry `last`; empty if unknown."""
     traces: tuple[str, ...] = ()
-    """The shared streams that may still have bytes of periods that have left this record."""
+    """The shared streams that may still hold data from periods dropped from this record."""
 
     @property
     def first(self) -> int:
@@ -138,7 +138,7 @@ class PeriodSource(Protocol):
         ...
 
     def chain(self, entry: int) -> bytes:
-        """The chain after an entry, if the store's file ends with it; otherwise empty."""
+        """Return an entry's chain hash if it is the file's last entry, otherwise empty bytes."""
         ...
 
     def is_sealed(self) -> bool:
@@ -158,7 +158,7 @@ class PeriodSource(Protocol):
         ...
 
     def follow(self, period: Period) -> Log:
-        """Return the log of a period's stream, which is not started. Raises PyesdbError."""
+        """Return an unstarted log that follows a period's stream. Raises PyesdbError."""
         ...
 
     def open(self, record: LogRecord, after: int, on_done: OnDone) -> None:
@@ -191,9 +191,9 @@ class PeriodLog:
         self._clock: int = 0
         """The number and the time of the last entry that was delivered, or is being delivered."""
         self.end = End()
-        """The last `Close` among those entries."""
+        """The last `Close` that was delivered, or is being delivered."""
         self._offered = 0
-        """The highest value of `_applied`, which goes back when a delivery fails."""
+        """The high-water mark of `_applied`. A failed delivery rewinds only `_applied`."""
         self._starts = 0
         """How many times `start` was called."""
         self._following: tuple[Period | None, int] = None, 0
@@ -208,7 +208,7 @@ class PeriodLog:
         self._has_request = False
         """Whether a request to the catalog is in flight."""
         self._status = _OPEN
-        """The state while there is no stream."""
+        """The status to report while the log follows no stream."""
 
     # -- the contract
 
@@ -240,7 +240,7 @@ class PeriodLog:
                 self._stream.settle(sent)
 
     def remind(self, delay_s: float) -> None:
-        """See `log.contract.Log`. A change of the stream ends the delay."""
+        """See `log.contract.Log`. Switching to another stream ends the delay."""
         with self._mutex:
             if self._stream is None:
                 self._source.call_later(0.0, self._notify)
@@ -344,7 +344,7 @@ class PeriodLog:
         return self._stream if is_open else None
 
     def _send(self, stream: Log, batch: Batch) -> None:
-        """Send a batch, with the settings that have changed since it was made.
+        """Send a batch, adding any settings that have changed since the batch was built.
 
         A sleeping store gets no entry for new settings, so any batch may have to carry them.
         """

@@ -16,7 +16,7 @@ OWN_STORES_MAX = 200
 
 
 class SharedList(msgspec.Struct, frozen=True, array_like=True):
-    """The shared streams that take new periods, the oldest first. The others are *retired*."""
+    """The shared streams that accept new periods, oldest first. Unlisted ones are *retired*."""
 
     version: int = 0
     streams: tuple[str, ...] = ()

@@ -53,7 +53,7 @@ def stored_digest(
 
 
 def append_one(tx: Tx, command: AppendEvents, known: RecordMap) -> tuple[Appended, bytes] | None:
-    """Append the event and record the outcome; None if `append` must decide."""
+    """Append the event and record the outcome; return None to fall back to `append`."""
     id_, appends, now, settings = command.id, command.appends, tx.now, tx.settings
     if id_ in known or now > command.expires or command.tracking or command.many or command.keys:
         return None
@@ -223,7 +223,7 @@ def _check_expected(
     if expected == stream.last:
         return None
     starts = {expected + 1}
-    if expected == NO_STREAM:  # its first events, the first visible ones, or the last ones
+    if expected == NO_STREAM:  # try the stream's first, first visible and last events
         starts = {0, stream.first, stream.last - len(part.events) + 1}
     for start in sorted(starts):
         if part.events and (duplicate := _find_duplicate(tx, part, stream, start)):
@@ -322,7 +322,7 @@ def _content(
 
 
 def _check_conflicts(tx: Tx, command: AppendEvents) -> Refused | None:
-    """The last checks: the tracked position, the condition, the quotas of the store."""
+    """Check the tracked position, the append condition and the store's quotas."""
     refusal = None
     if command.tracking:
         refusal = _check_tracking(tx, *command.tracking)

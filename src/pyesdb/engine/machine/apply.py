@@ -1,4 +1,4 @@
-"""`apply`: one entry of the log, command by command. The only place where commands are matched.
+"""Applies a log entry, one command at a time. Only this module dispatches commands.
 
 Invariants: a refusal changes nothing. An outcome depends only on the file and the entry.
 """

@@ -74,7 +74,7 @@ def seal(tx: Tx, command: Seal) -> Done:
 def adopt(tx: Tx, command: Adopt) -> Done:
     """Give a copied file the identity and the settings of another store.
 
-    Its source may have been sealed. Revisions restart. A repetition changes nothing.
+    The source store may have been sealed. Revisions restart. The command is idempotent.
     """
     if store_in(tx.meta) == (command.identity.get("database"), command.identity["incarnation"]):
         return Done()
@@ -85,7 +85,7 @@ def adopt(tx: Tx, command: Adopt) -> Done:
 
 
 def store_in(meta: Mapping[str, Any]) -> tuple[object, object]:
-    """The database and the incarnation that the table `meta` of a file records."""
+    """Return the database id and the incarnation from a file's `meta` table."""
     return meta.get("database"), meta.get("incarnation")
 
 

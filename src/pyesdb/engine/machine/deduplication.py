@@ -57,7 +57,7 @@ def _applies_to(refusal: Refused, command: Command) -> bool:
 
 
 def add(tx: Tx, records: RecordMap, command: Command, outcome: Outcome) -> bytes:
-    """Record the outcome of a new command. Returns it encoded."""
+    """Record a new command's outcome, and return the encoded outcome."""
     encoded = encode_outcome(outcome)
     id_ = command.id
     tx.new_records += (id_, command.digest, tx.now, encoded)

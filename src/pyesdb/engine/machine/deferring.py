@@ -35,7 +35,7 @@ def _precedes_revival(tx: Tx, stream: int, position: int) -> bool:
 
 
 def wake(subscription: Subscription) -> None:
-    """Queue the next deferred events whose time has come."""
+    """Queue the next deferred events whose delay has elapsed."""
     tx = subscription.tx
     rows = tx.all("deferred_until", subscription.id, tx.now, WAKE_ROWS) if tx.defers else ()
     positions = [position for position, _ in rows]

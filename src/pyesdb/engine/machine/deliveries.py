@@ -1,4 +1,4 @@
-"""Deliveries of persistent subscriptions: which consumer has which event. Only the log decides.
+"""Deliveries of persistent subscriptions: log entries alone assign events to consumers.
 
 A consumer claims events that it selected itself. Only committed claims are delivered, so a delivery
 that kills its consumer has been counted. With order "stream", an event goes only to the consumer
@@ -129,10 +129,10 @@ class Deliveries:
             defer(self.subscription, nack.position, stream, nack.due)
             return
         if nack.reason and self._is_redacted(nack.position):
-            nack = replace(nack, reason="redacted")  # the handler may have had the old values
+            nack = replace(nack, reason="redacted")  # the handler may have seen unredacted values
         if nack.action == "return":
             self.tx.find("give_back", [nack.position], self.requeued_state, self.subscription.id)
-            if nack.due:  # it was tried, and must not be tried again at once
+            if nack.due:  # an attempted event must not be retried at once
                 due = self.tx.now + nack.due
                 row = self.requeued_state, due, nack.reason, self.subscription.id, nack.position
                 self.tx.run("set_delivery", *row)
@@ -342,7 +342,7 @@ def claim(tx: Tx, command: c.Claim) -> Done | Refused:
         return Done([epoch, subscription.cursor, 0, [], 0, [], False])
     tx.flush()
     handler = ClaimHandler(subscription, command)
-    if command.subscription != subscription.rules.number(subscription.id):  # a previous selector
+    if command.subscription != subscription.rules.number(subscription.id):  # outdated selector
         return Done([epoch, subscription.cursor, handler.settled_count, [], 0, [], False])
     if has_pending_task(tx, subscription.id):  # each claim runs a step, so retries advance the work
         run_pending_tasks(tx)
@@ -383,7 +383,7 @@ def settle(tx: Tx, command: c.Settle) -> Done | Refused:
 
 
 def release_consumer(tx: Tx, command: c.Gone) -> Done | Refused:
-    """Release the events of a consumer that left. Their attempts count unless it left cleanly."""
+    """Release the events of a consumer that left. Attempts count unless it left cleanly."""
     subscription = find_by_number(tx, command.subscription)
     if isinstance(subscription, Refused):
         return subscription
@@ -398,7 +398,7 @@ def release_consumer(tx: Tx, command: c.Gone) -> Done | Refused:
 
 
 def tick(tx: Tx, command: c.Tick) -> Done | Refused:
-    """Release events with expired leases. They are due again, and their attempts count."""
+    """Requeue events whose leases have expired, and count their attempts."""
     subscription = find_by_number(tx, command.subscription)
     if isinstance(subscription, Refused):
         return subscription

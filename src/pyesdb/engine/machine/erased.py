@@ -1,4 +1,4 @@
-"""Erased names of streams: a keyed digest replaces the name in the file.
+"""Erases a stream's name from the file by replacing it with a keyed digest.
 
 A stream without events still has a number, versions that are never reused, and perhaps a tombstone.
 Its name may identify a person. A caller that knows the name finds the stream by the digest, but the
@@ -11,7 +11,7 @@ from typing import Any
 
 MARK = "\x1a"
 KEY = "erased_names"
-"""The row of the table `meta` that has the key of the digests."""
+"""The `meta` row that holds the key for hashing erased names."""
 
 
 def erased_name(name: str, meta: Mapping[str, Any]) -> str | None:

@@ -1,4 +1,4 @@
-"""Appends whose events have keys: an event is stored once, in whichever append it arrives again.
+"""Deduplicates events by key: an event is stored once, even if a different append repeats it.
 
 Invariants:
 - An event counts as stored only if a stored event has the same key and the same content.
@@ -25,7 +25,7 @@ from pyesdb.model.redaction import is_original
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
 CURSOR = "prune_keys_after"
-"""The row of `meta` where `prune_keys` continues. It exists once a store has had a key."""
+"""The `meta` row with the cursor of `prune_keys`. It exists once a store has had an event key."""
 PRUNE_EVERY = 1000
 """The number of events between two runs of `prune_keys`."""
 _END = b"\xff" * 17
@@ -58,7 +58,7 @@ def append_once(tx: Tx, command: AppendEvents, keys: EventKeys) -> Appended | Re
 
 
 def as_repetition(tx: Tx, command: Command) -> Appended | None:
-    """The outcome of an append with keys whose events are all stored, else None."""
+    """Return the outcome of a keyed append if all its events are already stored, else None."""
     if not isinstance(command, AppendEvents) or not command.keys:
         return None
     outcome = _recognize(tx, command, command.keys, _events_of(command, command.keys))
@@ -66,7 +66,7 @@ def as_repetition(tx: Tx, command: Command) -> Appended | None:
 
 
 def recall_events(tx: Tx, known: deduplication.RecordMap, command: Command) -> Appended | None:
-    """Recall the id's success if the events match. Digests may differ in metadata alone."""
+    """Return the command id's recorded success if the events match, even with other metadata."""
     repetition = as_repetition(tx, command)
     if repetition and sum(result[1] for result in repetition.results) == weight(command)[0]:
         for _, encoded in known[command.id]:
@@ -109,7 +109,7 @@ def _find_by_key(tx: Tx, events: Sequence[_Event]) -> None:
 
 
 def _find_at_version(tx: Tx, events: Sequence[_Event], stream: int, first: int) -> bool:
-    """Set the places if the stream has these ids, types and data from version `first` on."""
+    """Set each event's `place` if the stream has the same ids, types and data from `first` on."""
     tx.flush()
     span = stream, first, first + len(events) - 1
     rows = tx.all("stored_ids", *span)
@@ -185,7 +185,7 @@ def _recognize_in_stream(
 
 
 def _find_after(tx: Tx, events: Sequence[_Event], stream: Stream, expected: int) -> None:
-    """Set the places if the events directly follow the expected version, however old they are."""
+    """Set each `place` if the events are stored right after version `expected`, at any age."""
     starts = {expected + 1}
     if expected == NO_STREAM:  # a deleted stream begins again after its hidden events
         starts = {stream.first} if stream.state == DELETED else {0, stream.first}
@@ -199,7 +199,7 @@ def _find_after(tx: Tx, events: Sequence[_Event], stream: Stream, expected: int)
 
 
 def _original_result(events: Sequence[_Event]) -> Result:
-    """The result for stored events. It counts the last ones whose positions are consecutive."""
+    """Build the result for duplicates, counting only the last run of consecutive positions."""
     places = [event.place for event in reversed(events) if event.place]
     if not places:
         return -1, 0, -1, -1
@@ -219,7 +219,7 @@ def _append_new(tx: Tx, command: AppendEvents, parts: Sequence[list[_Event]]) ->
 def _append_unstored(
     tx: Tx, command: AppendEvents, parts: Sequence[list[_Event]]
 ) -> Appended | Refused:
-    """Append the events without a place. Results count only these events."""
+    """Append the events that are not stored yet. The results count only these events."""
     new = [[event for event in events if event.place is None] for events in parts]
     remaining = [
         (stream_append(part.stream, part.expected, [event.record for event in events]), events)

@@ -1,4 +1,4 @@
-"""Forget: erase the names and texts that removed events have left.
+"""Forget: erase the names and texts that removed events have left behind.
 
 A scavenge removes events. Related data stays: unused names of streams, types and tags, custom
 metadata, and recorded outcomes that quote a name or a reason. The proposer of the command looked
@@ -26,7 +26,7 @@ _GONE = ("stream_deleted", "stream_tombstoned")
 
 
 def forget(tx: Tx, command: Forget) -> Done:
-    """Erase unused names and texts. The outcome is their number."""
+    """Erase unused names and texts. The outcome is the number of erased items."""
     tx.flush()
     count = sum(_erase_stream_name(tx, id_, command.id) for id_ in command.streams)
     count += sum(_erase_name(tx, _TYPE, id_, tx.types) for id_ in command.types)
@@ -68,7 +68,7 @@ def _erase_stream_name(tx: Tx, id_: int, key: bytes) -> bool:
 
 
 def _erase_name(tx: Tx, statements: _Statements, id_: int, cached_ids: dict[str, int]) -> bool:
-    """Delete a type or tag that no event has."""
+    """Delete an event type or tag that no event uses."""
     unused, rename, drop = statements
     rows = tx.all(unused, id_)
     if not rows:
@@ -85,13 +85,13 @@ def _erase_name(tx: Tx, statements: _Statements, id_: int, cached_ids: dict[str,
 
 
 def _erase_record(tx: Tx, id_: bytes, digest: bytes) -> bool:
-    """Delete a recorded outcome past its window, else erase the texts in it."""
+    """Delete a recorded outcome if it is older than `dedup_window`; otherwise erase its texts."""
     rows = tx.all("record", id_, digest)
     if not rows:
         return False
     time, encoded = rows[0]
     if time < tx.now - tx.settings.dedup_window:
-        if isinstance(decode_outcome(encoded), Appended):  # events carry only such records
+        if isinstance(decode_outcome(encoded), Appended):  # may be stored in a recent event
             tx.index_recent()
         tx.run("drop_record", id_, digest)
         return True

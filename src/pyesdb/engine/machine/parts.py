@@ -1,4 +1,4 @@
-"""The parts of an append in which a stream appears several times.
+"""Merges and splits the parts of an append that names a stream more than once.
 
 To recognise a repeated call, the parts of each stream are joined and compared with the stream as
 one append. Comparing them one by one would not work, because only the last part ends the stream.

@@ -1,4 +1,4 @@
-"""Replaces values inside stored events, and renews the digests of their appends.
+"""Replaces values inside stored events, and recomputes the digests of their appends.
 
 Invariants:
 - A snapshot is dropped only if its stream can still be read from its first event.
@@ -27,9 +27,9 @@ from pyesdb.model.errors import LimitExceeded
 from pyesdb.model.outcomes import Done, Refused
 
 _STEP_BYTES = 512 << 10
-"""A step ends after the append with which it has hashed this many bytes."""
+"""Once a step has hashed this many bytes, it stops after the current append."""
 _APPEND_BYTES_MAX = 4 * limits.APPEND_BYTES_MAX
-"""The size to which an append may grow. Its digest needs all its events in memory."""
+"""A redacted append may grow to at most this size, because hashing loads all its events."""
 
 
 class _Change(NamedTuple):
@@ -120,7 +120,7 @@ def _write(tx: Tx, change: _Change) -> int:
 
 
 def redact_catalog(tx: Tx, command: Redact) -> Done:
-    """Replace the data of events. Skip data of another length. The outcome is the count.
+    """Replace the data of events. The length must match. The outcome is the number replaced.
 
     SQLite writes a row of the same length over the old one, so the catalog needs no scavenge.
     """

@@ -111,7 +111,7 @@ def _count_unneeded(
 
 
 def _sweep(tx: Tx, name: str, stream: Stream, rows: list[Row]) -> int:
-    """Remove events, and return their bytes."""
+    """Remove events, and return their size in bytes."""
     first, cut = rows[0][0], rows[-1][0] + 1
     leaves_gap = first > stream.swept and tx.meta["machine"] >= ERASING_PAST_DEFERRED_SINCE
     if leaves_gap:
@@ -138,7 +138,7 @@ def _sweep(tx: Tx, name: str, stream: Stream, rows: list[Row]) -> int:
 
 
 def _split_append(tx: Tx, stream: Stream, version: int) -> None:
-    """Divide an append before a version, because `pruned` describes only missing beginnings."""
+    """Split an append before a version, because `pruned` can describe only a missing prefix."""
     rows = append_around(tx, stream.id, version)
     before, end = rows[: version - rows[0][0]], rows[-1]
     if not before:

@@ -9,7 +9,7 @@ from pyesdb.model.outcomes import Done, Refused
 
 
 def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
-    """Store a snapshot. An identical one changes nothing, other content is a conflict."""
+    """Store a snapshot. A duplicate is ignored; different content under its key is a conflict."""
     stream = get_active(tx, command.stream)
     if isinstance(stream, Refused):
         return stream
@@ -18,7 +18,7 @@ def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
             "request_error", stream=command.stream, version=command.version, last=stream.last
         )
     if command.loaded_at and command.loaded_at <= tx.meta.get(REDACTED_AT, 0):
-        return Done()  # the state may have values that were redacted after the load
+        return Done()  # skip the snapshot: it may hold values redacted since the load
     key = (command.stream, command.source, command.version)
     content = (command.content_type, command.data, command.metadata)
     rows = tx.all("snapshot", *key)
@@ -34,7 +34,7 @@ def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
 
 
 def delete(tx: Tx, command: DeleteSnapshot) -> Done | Refused:
-    """Delete one snapshot, or all of a source and stream."""
+    """Delete one snapshot, or all snapshots for a source and stream."""
     if command.version is None:
         rows = tx.all("drop_snapshots", command.stream, command.source)
     else:

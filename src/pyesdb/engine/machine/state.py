@@ -57,7 +57,7 @@ class Stream(msgspec.Struct, gc=False):
     last_id: bytes = b""
     last_position: int = -1
     erased: bool = False
-    """Whether the file has a digest in place of its name."""
+    """Whether the file stores a digest instead of the stream's name."""
 
     @property
     def is_unused(self) -> bool:

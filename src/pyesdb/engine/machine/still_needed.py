@@ -1,4 +1,4 @@
-"""Which hidden events persistent subscriptions still need. A scavenge keeps only these.
+"""Finds the hidden events that a scavenge must keep for persistent subscriptions.
 
 A subscription needs each delivered event that is not acknowledged, parked and deferred ones
 included, and each event after its cursor that it selects.
@@ -19,7 +19,7 @@ Ask = Callable[..., list[tuple[Any, ...]]]
 
 
 class NeededEvents:
-    """The events that the subscriptions of a store need, at one moment of its file."""
+    """A point-in-time view of the events that a store's subscriptions still need."""
 
     def __init__(self, ask: Ask) -> None:
         self._query = ask

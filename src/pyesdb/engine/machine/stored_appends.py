@@ -1,4 +1,4 @@
-"""Reads the remaining events of one append, whose digest a scavenge or a redaction must renew."""
+"""Reads the remaining events of one append, whose digest a scavenge or a redaction recomputes."""
 
 from typing import Any
 
@@ -50,7 +50,7 @@ def record_of(row: Row) -> Record:
 
 
 def array_bytes(count: int) -> int:
-    """The bytes of msgpack's array header. Each append counts them; a scavenge keeps the count."""
+    """The size of msgpack's array header. It counts for each append, even after a scavenge."""
     return 1 if count < 16 else 3 if count < 1 << 16 else 5
 
 

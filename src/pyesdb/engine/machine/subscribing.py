@@ -50,7 +50,7 @@ def save(tx: Tx, command: c.SaveSubscription) -> Done | Refused:
 
 
 def _replace(subscription: Subscription, command: c.SaveSubscription, rules: Rules) -> Done:
-    """Give the row a new name and selector. Its cursor and its deliveries stay in place."""
+    """Change a subscription's name and selector, keeping its cursor and deliveries."""
     previous = subscription.rules
     subscription.tx.run(
         "replace_subscription", command.name, _encode(command.clauses), subscription.id
@@ -86,7 +86,7 @@ def _fields(rules: Rules) -> dict[str, Any]:
 
 
 def update(tx: Tx, command: c.UpdateSubscription) -> Done | Refused:
-    """Change settings, effective immediately, also for events in flight."""
+    """Change a subscription's settings. They apply at once, even to events in flight."""
     subscription = find_by_name(tx, command.name)
     if isinstance(subscription, Refused):
         return subscription
@@ -125,7 +125,7 @@ def remove(tx: Tx, command: c.RemoveSubscription) -> Done | Refused:
 
 
 def reset(tx: Tx, command: c.ResetSubscription) -> Done | Refused:
-    """Start again after a position."""
+    """Restart a subscription after a position."""
     subscription = find_by_name(tx, command.name)
     if isinstance(subscription, Refused):
         return subscription

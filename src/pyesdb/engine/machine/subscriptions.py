@@ -95,7 +95,7 @@ class Subscription:
 
 
 def earliest(one: int | None, other: int | None) -> int | None:
-    """The lower of two positions that may be None."""
+    """Return the lower of two positions, ignoring None."""
     return other if one is None or (other is not None and other < one) else one
 
 

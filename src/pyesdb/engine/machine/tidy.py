@@ -36,7 +36,7 @@ _DEFERRED = f"{TIDY}deferred "
 
 
 class IndexWork(msgspec.Struct, array_like=True):
-    """First delete the old rows of a path, then index the events up to `until`, if it is wanted."""
+    """A task that deletes a path's index rows and, if the path is wanted, reindexes to `until`."""
 
     wanted: bool
     old: bool
@@ -45,7 +45,7 @@ class IndexWork(msgspec.Struct, array_like=True):
 
 
 class OrderWork(msgspec.Struct, array_like=True):
-    """First give queued deliveries another state, then make the first of each stream due."""
+    """A task that changes the state of queued deliveries, then makes each stream's head due."""
 
     state: int | None
     after: int = 0

@@ -77,10 +77,10 @@ class Tx:
         Outcomes depend on it, so it must be exact (`forget_newest`).
         """
         self.parameters_max = PARAMETERS_MAX
-        """A statement with more bytes is not cached, because it would keep a copy of them."""
+        """A statement that binds more bytes is not cached, because it would retain a copy."""
         self.now = 0
         self.has_recent = True
-        """Whether the file has the format with recent events."""
+        """Whether the file's format supports recent events."""
         self.reload()
 
     # -- statements
@@ -103,7 +103,7 @@ class Tx:
         return results
 
     def insert(self, name: str, columns: int, values: list[Any]) -> None:
-        """Insert buffered rows, which are flat in one list, and empty the list."""
+        """Insert buffered rows from a flat list of values, then clear the list."""
         step = columns * ROWS
         statements = len(values) // step or 1
         is_small = self.state.bytes - self._flushed_bytes <= self.parameters_max * statements
@@ -184,7 +184,7 @@ class Tx:
 
     @property
     def cached_names(self) -> int:
-        """The size of the cache. Four ids of records take about as much memory as a name."""
+        """The cache size in names. Four record ids take about as much memory as one name."""
         return len(self.streams) + len(self.types) + len(self.tags) + len(self._carried or ()) // 4
 
     def clear_names(self) -> None:
@@ -277,7 +277,7 @@ class Tx:
             self.newest[id_] = self.all("newest_of_tag", id_)[0][0] or 0
 
     def type_id(self, name: str) -> int:
-        """The id of a type; a new type gets one."""
+        """Return an event type's id, assigning one if the type is new."""
         id_ = self.types.get(name)
         if id_ is None:
             self.ids[1] += 1
@@ -286,7 +286,7 @@ class Tx:
         return id_
 
     def tag_id(self, name: str) -> int:
-        """The id of a tag; a new tag gets one."""
+        """Return a tag's id, assigning one if the tag is new."""
         id_ = self.tags.get(name)
         if id_ is None:
             self.ids[2] += 1
@@ -345,7 +345,7 @@ class Tx:
             self.insert("add_events", EVENT_COLUMNS, events)
 
     def _should_defer_indexing(self) -> bool:
-        """Whether the buffered events cost less as recent events.
+        """Whether it is cheaper to write the buffered events to the small indexes first.
 
         Many events of one stream, or of new streams, share their index pages anyway. A stream that
         was not cached is unlikely to get another event before the run, so nothing would be saved.
@@ -379,7 +379,7 @@ class Tx:
         return self._carried is None or not self._carried.isdisjoint(ids)
 
     def index_recent(self) -> None:
-        """Do an index run, so that no written event is recent."""
+        """Move all recent events to the large indexes."""
         if self.has_recent:
             self.run("index_recent")
             self._carried = set()

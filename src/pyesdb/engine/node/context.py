@@ -40,7 +40,7 @@ class Shipper(Protocol):
         ...
 
     def windows(self, store_id: str | None) -> list[BackupWindow]:
-        """The windows of all stores, or of an id."""
+        """Return the restore windows for all stores, or for one store id."""
         ...
 
 
@@ -80,14 +80,14 @@ class Context(ABC):
 
     @abstractmethod
     def runtime(self, store_id: str, wait_s: float | None = None) -> StoreRuntime:
-        """The running store of an id."""
+        """Return the runtime for a store id."""
 
     @abstractmethod
     def seal_shared(self, record: Record, deadline: float) -> None:
         """Seal a removed store on all nodes, through its log; returns when it is sealed here."""
 
     def running(self, store_id: str) -> StoreRuntime | None:
-        """The store of an id that has a handle or open files, if it has not ended."""
+        """Return a store's runtime if it has a handle or open files, and has not ended."""
         runtime = self._runtimes.get(store_id)
         return runtime if runtime is not None and runtime.end_error is None else None
 

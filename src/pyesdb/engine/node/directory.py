@@ -50,7 +50,7 @@ REBUILD = (
     "close the database in all processes, then rebuild the catalog from the stores in the "
     "directory (`pyesdb doctor --rebuild-catalog`)"
 )
-"""What to do when the catalog is lost or damaged."""
+"""The advice in errors about a lost or damaged catalog."""
 MARKER = "pyesdb.json"
 UPGRADE_WAIT_S = 15.0
 """How long an open waits for a process that upgrades the directory."""
@@ -71,7 +71,7 @@ class Holder(msgspec.Struct):
     host: str
     command: str
     upgrading: bool = False
-    """True if it holds the lock only for an upgrade, and shares it afterwards."""
+    """True if the process needs the exclusive lock only for an upgrade, then shares it."""
 
 
 def this_process(*, upgrading: bool = False) -> Holder:
@@ -291,7 +291,7 @@ def wait_for_upgrade(lock: LockFile) -> bool:
 
 
 def locked_by(base: Path, lock: LockFile) -> DatabaseLocked:
-    """The error that names the process that holds the database."""
+    """Build an error that names the process holding the database lock."""
     pid = lock.holder() if lock.writable else None
     holder = Holder(pid or 0, socket.gethostname(), command_of(pid) if pid else "unknown")
     try:

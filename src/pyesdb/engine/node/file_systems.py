@@ -32,13 +32,13 @@ FUSE_ON_THIS_MACHINE = frozenset(
         "fuse.mergerfs", "fuse.bindfs", "fuse.unionfs", "fuse.ntfs-3g", "fuse.zfs-fuse",
     )
 )  # fmt: skip
-"""FUSE programs that show local files. Any other one may show files of another machine."""
+"""FUSE file systems that are known to be local. Any other may be remote."""
 
 _ESCAPE = re.compile(r"\\([0-7]{3})")
 
 
 class FileSystem(NamedTuple):
-    """A kind of file system, and whether it shows files of another machine."""
+    """A file system's type, and whether it is remote."""
 
     kind: str
     shared: bool

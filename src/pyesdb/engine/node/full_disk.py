@@ -126,7 +126,7 @@ def append_event(node: Context, record: Record, kind: str, data: dict[str, objec
 
 
 def _make_room(node: Context, runtime: StoreRuntime) -> Iterator[None]:
-    """Make room in several steps; the caller tries its action after each."""
+    """Free disk space in steps. The caller retries its action after each step."""
     (node.layout.base / RESERVE).unlink(missing_ok=True)
     _shorten_wal(node, node.system, Compactor.empty_wal)
     if runtime is not node.system:

@@ -62,7 +62,7 @@ class Keyring:
         return {place for source in self._sources for place in source.private_paths()}
 
     def faults(self) -> list[str]:
-        """Why sources cannot provide keys at all; empty if they can."""
+        """Return the problems that prevent key sources from providing any keys."""
         return [fault for source in self._sources if (fault := source.fault())]
 
     def may_be_plain_by_mistake(self, store_id: str, path: Path) -> bool:
@@ -83,7 +83,7 @@ class Keyring:
         return None
 
     def required_key(self, store_id: str) -> Key:
-        """The key of a store that is being created, for which StoreCreated records encryption."""
+        """Return the key for a new store whose StoreCreated event requires encryption."""
         key = self.for_new(store_id)
         if key is None:
             raise AccessDenied(

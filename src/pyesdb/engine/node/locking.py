@@ -72,10 +72,10 @@ class _Turn:
         self._queued = self._acquired = False
         self._error: BaseException | None = None
         self._end_guard = threading.Lock()
-        """If a thread waits, two threads call `end`; the first of them takes this lock."""
+        """Both the caller and a waiting thread call `end`. The first to do so takes this lock."""
 
     def is_acquired(self) -> bool:
-        """Whether the lock is held; raises the error that prevents it."""
+        """Return whether the lock is held. If acquiring it has failed, raise that error."""
         if self._error is not None:
             raise self._error
         return self._acquired if self._queued else self.lock.try_acquire(self)

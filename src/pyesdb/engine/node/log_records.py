@@ -1,4 +1,4 @@
-"""This node's view of the catalog's records of logs (`log.periods.LogRecord`), and their changes.
+"""Caches and updates the catalog's log records (`log.periods.LogRecord`) on this node.
 
 Invariants:
 - `refresh` runs after each entry of the catalog, before the entry's calls are answered.
@@ -75,9 +75,9 @@ class LogRecords:
         """The incarnations that have a period in each shared stream."""
         self._shared: frozenset[str] = frozenset()
         self.abandoned: set[str] = set()
-        """The streams of which this process applies no further entry (`replicas.abandoning`)."""
+        """The streams from which this process applies no more entries (`replicas.abandoning`)."""
         self.listeners: list[Callable[[set[int]], None]] = []
-        """Called with the incarnations whose records have changed. They must not wait for nodes."""
+        """Callbacks that receive the changed incarnations. They must not wait for other nodes."""
 
     def of(self, incarnation: int) -> LogRecord:
         """The record of a store's log. It does not block."""
@@ -238,7 +238,7 @@ class LogRecords:
         result: bool | PyesdbError
         if isinstance(call.outcome, Done):
             try:
-                self.refresh()  # again, so that an error is not lost
+                self.refresh()  # refresh again, so that the caller sees any error
                 result = bool(call.outcome.value)
             except PyesdbError as error:
                 result = error

@@ -67,7 +67,7 @@ from pyesdb.runtime.telemetry.log import logger
 RESIZE_EVERY_S, IDLE_EVERY_S, REFRESH_EVERY_S = 1.0, 10.0, 10.0
 AGE_EVERY_S, TRASH_EVERY_S = 30.0, 60.0
 _COPY_S = 600.0
-"""How long the copy of a large store from another node may take."""
+"""The timeout for fetching a large store from another node."""
 
 
 class Node(Context):
@@ -107,7 +107,7 @@ class Node(Context):
         self.watch = StoreWatch(self)
         self.reconciler: Reconciler | None = None
         self.is_stopped_node = of_stopped_node
-        """Whether this is the directory of a cluster node that does not run."""
+        """Whether this is the directory of a stopped cluster node."""
         self.confirm_elsewhere: ConfirmElsewhere | None = None
         self.erasure: Erasure | None = None
         """Set when the node has joined its cluster."""
@@ -172,7 +172,7 @@ class Node(Context):
 
     @property
     def follows_catalog(self) -> bool:
-        """False while this node of a cluster is known to miss changes of the catalog."""
+        """False while this cluster node is known to be missing catalog changes."""
         system = self.system
         return not (self.has_removed_tokens or system.is_halted or system.problem)
 
@@ -236,7 +236,7 @@ class Node(Context):
         shared = not self.exclusive
         path, keys = self.layout.file(store_id), self.keys.of(store_id)
         lock = None if self.read_only else self.lock_file(store_id)
-        source = self.periods.source() if self.periods else None  # the catalog has none
+        source = self.periods.source() if self.periods else None  # `$system` has no periods
         log = None
         if self.replication and not source:
             follow = partial(self.replication.log, SYSTEM, 0)
@@ -321,7 +321,7 @@ class Node(Context):
             self.periodic_tasks.add("trash", self.expire_trash, TRASH_EVERY_S)
 
     def runtime(self, store_id: str, wait_s: float | None = None) -> StoreRuntime:
-        """The running store of an id; raises StoreNotFound, StoreFailed, StoreStarting."""
+        """Return the runtime for a store id; raises StoreNotFound, StoreFailed, StoreStarting."""
         self.check()
         runtime = self._runtimes.get(store_id)
         record = self._newest_record(store_id, wait_s)
@@ -470,7 +470,7 @@ class Node(Context):
     # -- closing
 
     def check(self) -> None:
-        """Raise the error that this node ended with, if it has ended."""
+        """If this node has shut down, raise the error recorded at that time."""
         detect_fork()
         if self.ended is not None:
             raise self.ended

@@ -59,7 +59,7 @@ from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
 ASIDE = re.compile(r"(.+)\.(unknown|[0-9]+)\.[0-9a-f]{32}")
-"""Names in the trash of directories that were set aside. They begin with the id of the store."""
+"""The names of set-aside directories in the trash. Each begins with the store id."""
 _OTHER_NODE_GRACE_US = 600_000_000
 """How long another node may take to move a draft into place."""
 
@@ -241,7 +241,7 @@ def install_replica(node: Context, store_id: str, draft: Path) -> None:
 
 
 def discard(node: Context, store_id: str) -> None:
-    """Delete this node's replica of a store that other nodes have."""
+    """Delete the local replica of a store that other nodes host."""
     old = node.layout.trash / f"{store_id}.replaced.{uuid7_bytes().hex()}"
     os.rename(node.layout.folder(store_id), old)
     shutil.rmtree(old)
@@ -418,7 +418,7 @@ def _set_aside_incarnation(node: Context, name: str) -> int | None:
 
 
 def delete(layout: Layout, place: Path) -> None:
-    """Delete a directory of the trash, durably."""
+    """Durably delete a directory from the trash."""
     try:
         shutil.rmtree(place)
     except FileNotFoundError:

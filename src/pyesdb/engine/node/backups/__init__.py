@@ -1,1 +1,1 @@
-"""Backup, restore, copies and changes of keys."""
+"""Backs up, restores, copies and rekeys stores."""

@@ -107,7 +107,7 @@ def _catch_up(node: Node, replica: StoreRuntime) -> bool:
 
 
 def _lacks_majority(node: Node, incarnation: int) -> bool:
-    """True during a long outage, in which a round must not wait for a timeout for each store."""
+    """True during a long outage, so that a backup round avoids one timeout per store."""
     return node.replication is not None and node.replication.stale_since(incarnation) is not None
 
 
@@ -197,7 +197,7 @@ def find_in_trash(node: Node, store_id: str, incarnation: int) -> tuple[Record, 
 def write_trash_backup(
     node: Node, record: Record, source: Path, file: Path, on_progress: Progress | None
 ) -> BackupInfo:
-    """Like `write_backup`, for what `find_in_trash` has returned."""
+    """Like `write_backup`, for a removed store returned by `find_in_trash`."""
     keys = node.keys.of(record.store_id)
     with closing(FileSnapshot(source, read_only=node.strictly_read_only, keys=keys)) as snapshot:
         info = _write(node, record.store_id, snapshot, file, on_progress, record)
@@ -234,7 +234,7 @@ def copy_snapshot(
 
 
 def check_identity(identity: Mapping[str, object], runtime: StoreRuntime) -> None:
-    """Raise StoreRemoved if an opened file belongs to another store than `runtime`."""
+    """Raise StoreRemoved if an opened file does not belong to the store of `runtime`."""
     if identity.get("incarnation") != runtime.incarnation:
         raise StoreRemoved(
             f"Store {runtime.store_id!r} was removed or replaced during the backup: try again."
@@ -262,7 +262,7 @@ def _write(
     *,
     sync: bool = True,
 ) -> BackupInfo:
-    """Write a complete backup under a temporary name."""
+    """Write a complete backup to the temporary file `part`."""
     copy_snapshot(node, snapshot, part, on_progress)
     digest, encrypted = archive.Digest(part), archive.is_encrypted(part)
     manifest = _manifest(

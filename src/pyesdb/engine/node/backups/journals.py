@@ -15,7 +15,7 @@ from pyesdb.model.errors import Unavailable
 SHIPPER_LOCK = "$shipper"
 """The lock file that the shipper of a directory holds."""
 WAIT_S = 12.0
-"""How long an erasure waits for the shipper. A round of another process fits into this time."""
+"""How long an erasure waits for the shipper. Another process can ship one round in this time."""
 _POLL_S = 0.05
 
 

@@ -59,7 +59,7 @@ def set_to(variable: ContextVar[T], value: T) -> Generator[None]:
 
 @contextmanager
 def on_behalf_of(user: str, host: str, program: str, request: str = "") -> Generator[None]:
-    """Name a client of a server as the actor of the catalog events of this block.
+    """Attribute the catalog events appended in this block to a remote client.
 
     `request` is the id of the client's request, which it repeats if the response is lost.
     """
@@ -69,7 +69,7 @@ def on_behalf_of(user: str, host: str, program: str, request: str = "") -> Gener
 
 
 def without_request() -> AbstractContextManager[None]:
-    """Leave the id of the client's request out of the catalog events of this block."""
+    """Omit the client's request id from the catalog events appended in this block."""
     return set_to(_request, "")
 
 

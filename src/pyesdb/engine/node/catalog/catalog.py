@@ -62,7 +62,7 @@ Change = tuple[str, int, str, dict[str, Any]]
 
 _PAGE = 1000
 TEXT_SETTINGS = ("description", "tags")
-"""Settings that are free text of the tenant, and are erased with its store."""
+"""Settings that hold the tenant's free text. They are erased with the store."""
 _QUOTED = tuple(f'"{name}"'.encode() for name in TEXT_SETTINGS)
 
 LEFT = "left"
@@ -75,7 +75,7 @@ class Record(msgspec.Struct, frozen=True):
     store_id: str
     incarnation: int
     version: int
-    """The last version of the id's stream in `$system`."""
+    """The last version of the stream `$store-<id>` in `$system`."""
     last: str
     """The type of its last life cycle event (not StoreUpdated, StoreFrozen, StoreThawed)."""
     created: int
@@ -83,11 +83,11 @@ class Record(msgspec.Struct, frozen=True):
     server: dict[str, Any]
     template: str | None = None
     draft: str = ""
-    """The directory with its initial content, created before StoreCreated."""
+    """The directory with the store's initial content, created before StoreCreated."""
     begins: Control | None = None
     """The initial settings and freeze state of its file. None in events of the first release."""
     revision: int = 1
-    """The position of its newest change; the store's file may have an older one."""
+    """The catalog position of the store's latest change. The store's file may lag behind."""
     frozen: bool = False
     encrypted: bool = False
     """Whether it was created with a key. The key check beside its file shows the current state."""
@@ -98,13 +98,13 @@ class Record(msgspec.Struct, frozen=True):
     trash_until: int = 0
     purge: bool = False
     recovered: int = 0
-    """The position of its newest StoreRecovered."""
+    """The position of the store's latest StoreRecovered event."""
     trashed_as: str = ""
-    """The id it had in the trash, if it was recovered under another one."""
+    """The store's id in the trash, if the store was recovered under a different id."""
     kept_by_cluster: bool = False
-    """True if it was erased in a cluster, whose nodes may still have some of its bytes."""
+    """True if the store was erased in a cluster, whose nodes may still hold some of its data."""
     machine: int | None = None
-    """The machine version that its empty file begins with. None: `files.MACHINE`."""
+    """The initial machine version of the store's file. None means `files.MACHINE`."""
 
     @property
     def exists(self) -> bool:
@@ -113,12 +113,12 @@ class Record(msgspec.Struct, frozen=True):
 
     @property
     def ready(self) -> bool:
-        """Whether its creation is complete."""
+        """Whether the store's creation is complete."""
         return self.last in (READY, RECOVERED)
 
     @property
     def in_trash(self) -> bool:
-        """Whether it can be recovered."""
+        """Whether the store was removed and can still be recovered."""
         return self.last == REMOVED and not self.purge
 
     def absence_reason(self) -> str:
@@ -153,12 +153,12 @@ R = TypeVar("R", Template, TokenRecord, NodeRecord)
 
 
 def store_stream(store_id: str) -> str:
-    """The stream in `$system` of the stores with an id."""
+    """Return the name of the `$system` stream for a store id."""
     return PREFIX + store_id
 
 
 def template_stream(name: str) -> str:
-    """The stream of a template in `$system`."""
+    """Return the name of the `$system` stream for a template."""
     return TEMPLATE_PREFIX + name
 
 
@@ -205,7 +205,7 @@ class Fold:
         """By id, in ascending order: the position at which its record or placement last changed."""
         self._rules: PlacementRules | None = None
         self._raft_groups: dict[int, str] = {}
-        """By incarnation. It is updated in place, so a new store does not rebuild the rules."""
+        """Keyed by incarnation. Mutated in place to avoid rebuilding the rules for each store."""
 
     def add(self, event: RecordedEvent) -> None:
         """Apply an event of `$system`."""
@@ -465,7 +465,7 @@ def append_together(
 
 @contextmanager
 def catalog_errors() -> Generator[None]:
-    """Replace the advice in an error about a damaged catalog, which differs from a store's."""
+    """Give errors about a damaged catalog their own advice, instead of the advice for a store."""
     try:
         yield
     except Corrupt as error:
@@ -527,7 +527,7 @@ class Catalog:
         return sorted(ids)
 
     def incarnations_of(self, store_id: str) -> list[int]:
-        """The incarnations whose newest id this is, including removed and erased ones."""
+        """The incarnations that last had this store id, including removed and erased ones."""
         return self._read(lambda fold: [key for key, id_ in fold.ids.items() if id_ == store_id])
 
     def is_ready(self, incarnation: int) -> bool:

@@ -1,4 +1,4 @@
-"""A check before the first event that a request of a client appends to the catalog.
+"""Runs a check before a client request appends its first catalog event.
 
 A catalog change is retried if it loses a race. The winner may be the same request, which its client
 has sent to a second node. Every append expects a version that was read before this check, so the

@@ -1,4 +1,4 @@
-"""Keeps the incarnations of different databases apart.
+"""Avoids collisions between the incarnations of different databases.
 
 An incarnation is a position in the catalog, and cursors and tokens name their history by it alone.
 So the positions of every new catalog begin at a random number.
@@ -12,7 +12,7 @@ from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.versions import ANY
 
 LIMIT = 2**53
-"""Incarnations appear in JSON, and many parsers round larger integers."""
+"""The upper limit for incarnations, because many JSON parsers round larger integers."""
 _GAP = 1_000_000
 """The minimum distance from a known position, because a damaged catalog may have had later ones."""
 _SHARE = 16

@@ -20,7 +20,7 @@ class Shipping:
         self.url = ""
         """The address of the bucket; "" while continuous backup is off."""
         self.started = 0
-        """When it was last switched (us)."""
+        """When continuous backup was last turned on or off (us)."""
         self.journals = Switch()
         self.erasures: dict[int, int] = {}
         """The position of the newest request for an erasure, by incarnation."""
@@ -28,7 +28,7 @@ class Shipping:
         """The incarnations that the requests for each store id have named."""
 
     def add(self, event: RecordedEvent) -> None:
-        """Apply an event of the stream."""
+        """Apply an event from the stream `$backup`."""
         if event.type == ERASURE_REQUESTED:
             requested = dict.fromkeys(event.json()["incarnations"], event.position)
             self.erasures = self.erasures | requested  # a copy, because readers take no lock

@@ -34,7 +34,7 @@ class TokenRecord(msgspec.Struct, frozen=True):
 
 
 def token_stream(name: str) -> str:
-    """The stream of a token in `$system`."""
+    """Return the name of the `$system` stream for a token."""
     return PREFIX + name
 
 

@@ -22,7 +22,7 @@ class RequestContext(NamedTuple):
     max_stores: int | None
     on_progress: Callable[[int, int], None] | None
     visible: Callable[[str], bool]
-    """Whether the answer may show the store of an id."""
+    """Returns whether the caller may see a store id."""
 
 
 @dataclass(frozen=True)

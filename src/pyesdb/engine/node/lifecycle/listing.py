@@ -29,11 +29,11 @@ _REPLICA_REMEDY = (
     "this node copies it from another node. If this lasts, run `pyesdb cluster status`"
 )
 Visible = Callable[[str], bool]
-"""Whether a list may show the store of an id."""
+"""A predicate that decides whether a listing may include a store id."""
 
 
 def all_visible(_: str) -> bool:
-    """Hides no store."""
+    """Accept every store id, for listings without a visibility filter."""
     return True
 
 
@@ -94,7 +94,7 @@ def _info(node: Node, record: c.Record) -> StoreInfo:
 
 
 def _stale_since(node: Node, store_id: str, incarnation: int, created: datetime) -> datetime | None:
-    """Since when this node's replica may lack entries.
+    """Return the time since which this node's replica may be stale.
 
     For a halted replica, this is the time of its last entry, or `created` while its file is closed.
     A halted catalog counts, too, because the node would miss the store's next period.
@@ -171,7 +171,7 @@ def trash(node: Node, visible: Visible) -> list[TrashedStore]:
 
 
 def _size(folder: Path) -> int:
-    """The size of the files in a directory; 0 if it does not exist."""
+    """Return the total file size in a directory; 0 if the directory is missing."""
     try:
         return sum(path.stat().st_size for path in folder.iterdir())
     except OSError:

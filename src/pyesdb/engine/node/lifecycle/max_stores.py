@@ -1,4 +1,4 @@
-"""Enforces `max_stores`, also when several processes create stores at the same time.
+"""Enforces `max_stores`, even when several processes create stores at the same time.
 
 The stores are counted up to a position of `$system`. The event that adds a store is appended on the
 condition that no store was added after that position (an ordinary DCB append condition).

@@ -64,7 +64,7 @@ def set_frozen(context: RequestContext, request: a.SetFrozen) -> None:
 def _resume_change(node: Node, _: object, event: RequestEvent) -> None:
     """Record a change in the store's own log, because the catalogs of other nodes may lag."""
     record = node.catalog.get(event.store_id) if node.replication else None
-    if record and record.ready and record.incarnation <= event.position:  # not a later store
+    if record and record.ready and record.incarnation <= event.position:  # the id was not reused
         replica_files.check_here(node, record)
         with suppress(StoreNotFound, StoreRemoved):  # it was removed meanwhile
             apply_to_store(node, event.store_id)
@@ -97,7 +97,7 @@ def _change(
 
 
 def apply_to_store(node: Node, store_id: str) -> c.Record:
-    """Record the catalog's settings and freeze in a store itself; returns its record."""
+    """Write the catalog's settings and freeze state to a store; return its catalog record."""
     runtime = node.runtime(store_id)
     if not node.apply_record(runtime, record := get_record(node, store_id)):
         runtime.barrier()

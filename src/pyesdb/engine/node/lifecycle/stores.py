@@ -66,7 +66,7 @@ def needs_no_barrier(context: RequestContext, request: a.CreateStore) -> bool:
 
 
 def create_store(context: RequestContext, request: a.CreateStore) -> None:
-    """Raises StoreAlreadyExists, InvalidConfig, LimitExceeded when `max_stores` exist already."""
+    """Create a store. Raises StoreAlreadyExists, InvalidConfig or LimitExceeded (`max_stores`)."""
     node, store_id = context.node, request.store_id
     settings, template = request.settings, request.template
     check_template(node, template)
@@ -246,7 +246,7 @@ def _check_created(node: Node, store_id: str, incarnation: int) -> None:
 
 
 def remove_store(context: RequestContext, request: a.RemoveStore) -> None:
-    """Move a store to the trash. `purge` erases it, if any, and all trashed stores of its id."""
+    """Move a store to the trash. `purge` erases every store with this id, live or trashed."""
     node, store_id, purge = context.node, request.store_id, request.purge
     if store_id in (SYSTEM, context.default):
         raise RequestError(
@@ -290,7 +290,7 @@ def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
                     return True, position
             continue
         folder = node.layout.folder(store_id)
-        if folder.exists() and not os.access(folder, os.W_OK):  # before the removal is recorded
+        if folder.exists() and not os.access(folder, os.W_OK):  # fail before recording anything
             raise AccessDenied(f"{folder} cannot be moved or erased: check its owner and mode.")
         keep_s = node.config_of(record).trash_keep
         data: dict[str, object] = {

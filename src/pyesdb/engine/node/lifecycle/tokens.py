@@ -17,7 +17,7 @@ _DIGEST_BYTES = 32
 
 
 def add_token(node: Node, request: a.AddToken) -> None:
-    """Add a token; raises ConflictError if there is one of this name."""
+    """Add a token; raises ConflictError if the name is taken."""
     data = added_data(request)
 
     def change(token: t.TokenRecord | None) -> tuple[str, dict[str, Any]] | None:

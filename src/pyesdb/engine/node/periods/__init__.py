@@ -1,1 +1,1 @@
-"""The periods of the logs of a cluster: their records, and how a store sleeps and wakes."""
+"""Manages log periods in a cluster: records them, puts stores to sleep and wakes them."""

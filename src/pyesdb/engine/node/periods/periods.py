@@ -1,4 +1,4 @@
-"""The periods of all stores of a node: creates their logs, and ends a period on request."""
+"""Creates the logs for a node's stores, and ends their periods on request."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Periods:
         self._system = system
         self._catalog = catalog
         self._runtimes: dict[int, list[weakref.ref[StoreRuntime]]] = {}
-        """By incarnation. A store that was recovered under another id may briefly have two."""
+        """Runtimes by incarnation. A store recovered under another id may briefly have two."""
         self._replication = replication
         self._configure = configure
         self.awake_max: int = SETTINGS["max_awake_stores"].default

@@ -115,5 +115,5 @@ def call_later(delay_s: float, function: Callable[[], None]) -> None:
 
 @cache
 def _relay_of(_pid: int) -> Relay:
-    """A forked child lacks its parent's threads, so each process has its own relay."""
+    """Return one relay per process, because a forked child lacks its parent's threads."""
     return Relay("pyesdb-period")

@@ -74,7 +74,7 @@ def _exists(record: Record) -> bool:
 
 
 def _content(path: Path, keys: Keys) -> tuple[dict[str, Any], list[RecordedEvent]]:
-    """The identity of a catalog and its events."""
+    """Read a catalog's identity and its events."""
     try:
         try_repair(path)
         reader = Reader(path, read_only=False, keys=keys)

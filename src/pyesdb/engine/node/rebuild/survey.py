@@ -31,7 +31,7 @@ from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.runtime.telemetry.clock import now_us
 
 TEMPORARY = (AccessDenied, NewerFormat, Unavailable)
-"""Errors that may go away."""
+"""Errors that may be transient."""
 
 
 class StoreFile(msgspec.Struct, frozen=True):
@@ -44,9 +44,9 @@ class StoreFile(msgspec.Struct, frozen=True):
     frozen: bool
     encrypted: bool
     created: int
-    """Missing in some older files: then the time of the first event."""
+    """The creation time, or the first event's time in older files that do not record it."""
     settings: dict[str, Any]
-    """The settings that the machine uses, without those that have their default."""
+    """The settings that the machine uses, excluding settings at their default value."""
 
 
 class Survey:

@@ -1,1 +1,1 @@
-"""What an open completes or cleans up after a crash."""
+"""Crash recovery: completes or cleans up interrupted work when a database is opened."""

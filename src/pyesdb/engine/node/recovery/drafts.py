@@ -47,7 +47,7 @@ _mutex = new_lock()
 
 
 class Draft:
-    """A directory that becomes the directory of a store."""
+    """A staging directory in which a new store is built."""
 
     def __init__(self, layout: Layout, lock: LockFile) -> None:
         self.name = lock.path.name.removesuffix(_LOCK)
@@ -139,7 +139,7 @@ def _end(node: Context, draft: Draft) -> None:
 
 
 def _forget(_: object) -> None:
-    """In a forked child: the drafts belong to the parent."""
+    """Reset the draft locks in a forked child, because the drafts belong to the parent."""
     global _mutex
     _mutex = new_lock()
     _own_locks.clear()
@@ -153,7 +153,7 @@ def _referenced_drafts(node: Context) -> set[str]:
 
 
 def sweep(node: Context) -> None:
-    """Delete the drafts of ended processes."""
+    """Delete drafts left behind by processes that have exited."""
     with typed_errors(node.layout.drafts):
         names = {name.removesuffix(_LOCK) for name in os.listdir(node.layout.drafts)}
         for name in filter(_NAME.fullmatch, sorted(names)):

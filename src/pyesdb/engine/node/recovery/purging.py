@@ -36,7 +36,7 @@ def find(node: Context, store_id: str, incarnation: int | None = None) -> c.Reco
 
 
 def purge(node: Context, store_id: str, up_to: int = POSITION_MAX) -> bool:
-    """Erase everything of an id in the trash, all incarnations; returns whether there was any.
+    """Erase all trashed incarnations of a store id, and return whether anything was there.
 
     Stores that were removed after the position `up_to` of the catalog stay. Drafts of ended
     processes are deleted too, because they may be copies of this store.

@@ -26,7 +26,7 @@ from pyesdb.runtime.telemetry.log import logger
 
 _TIMEOUT_S = 15.0
 _BATCH_SIZE = 100
-"""Events in one command. Descriptions and tags have a few KiB."""
+"""A command redacts at most this many events, because each may have a few KiB of text."""
 
 
 def redact(node: Context) -> None:
@@ -74,9 +74,9 @@ def _without_texts(event: RecordedEvent) -> tuple[int, bytes] | None:
 
 
 def _erase_old_bytes(node: Context, *, rewrite: bool = False) -> bool:
-    """Erase the old texts from the log, and from free pages of a file that was never rewritten.
+    """Erase the old texts from the WAL, and from free pages of a file that was never rewritten.
 
-    Returns False if a reader in any process still needs the log.
+    Returns False if a reader in any process still needs the WAL.
     """
     system = node.system
     deadline = time.monotonic() + _TIMEOUT_S

@@ -34,7 +34,7 @@ def make_system(node: Context, path: Path, begins: int = 0) -> None:
         if path.exists():
             return
         has_stores = any(not name.startswith(".") for name in os.listdir(node.layout.stores))
-        if has_stores and node.replication is None:  # else its shared log has everything
+        if has_stores and node.replication is None:  # a cluster node can replay the catalog's log
             raise catalog_lost_error(path)
         identity = {"database": node.database, "store": SYSTEM, "incarnation": 0}
         after = random_beginning() if node.replication is None else begins
