@@ -130,7 +130,7 @@ def test_a_node_applies_no_entry_of_a_stream_that_it_has_abandoned(nodes: Nodes)
     shop = Shop(nodes)
     last = shop.abandon(1).entry
     log, dropped = log_of(shop.nodes[1].runtime("shop")), threading.Event()
-    take = log._take
+    take = log._take_new
 
     def noting(entries: Any) -> Any:
         found = take(entries)
@@ -138,7 +138,7 @@ def test_a_node_applies_no_entry_of_a_stream_that_it_has_abandoned(nodes: Nodes)
             dropped.set()
         return found
 
-    log._take = noting
+    log._take_new = noting
     shop.store.append("s", NewEvent("E", 1))
     assert dropped.wait(60)
     assert shop.abandon(1).entry == last

@@ -102,7 +102,9 @@ def test_a_purge_of_the_trash_counts(shop: Any, folder: Path, is_created_again: 
 def test_a_purge_by_an_earlier_release_counts(
     shop: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reconcile, "_data", lambda _, old, __: {"incarnation": old.incarnation})
+    monkeypatch.setattr(
+        reconcile, "_event_data", lambda _, old, __: {"incarnation": old.incarnation}
+    )
     rounds(shop, folder, 1)
     shop.remove_store("acme", purge=True)
     assert rounds(shop, folder, 2) == [1, 0]

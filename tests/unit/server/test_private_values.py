@@ -111,7 +111,7 @@ def test_files_and_command_lines(
     quoting = pyesdb.StoreFailed(f"it has failed: {late}")
     quoting.__context__ = late
     damaged = translate(apsw.CorruptError(), node.layout.file(OTHER))
-    for error in (late, quoting, damaged, locking._timeout(HELD_LOCK)):
+    for error in (late, quoting, damaged, locking._timeout_error(HELD_LOCK)):
         monkeypatch.setattr(listing, "get_record", raising(error))
         check_hidden(lambda db: db.get_store_status(MINE))
 
@@ -120,7 +120,7 @@ def test_the_recorded_reason_of_a_failed_creation(
     database: Any, check_hidden: Check, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(reconcile, "reconcile", raising(locking._timeout(HELD_LOCK)))
+        patch.setattr(reconcile, "reconcile", raising(locking._timeout_error(HELD_LOCK)))
         with pytest.raises(pyesdb.Unavailable):
             database.create_store(f"{MINE}b")
     check_hidden(lambda db: db.get_store_status(f"{MINE}b"))

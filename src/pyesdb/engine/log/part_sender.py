@@ -134,11 +134,11 @@ class PartSender:
         """Queue a batch, and return whether the caller must schedule `_flush`."""
         self._queued_bytes += size - self._queue.get(batch, 0)
         self._queue[batch] = size
-        must_flush = not self._will_flush and self._is_due()
+        must_flush = not self._will_flush and self._is_flush_due()
         self._will_flush |= must_flush
         return must_flush
 
-    def _is_due(self) -> bool:
+    def _is_flush_due(self) -> bool:
         if not self._queue or len(self._flights) >= FLIGHTS_MAX:
             return False
         return len(self._queue) >= self._expected or self._queued_bytes >= MESSAGE_BYTES
@@ -187,14 +187,14 @@ class PartSender:
         flights: list[Flight] = []
         with self._mutex:
             self._will_flush = False
-            while self._is_due() and (batches := self._take()):
+            while self._is_flush_due() and (batches := self._dequeue_message_batches()):
                 flight = Flight(secrets.randbits(63), batches, max([b.expires for b in batches]))
                 self._flights[flight.mark], self._expected = flight, 0
                 flights.append(flight)
         for flight in flights:
             self._transport.send(flight)
 
-    def _take(self) -> list[Batch]:
+    def _dequeue_message_batches(self) -> list[Batch]:
         batches, space = list[Batch](), MESSAGE_BYTES
         while self._queue and len(batches) < PARTS_MAX:
             batch, size = next(iter(self._queue.items()))

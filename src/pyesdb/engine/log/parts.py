@@ -81,12 +81,12 @@ class _Cache:
     def add(self, number: int, parts: Sequence[Part]) -> None:
         if number not in self.batches:
             self.batches[number] = batches = [batch for _, batch in parts]
-            self._bytes += _size(batches)
+            self._bytes += _estimate_memory(batches)
         while self._bytes > CACHED_BYTES and len(self.batches) > 1:
-            self._bytes -= _size(self.batches.popitem(last=False)[1])
+            self._bytes -= _estimate_memory(self.batches.popitem(last=False)[1])
 
 
-def _size(batches: list[bytes]) -> int:
+def _estimate_memory(batches: list[bytes]) -> int:
     return sum(map(len, batches)) + _OBJECT_BYTES * (1 + len(batches))
 
 

@@ -360,7 +360,7 @@ class PeriodLog:
             if deliver is None or stream is not self._stream:
                 return
             before = self._applied, self._clock, self.end
-            new_entries = self._take(entries) if self._following[1] == self._starts else []
+            new_entries = self._take_new(entries) if self._following[1] == self._starts else []
             if new_entries:
                 self._deliverer = threading.get_ident()
         if not new_entries:
@@ -379,7 +379,7 @@ class PeriodLog:
                 self._mutex.notify_all()
             self.advance()
 
-    def _take(self, entries: Sequence[Entry]) -> list[Entry]:
+    def _take_new(self, entries: Sequence[Entry]) -> list[Entry]:
         """Select the new entries of the current period, and count them as delivered."""
         new_entries: list[Entry] = []
         for entry in entries:
@@ -420,11 +420,11 @@ class PeriodLog:
             return None
         if self._source.is_sealed() and not _has_new_seal(batches, self._source.seal_revision()):
             self._batches = {}  # the replicas in the trash would miss a new period
-            return partial(_refuse, batches)
+            return partial(_refuse_as_sealed, batches)
         self._has_request = True
         if all(batch.on_current for batch in batches):
             return partial(self._source.catch_up, partial(self._on_caught_up, batches))
-        return partial(self._source.open, record, self._applied, self._on_answer)
+        return partial(self._source.open, record, self._applied, self._on_catalog_reply)
 
     def _on_caught_up(self, batches: list[Batch], error: PyesdbError | None) -> None:
         """Answer barriers without an entry, if the store still sleeps."""
@@ -435,9 +435,9 @@ class PeriodLog:
         for batch in batches if is_current and error is None else ():
             if batch.on_current is not None:
                 batch.on_current(applied)
-        self._on_answer(error)
+        self._on_catalog_reply(error)
 
-    def _on_answer(self, error: PyesdbError | None) -> None:
+    def _on_catalog_reply(self, error: PyesdbError | None) -> None:
         """Handle the catalog's reply: resume now, or retry later after an error."""
         if error is not None:
             logger.debug("A sleeping store cannot be woken yet: %s", error)
@@ -460,7 +460,7 @@ def _diverged_error(entry: int) -> StoreFailed:
     )
 
 
-def _refuse(batches: list[Batch]) -> None:
+def _refuse_as_sealed(batches: list[Batch]) -> None:
     for batch in batches:
         if batch.on_sealed is not None:
             batch.on_sealed()

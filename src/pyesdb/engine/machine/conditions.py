@@ -16,7 +16,7 @@ from pyesdb.model.selectors import Clause
 _NARROW = 256
 
 
-class _Budget:
+class _ScanBudget:
     def __init__(self) -> None:
         self.left = limits.CONDITION_SCAN_MAX
         self.counting = limits.CONDITION_SCAN_MAX
@@ -36,7 +36,7 @@ def matching_position(tx: Tx, condition: Condition) -> int | Refused | None:
         return None
     if any(_may_match_buffered(tx, clause) for clause in clauses):
         tx.flush()
-    budget = _Budget()
+    budget = _ScanBudget()
     for clause in clauses:
         position = _find_match(tx, clause, after, budget)
         if position is not None:
@@ -67,7 +67,7 @@ def _may_match_buffered(tx: Tx, clause: Clause) -> bool:
     return all(newest.get(tx.tags.get(tag, 0), 0) >= first for tag in clause.tags)
 
 
-def _find_match(tx: Tx, clause: Clause, after: int, budget: _Budget) -> int | None:
+def _find_match(tx: Tx, clause: Clause, after: int, budget: _ScanBudget) -> int | None:
     streams = types = None
     if clause.streams is not None:
         streams = [s.id for s in map(tx.stream, clause.streams) if s is not None]
@@ -99,7 +99,7 @@ def _find_by_tags(
     types: list[int] | None,
     streams: list[int] | None,
     after: int,
-    budget: _Budget,
+    budget: _ScanBudget,
 ) -> int | None:
     """Walk the positions of the rarest tag, and look up the other tags."""
     counts = [(0, tags[0])]
@@ -124,7 +124,7 @@ def _find_by_tags(
         last = page[-1][0]
 
 
-def _count_tag(tx: Tx, tag: int, after: int, limit: int, budget: _Budget) -> int:
+def _count_tag(tx: Tx, tag: int, after: int, limit: int, budget: _ScanBudget) -> int:
     """Count a tag's events. Once the budget is spent, return `limit`, so tags are ordered by id."""
     if budget.counting <= 0:
         return limit
@@ -143,7 +143,7 @@ def _has_type_and_stream(
 
 
 def _find_by_streams(
-    tx: Tx, clause: Clause, types: list[int] | None, after: int, budget: _Budget
+    tx: Tx, clause: Clause, types: list[int] | None, after: int, budget: _ScanBudget
 ) -> int | None:
     """Walk the events of the streams backwards, down to position `after`."""
     for name in clause.streams or ():

@@ -50,7 +50,7 @@ class _Event(msgspec.Struct, gc=False):
 def append_once(tx: Tx, command: AppendEvents, keys: EventKeys) -> Appended | Refused:
     """Append the events that are not stored yet, all or nothing."""
     parts = _events_of(command, keys)
-    if outcome := _recognize(tx, command, keys, parts):
+    if outcome := _detect_duplicates(tx, command, keys, parts):
         return outcome
     if any(event.place for events in parts for event in events):
         return _append_unstored(tx, command, parts)
@@ -61,7 +61,7 @@ def as_repetition(tx: Tx, command: Command) -> Appended | None:
     """Return the outcome of a keyed append if all its events are already stored, else None."""
     if not isinstance(command, AppendEvents) or not command.keys:
         return None
-    outcome = _recognize(tx, command, command.keys, _events_of(command, command.keys))
+    outcome = _detect_duplicates(tx, command, command.keys, _events_of(command, command.keys))
     return outcome if isinstance(outcome, Appended) else None
 
 
@@ -81,7 +81,7 @@ def _events_of(command: AppendEvents, keys: EventKeys) -> list[list[_Event]]:
     return [[_Event(record, *next(digests)) for record in part.events] for part in command.appends]
 
 
-def _recognize(
+def _detect_duplicates(
     tx: Tx, command: AppendEvents, keys: EventKeys, parts: Sequence[list[_Event]]
 ) -> Appended | Refused | None:
     """Locate the events already stored. Return an outcome if nothing is to be written."""
@@ -89,7 +89,7 @@ def _recognize(
     if keys.request:
         _find_by_request(tx, command, keys.request, parts)
     if keys.rules == "kurrent":
-        refusal = _recognize_in_streams(tx, command, parts)
+        refusal = _deduplicate_streams(tx, command, parts)
     else:
         _find_by_key(tx, events)
         refusal = _check_mismatch(events)
@@ -149,7 +149,7 @@ def _check_mismatch(events: Sequence[_Event]) -> Refused | None:
     return None
 
 
-def _recognize_in_streams(
+def _deduplicate_streams(
     tx: Tx, command: AppendEvents, parts: Sequence[list[_Event]]
 ) -> Refused | None:
     """Apply KurrentDB's rules. If the first event is a duplicate, all events must be."""
@@ -162,14 +162,14 @@ def _recognize_in_streams(
         stream = tx.stream(name)
         if stream is None or stream.is_unused:
             continue
-        if refusal := _recognize_in_stream(tx, name, stream, expected, events):
+        if refusal := _deduplicate_stream(tx, name, stream, expected, events):
             return refusal
         if events[0].place and conflict is None:
             conflict = wrong_version(name, expected, stream.last)
     return None if all(event.place for events in parts for event in events) else conflict
 
 
-def _recognize_in_stream(
+def _deduplicate_stream(
     tx: Tx, name: str, stream: Stream, expected: int, events: Sequence[_Event]
 ) -> Refused | None:
     if stream.state == TOMBSTONED:
@@ -180,11 +180,11 @@ def _recognize_in_stream(
         _find_by_key(tx, events)
         return _check_mismatch(events)
     if expected < stream.last:
-        _find_after(tx, events, stream, expected)
+        _find_after_expected(tx, events, stream, expected)
     return None
 
 
-def _find_after(tx: Tx, events: Sequence[_Event], stream: Stream, expected: int) -> None:
+def _find_after_expected(tx: Tx, events: Sequence[_Event], stream: Stream, expected: int) -> None:
     """Set each `place` if the events are stored right after version `expected`, at any age."""
     starts = {expected + 1}
     if expected == NO_STREAM:  # a deleted stream begins again after its hidden events

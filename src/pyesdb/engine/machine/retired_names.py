@@ -18,13 +18,13 @@ _CONFLICT = "subscription_already_exists"
 
 def find_previous(tx: Tx, command: SaveSubscription) -> Subscription | Refused | None:
     """Check the names of a command, and return the subscription that it continues, if any."""
-    if successor := _successor(tx, command.name):
+    if successor := _find_successor(tx, command.name):
         return refuse(_CONFLICT, name=command.name, replaced_by=successor)
     if not command.replaces:
         return None
     names = dict.fromkeys((command.name, *command.replaces))
     for name in command.replaces:
-        successor = _successor(tx, name)
+        successor = _find_successor(tx, name)
         if successor and successor not in names:  # a second successor would repeat all events
             return refuse(_CONFLICT, name=name, continued_by=successor)
     existing = [name for name in names if tx.all("subscription", name)]
@@ -33,7 +33,7 @@ def find_previous(tx: Tx, command: SaveSubscription) -> Subscription | Refused |
     return find_by_name(tx, existing[0]) if existing and existing[0] != command.name else None
 
 
-def _successor(tx: Tx, name: str) -> str | None:
+def _find_successor(tx: Tx, name: str) -> str | None:
     row_id = tx.meta.get(_RETIRED + name)
     return None if row_id is None else tx.all("subscription_name", row_id)[0][0]
 

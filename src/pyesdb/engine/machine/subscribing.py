@@ -56,7 +56,7 @@ def _replace(subscription: Subscription, command: c.SaveSubscription, rules: Rul
         "replace_subscription", command.name, _encode(command.clauses), subscription.id
     )
     generation = (previous.generation or 0) + 1
-    _change(subscription, rules, custom=command.custom or previous.custom, generation=generation)
+    _set_rules(subscription, rules, custom=command.custom or previous.custom, generation=generation)
     return Done(subscription.id)
 
 
@@ -73,7 +73,7 @@ def _create(tx: Tx, command: c.SaveSubscription, rules: Rules) -> Done | Refused
         return refuse("subscription_already_exists", name=command.name)
     number = max(tx.meta.get("last_subscription", 0), tx.all("last_subscription")[0][0]) + 1
     after = tx.state.position if command.after == c.AT_END else command.after
-    settings = Kept(**_fields(rules), custom=command.custom)
+    settings = Kept(**_rules_to_dict(rules), custom=command.custom)
     row = number, command.name, _encode(command.clauses), _encode(settings)
     tx.run("index_deliveries")  # an older file does not have these indexes
     tx.set_meta("last_subscription", number)
@@ -81,7 +81,7 @@ def _create(tx: Tx, command: c.SaveSubscription, rules: Rules) -> Done | Refused
     return Done(number)
 
 
-def _fields(rules: Rules) -> dict[str, Any]:
+def _rules_to_dict(rules: Rules) -> dict[str, Any]:
     return {name: getattr(rules, name) for name in Rules.__struct_fields__}
 
 
@@ -91,20 +91,20 @@ def update(tx: Tx, command: c.UpdateSubscription) -> Done | Refused:
     if isinstance(subscription, Refused):
         return subscription
     previous = subscription.rules
-    rules = _parse_rules(_fields(previous.rules) | command.changes)
+    rules = _parse_rules(_rules_to_dict(previous.rules) | command.changes)
     if isinstance(rules, Refused):
         return rules
     custom = previous.custom if command.custom is msgspec.UNSET else command.custom or msgspec.UNSET
     if rules == previous.rules and custom == previous.custom:
         return Done(subscription.id)
-    _change(subscription, rules, custom=custom)
+    _set_rules(subscription, rules, custom=custom)
     return Done(subscription.id)
 
 
-def _change(subscription: Subscription, rules: Rules, **fields: Any) -> None:
+def _set_rules(subscription: Subscription, rules: Rules, **fields: Any) -> None:
     """Store new settings, and apply them to the existing deliveries."""
     tx, previous = subscription.tx, subscription.rules
-    subscription.save_rules(msgspec.structs.replace(previous, **_fields(rules), **fields))
+    subscription.save_rules(msgspec.structs.replace(previous, **_rules_to_dict(rules), **fields))
     if rules.ack_timeout != previous.ack_timeout:
         tx.run("shift_leases", rules.ack_timeout - previous.ack_timeout, subscription.id)
     if rules.in_order != previous.in_order:

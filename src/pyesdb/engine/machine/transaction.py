@@ -324,7 +324,7 @@ class Tx:
         if not recent:
             self._write_indexed_events()
         elif with_records:
-            self._carry_records()
+            self._embed_records_in_events()
             self.insert("add_recent_events_with_records", EVENT_COLUMNS + 1, events)
         else:
             self.insert("add_recent_events", EVENT_COLUMNS, events)
@@ -365,7 +365,7 @@ class Tx:
     def _is_index_run_due(self) -> bool:
         return self._start_position // RUN != self.state.position // RUN
 
-    def _carry_records(self) -> None:
+    def _embed_records_in_events(self) -> None:
         """Move a buffered record into each buffered event, as one more column, if any is left."""
         events, records = self.new_events, self.new_records
         if self._carried is not None:

@@ -41,11 +41,11 @@ def run_without_writers(
 
 def run_locked(node: Context, store_id: str, deadline: float, action: Callable[[], T]) -> T:
     """Run `action` under a store's lock file. Raises Unavailable at `deadline` (monotonic)."""
-    turn = _Turn(node.lock_file(store_id))
+    turn = _LockRequest(node.lock_file(store_id))
     try:
         while not turn.is_acquired():
             if time.monotonic() >= deadline:
-                raise _timeout(turn.lock)
+                raise _timeout_error(turn.lock)
             turn.queue()
             time.sleep(_POLL_S)
         result = action()
@@ -60,7 +60,7 @@ def run_locked(node: Context, store_id: str, deadline: float, action: Callable[[
     return result
 
 
-class _Turn:
+class _LockRequest:
     """One acquisition of a lock file. This object is the lock's owner.
 
     If a caller only tried the lock, it would never find a busy store free. So a thread waits in the
@@ -100,7 +100,7 @@ class _Turn:
             self.lock.release_and_close(self)
 
 
-def _timeout(lock: LockFile) -> Unavailable:
+def _timeout_error(lock: LockFile) -> Unavailable:
     pid = lock.holder()
     if pid is None:
         return Unavailable("The store is busy. Try again.")

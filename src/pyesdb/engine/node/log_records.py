@@ -159,7 +159,7 @@ class LogRecords:
         changed, self.listed = set(self.listed.streams) ^ set(listed.streams), listed
         for key in changed:
             for incarnation in self._stores.get(key, ()):
-                self._classify(incarnation)
+                self._update_upkeep_sets(incarnation)
 
     def _update_record(self, incarnation: int, record: LogRecord) -> None:
         previous, shared = self._records.get(incarnation, NEVER_WRITTEN), _shared_streams_of(record)
@@ -174,9 +174,9 @@ class LogRecords:
                 stores.remove(incarnation)
                 if not stores:
                     del self._stores[key]
-        self._classify(incarnation)
+        self._update_upkeep_sets(incarnation)
 
-    def _classify(self, incarnation: int) -> None:
+    def _update_upkeep_sets(self, incarnation: int) -> None:
         record = self._records[incarnation]
         (self._with_streams.add if record.periods else self._with_streams.discard)(incarnation)
         sole_period = record.current if len(record.periods) == 1 else None

@@ -85,13 +85,13 @@ def reconcile(node: Context, store_id: str, deadline: float) -> None:
         if event is not None:
             try:
                 with first_event.outside_request():
-                    append_event(node, event[0], event[1], _data(node, *event))
+                    append_event(node, event[0], event[1], _event_data(node, *event))
                 hook(f"noted {event[1]}")
             except WrongExpectedVersion:
                 continue  # another process was faster: read the catalog again
 
 
-def _data(node: Context, record: c.Record, kind: str) -> dict[str, object]:
+def _event_data(node: Context, record: c.Record, kind: str) -> dict[str, object]:
     data: dict[str, object] = {"incarnation": record.incarnation}
     if kind == c.CREATE_FAILED:
         data["reason"] = f"its content (draft {record.draft}) was lost before it was in place"
@@ -161,7 +161,7 @@ def _create_store_file(node: Context, record: c.Record) -> bool:
         if incarnation == record.incarnation:
             files.sync(layout.stores)  # a crash may have come between the rename and its sync
             return True
-        _clear(node, store_id, incarnation)
+        _vacate_folder(node, store_id, incarnation)
     if record.draft:
         return _install_draft(node, record)
     # The log comes first, because a store whose file exists counts as created.
@@ -353,7 +353,7 @@ def _from_trash(node: Context, record: c.Record) -> None:
         if incarnation in (record.incarnation, None):
             files.sync(layout.stores)  # a crash may have come between the rename and its sync
             return
-        _clear(node, record.store_id, incarnation)
+        _vacate_folder(node, record.store_id, incarnation)
     if source.exists():
         try:
             if not node.replication:  # else it is unsealed through its log once it is in place
@@ -371,7 +371,7 @@ def _from_trash(node: Context, record: c.Record) -> None:
 
 def erase(node: Context, record: c.Record, deadline: float) -> None:
     """Erase a store in the trash: first record it in the catalog, then delete the files."""
-    append_event(node, record, c.ERASED, _data(node, record, c.ERASED))
+    append_event(node, record, c.ERASED, _event_data(node, record, c.ERASED))
     hook("noted StoreErased")
     run_locked(node, record.store_id, deadline, lambda: _wipe(node, record))
 
@@ -428,12 +428,12 @@ def delete(layout: Layout, place: Path) -> None:
 
 def make_room(node: Context, store_id: str) -> None:
     """Under the lock: move away the directory of an id, because it belongs to another store."""
-    _clear(
+    _vacate_folder(
         node, store_id, commit.incarnation_of(node.layout.file(store_id), node.keys.of(store_id))
     )
 
 
-def _clear(node: Context, store_id: str, incarnation: int | None) -> None:
+def _vacate_folder(node: Context, store_id: str, incarnation: int | None) -> None:
     """Make room for a store. The old directory may belong to a store that it has replaced."""
     for removed in node.catalog.trash(store_id):
         if removed.incarnation == incarnation:

@@ -129,7 +129,7 @@ def is_current(context: RequestContext, request: CompareBackup) -> bool:
     except StoreElsewhere:
         return False
     with closing(snapshot):
-        new = _manifest(
+        new = _build_manifest(
             node, store_id, snapshot, old.bytes, old.sha256, encrypted=bool(snapshot.key)
         )
         if snapshot.key and not (old.key and old.key.matches(snapshot.key)):
@@ -265,7 +265,7 @@ def _write(
     """Write a complete backup to the temporary file `part`."""
     copy_snapshot(node, snapshot, part, on_progress)
     digest, encrypted = archive.Digest(part), archive.is_encrypted(part)
-    manifest = _manifest(
+    manifest = _build_manifest(
         node, store_id, snapshot, digest.bytes, digest.sha256, encrypted=encrypted, removed=removed
     )
     archive.seal(part, manifest, digest, sync=sync)
@@ -273,7 +273,7 @@ def _write(
     return BackupInfo(*identity, digest.bytes, digest.sha256)
 
 
-def _manifest(
+def _build_manifest(
     node: Node,
     store_id: str,
     snapshot: FileSnapshot,

@@ -52,15 +52,15 @@ def copy_store(context: RequestContext, request: CopyStore) -> None:
         if select is None:
             key = _clone(node, source, draft, as_of)
         else:
-            key = _split(node, source, target, draft, select, as_of)
+            key = _copy_selected(node, source, target, draft, select, as_of)
         encrypted = drafts.encrypt(node, draft, target, key)
         draft.sync()
         reconcile.hook("draft filled")
-        data = _settings(node, source, draft) | encrypted
+        data = _creation_data(node, source, draft) | encrypted
         create_from_draft(context, target, data)
 
 
-def _settings(node: Node, source: str, draft: Draft) -> dict[str, Any]:
+def _creation_data(node: Node, source: str, draft: Draft) -> dict[str, Any]:
     """The source's own settings and template; a copy of a frozen store is not frozen."""
     record = node.catalog.get(source)
     if record is None:
@@ -78,12 +78,12 @@ def _clone(node: Node, source: str, draft: Draft, as_of: AsOf) -> Key | None:
         cipher.write_check(draft.file, cipher.new_check(key))
     keys: Keys = lambda: [key] if key else []  # noqa: E731
     if as_of is not None:
-        fork.cut(draft.file, _position(draft, as_of, keys), keys)
+        fork.cut(draft.file, _position_at(draft, as_of, keys), keys)
     backup.enable_wal(draft.file, keys)
     return key
 
 
-def _position(draft: Draft, as_of: int | datetime, keys: Keys) -> int:
+def _position_at(draft: Draft, as_of: int | datetime, keys: Keys) -> int:
     with (
         closing(Reader(draft.file, read_only=False, keys=keys)) as reader,
         typed_errors(draft.file),
@@ -91,7 +91,7 @@ def _position(draft: Draft, as_of: int | datetime, keys: Keys) -> int:
         return answers.position_until(reader, as_of) or 0
 
 
-def _split(
+def _copy_selected(
     node: Node, source: str, target: str, draft: Draft, select: Selector, as_of: AsOf
 ) -> Key | None:
     """Write the selected events into a new file, under the key of the new id."""

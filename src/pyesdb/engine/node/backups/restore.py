@@ -39,7 +39,7 @@ def restore_backup(context: RequestContext, request: RestoreBackup) -> str:
     manifest = archive.read_manifest(source)
     store_id = check_store_id(manifest.store_id if as_ is None else as_)
     check_free(node, store_id, context.default)
-    data = _settings(node, manifest)
+    data = _creation_data(node, manifest)
     key = _backup_key(node, manifest, store_id, source)
     keys: Keys = lambda: [key] if key else []  # noqa: E731
     progress = _two_phase_progress(manifest, on_progress)
@@ -82,9 +82,9 @@ def _two_phase_progress(manifest: Manifest, on_progress: Progress | None) -> Pro
     return lambda done, _: on_progress(done, 2 * manifest.bytes)
 
 
-def _settings(node: Node, manifest: Manifest) -> dict[str, Any]:
+def _creation_data(node: Node, manifest: Manifest) -> dict[str, Any]:
     """The store's settings. If its template is unknown here, its values become the store's own."""
-    own, server, inherited = _layers(node, manifest)
+    own, server, inherited = _supported_layers(node, manifest)
     data: dict[str, Any] = {"server": server}
     if manifest.frozen:
         data["frozen"] = True
@@ -100,7 +100,7 @@ def _settings(node: Node, manifest: Manifest) -> dict[str, Any]:
     return data | {"settings": table.check_settings(own)}
 
 
-def _layers(node: Node, manifest: Manifest) -> list[dict[str, Any]]:
+def _supported_layers(node: Node, manifest: Manifest) -> list[dict[str, Any]]:
     """The settings of the store, the server and the template that this database supports.
 
     Even a cluster with too few nodes accepts `replicas`, because a backup must be restorable.

@@ -243,7 +243,7 @@ class Fold:
                 self.existing += record.exists - (before is not None and before.exists)
         elif event.stream.startswith(TEMPLATE_PREFIX):
             name = event.stream.removeprefix(TEMPLATE_PREFIX)
-            self.templates[name] = _template(name, self.templates.get(name), event)
+            self.templates[name] = _next_template(name, self.templates.get(name), event)
         elif event.stream.startswith(TOKEN_PREFIX):
             self.guarded = True
             name = event.stream.removeprefix(TOKEN_PREFIX)
@@ -272,10 +272,10 @@ class Fold:
 
     def placement(self) -> PlacementRules:
         """The rules that place the stores of a cluster on its nodes."""
-        self._rules = self._rules or self._placement()
+        self._rules = self._rules or self._build_placement_rules()
         return self._rules
 
-    def _placement(self) -> PlacementRules:
+    def _build_placement_rules(self) -> PlacementRules:
         records = (*self.records.values(), *self.trash.values())
         having_logs = [record for record in records if record.exists or record.in_trash]
         return PlacementRules(
@@ -319,7 +319,7 @@ class Fold:
             return None
         if event.type in (RECOVERED, ERASED):
             return self._leave_trash(record, event, data)
-        return msgspec.structs.replace(record, **_changes(record, event, data))
+        return msgspec.structs.replace(record, **_changed_fields(record, event, data))
 
     def _leave_trash(self, record: Record, event: RecordedEvent, data: Any) -> Record:
         """Apply StoreRecovered or StoreErased, which may concern an older incarnation of the id."""
@@ -373,7 +373,7 @@ def _first_record(store_id: str, event: RecordedEvent, data: Any) -> Record:
     )
 
 
-def _changes(record: Record, event: RecordedEvent, data: Any) -> dict[str, Any]:
+def _changed_fields(record: Record, event: RecordedEvent, data: Any) -> dict[str, Any]:
     kind = event.type
     if kind == UPDATED:
         merged: dict[str, Any] = record.settings | data["settings"]
@@ -397,7 +397,7 @@ def _changes(record: Record, event: RecordedEvent, data: Any) -> dict[str, Any]:
     return changes
 
 
-def _template(name: str, previous: Template | None, event: RecordedEvent) -> Template:
+def _next_template(name: str, previous: Template | None, event: RecordedEvent) -> Template:
     if event.type == TEMPLATE_REMOVED and previous is not None:
         return msgspec.structs.replace(previous, version=event.version, removed=True)
     return Template(name, event.version, event.position, event.json()["settings"], removed=False)
@@ -443,7 +443,7 @@ def append_together(
     for change in changes:
         streams.setdefault(change[0], []).append(change)
     parts = [
-        stream_append(stream, group[0][1], new_events([_event(change) for change in group]))
+        stream_append(stream, group[0][1], new_events([_to_new_event(change) for change in group]))
         for stream, group in streams.items()
     ]
     command = append_events(uuid7_bytes(), parts, condition, many=len(parts) > 1)
@@ -473,7 +473,7 @@ def catalog_errors() -> Generator[None]:
         raise Corrupt(f"The catalog is damaged ({what})" + advice(f": {REBUILD}")) from error
 
 
-def _event(change: Change) -> NewEvent:
+def _to_new_event(change: Change) -> NewEvent:
     return NewEvent(change[2], change[3], metadata=actor())
 
 

@@ -51,7 +51,7 @@ def info(node: Node, store_id: str) -> StoreInfo:
     node.check()
     if store_id == SYSTEM:
         return _system_info(node)
-    return _info(node, get_record(node, store_id))
+    return _store_info(node, get_record(node, store_id))
 
 
 def status_of(node: Node, record: c.Record) -> tuple[StoreStatus, str]:
@@ -78,7 +78,7 @@ def status_of(node: Node, record: c.Record) -> tuple[StoreStatus, str]:
     return StoreStatus.FROZEN if record.frozen else StoreStatus.RUNNING, ""
 
 
-def _info(node: Node, record: c.Record) -> StoreInfo:
+def _store_info(node: Node, record: c.Record) -> StoreInfo:
     status, reason = status_of(node, record)
     created = to_datetime(record.created)
     return StoreInfo(
@@ -134,7 +134,7 @@ def list_stores(context: RequestContext, request: a.ListStores) -> dict[str, Sto
     stores = {SYSTEM: _system_info(node)} if request.system and visible(SYSTEM) else {}
     for store_id, record in sorted(node.catalog.records().items()):
         if record.exists and store_id.startswith(prefix or "") and visible(store_id):
-            store_info = _info(node, record)
+            store_info = _store_info(node, record)
             if required_tags.issubset(store_info.config.tags):
                 stores[store_id] = store_info
     return stores
@@ -163,14 +163,14 @@ def trash(node: Node, visible: Visible) -> list[TrashedStore]:
             incarnation=record.incarnation,
             removed=to_datetime(record.removed),
             expires=to_datetime(record.trash_until),
-            bytes=_size(node.layout.trash_dir(record.store_id, record.incarnation)),
+            bytes=_directory_size(node.layout.trash_dir(record.store_id, record.incarnation)),
         )
         for record in node.catalog.trash()
         if visible(record.store_id)
     ]
 
 
-def _size(folder: Path) -> int:
+def _directory_size(folder: Path) -> int:
     """Return the total file size in a directory; 0 if the directory is missing."""
     try:
         return sum(path.stat().st_size for path in folder.iterdir())
@@ -185,14 +185,14 @@ def templates(node: Node) -> dict[str, StoreSettings]:
     return {template.name: cast(StoreSettings, deepcopy(template.settings)) for template in by_name}
 
 
-def _changed_stores(context: RequestContext, request: a.ChangedStores) -> StoreReport:
+def _report_changed_stores(context: RequestContext, request: a.ChangedStores) -> StoreReport:
     context.node.check_writable()  # the watch needs the stores' lock files
     return context.node.watch.report(request, context.visible)
 
 
 HANDLERS = (
     Handler(a.ListStores, list_stores),
-    Handler(a.ChangedStores, _changed_stores),
+    Handler(a.ChangedStores, _report_changed_stores),
     Handler(a.DescribeStore, lambda context, request: info(context.node, request.store_id)),
     Handler(a.ListTrash, lambda context, _: trash(context.node, context.visible)),
     Handler(a.ListTemplates, lambda context, _: templates(context.node)),

@@ -47,7 +47,7 @@ def update_store(context: RequestContext, request: a.UpdateStore) -> StoreConfig
         template = {k: v for k, v in template_update.items() if record.template != v}
         return (c.UPDATED, {"settings": changed, **template}) if changed or template else None
 
-    return node.config_of(_change(node, request.store_id, change))
+    return node.config_of(_change_store(node, request.store_id, change))
 
 
 def set_frozen(context: RequestContext, request: a.SetFrozen) -> None:
@@ -58,7 +58,7 @@ def set_frozen(context: RequestContext, request: a.SetFrozen) -> None:
             return None
         return (c.FROZEN if request.frozen else c.THAWED), {"incarnation": record.incarnation}
 
-    _change(context.node, request.store_id, change)
+    _change_store(context.node, request.store_id, change)
 
 
 def _resume_change(node: Node, _: object, event: RequestEvent) -> None:
@@ -75,7 +75,7 @@ def _resume_update(node: Node, request: a.UpdateStore, event: RequestEvent) -> S
     return node.config_of(get_record(node, request.store_id))
 
 
-def _change(
+def _change_store(
     node: Node, store_id: str, change: Callable[[c.Record], tuple[str, dict[str, Any]] | None]
 ) -> c.Record:
     """Append the event that `change` returns for the record, and apply it to the store."""

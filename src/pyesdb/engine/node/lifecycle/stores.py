@@ -356,7 +356,7 @@ def recover_store(context: RequestContext, request: a.RecoverStore) -> str:
         target_record = record if target == store_id else node.catalog.get(target)
         occupant = target_record if target_record is not None and target_record.exists else None
         if occupant is not None and not _is_replaceable(node, occupant, default):
-            raise _id_taken(target, default)
+            raise _target_taken_error(target, default)
         trashed = purging.find(node, store_id)
         if trashed is not None and (record is None or trashed.version != record.version):
             continue  # the two reads differ: a store of this id may exist now
@@ -371,7 +371,7 @@ def recover_store(context: RequestContext, request: a.RecoverStore) -> str:
             if occupant is None:
                 append_new_store(node, target, changes, context.max_stores)
             elif replace(node, occupant, changes, _TIMEOUT_S) is None:
-                raise _id_taken(target, default)
+                raise _target_taken_error(target, default)
         except WrongExpectedVersion:
             continue  # erased, recovered or created meanwhile: read the catalog again
         break
@@ -389,7 +389,7 @@ def _finish_removal(node: Node, record: c.Record | None) -> bool:
     return True
 
 
-def _id_taken(target: str, default: str) -> StoreAlreadyExists:
+def _target_taken_error(target: str, default: str) -> StoreAlreadyExists:
     if target == default:
         return id_taken_error(target, default)
     return StoreAlreadyExists(

@@ -30,14 +30,14 @@ def add_token(node: Node, request: a.AddToken) -> None:
             "its rights."
         )
 
-    _change(node, request.name, change)
+    _change_token(node, request.name, change)
 
 
 def added_data(token: a.AddToken | TokenDigest) -> dict[str, Any]:
     """The data of the event TokenAdded; raises RequestError for an invalid token."""
     check_token_name(token.name)
     stores, may = check_grant(token.stores, token.may, token.calls_per_second)
-    data: dict[str, Any] = {"sha256": _hex(token.digest), "stores": stores, "may": may}
+    data: dict[str, Any] = {"sha256": _digest_to_hex(token.digest), "stores": stores, "may": may}
     if token.calls_per_second is not None:
         data["calls_per_second"] = token.calls_per_second
     return data
@@ -45,14 +45,14 @@ def added_data(token: a.AddToken | TokenDigest) -> dict[str, Any]:
 
 def rotate_token(node: Node, request: a.RotateToken) -> None:
     """Replace the secret of a token; raises NotFound."""
-    digest = _hex(request.digest)
+    digest = _digest_to_hex(request.digest)
 
     def change(token: t.TokenRecord | None) -> tuple[str, dict[str, Any]] | None:
         if _require_token(token, request.name).digest == request.digest:
             return None
         return t.ROTATED, {"sha256": digest}
 
-    _change(node, request.name, change)
+    _change_token(node, request.name, change)
 
 
 def remove_token(node: Node, name: str) -> None:
@@ -62,7 +62,7 @@ def remove_token(node: Node, name: str) -> None:
         _require_token(token, name)
         return t.REMOVED, {}
 
-    _change(node, name, change)
+    _change_token(node, name, change)
 
 
 def list_tokens(node: Node) -> list[AccessToken]:
@@ -82,13 +82,13 @@ def _require_token(token: t.TokenRecord | None, name: str) -> t.TokenRecord:
     return token
 
 
-def _hex(digest: bytes) -> str:
+def _digest_to_hex(digest: bytes) -> str:
     if len(digest) != _DIGEST_BYTES:
         raise RequestError("The digest of a token must have 32 bytes.")
     return digest.hex()
 
 
-def _change(
+def _change_token(
     node: Node,
     name: str,
     change: Callable[[t.TokenRecord | None], tuple[str, dict[str, Any]] | None],

@@ -48,7 +48,7 @@ class Periods:
         self.raft_group: str = "auto"
         """The default for stores without a `raft_group` setting."""
         self.records = LogRecords(system, catalog.streamless, catalog.id_of)
-        self.records.listeners.append(self._advance)
+        self.records.listeners.append(self._advance_logs)
         self._shared_waking = SharedWaker(self.records, replication)
         self._mutex = new_lock()
         self._has_caught_up = False
@@ -129,16 +129,16 @@ class Periods:
     def attach(self, source: StoreSource, runtime: StoreRuntime) -> None:
         """Connect a new runtime to its source and its record. Calls must not overlap."""
         source.runtime = runtime
-        runtimes = [*self._running(runtime.incarnation), runtime]
+        runtimes = [*self._live_runtimes(runtime.incarnation), runtime]
         self._runtimes[runtime.incarnation] = [weakref.ref(live) for live in runtimes]
 
-    def _running(self, incarnation: int) -> list[StoreRuntime]:
+    def _live_runtimes(self, incarnation: int) -> list[StoreRuntime]:
         runtimes = [reference() for reference in self._runtimes.get(incarnation, ())]
         return [runtime for runtime in runtimes if runtime is not None]
 
-    def _advance(self, changed: set[int]) -> None:
+    def _advance_logs(self, changed: set[int]) -> None:
         for incarnation in changed:
-            for runtime in self._running(incarnation):
+            for runtime in self._live_runtimes(incarnation):
                 log_of(runtime).advance()
 
     def end(self, runtime: StoreRuntime, deadline: float) -> int:

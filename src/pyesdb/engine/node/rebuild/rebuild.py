@@ -149,7 +149,7 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
             raise Internal(f"The new catalog is damaged ({report.problems[0]}): report this.")
         files.sync(draft / "store.db")
         files.sync(draft)
-        old_catalog_path = _install(layout, draft)
+        old_catalog_path = _install_catalog(layout, draft)
     finally:
         shutil.rmtree(draft, ignore_errors=True)
     in_trash = [file for file in stores if file.removed and file.incarnation not in old.erased]
@@ -175,7 +175,7 @@ def _has_newer_settings(store: StoreFile, old: OldCatalog) -> bool:
     return store.revision > max(record.revision, template.revision if template else 0)
 
 
-def _install(layout: Layout, draft: Path) -> str:
+def _install_catalog(layout: Layout, draft: Path) -> str:
     """Move the new catalog into place; after a crash in between, a rebuild starts again."""
     folder, old_catalog_path = layout.folder(SYSTEM), ""
     if folder.exists():
@@ -218,7 +218,7 @@ def _changes(stores: list[StoreFile], old: OldCatalog) -> Iterator[list[c.Change
 def _lifecycle_events(store: StoreFile, old: OldCatalog) -> Iterator[tuple[str, dict[str, Any]]]:
     record = old.records.get(store.incarnation)
     trashed_as = "" if record is None else record.trashed_as
-    yield c.RECOVERED, {"from": trashed_as, "record": _record(store, record, old)}
+    yield c.RECOVERED, {"from": trashed_as, "record": _merge_record(store, record, old)}
     if not store.removed:
         return
     until = record.trash_until if record is not None and record.in_trash else 0
@@ -227,7 +227,7 @@ def _lifecycle_events(store: StoreFile, old: OldCatalog) -> Iterator[tuple[str, 
         yield c.ERASED, {}  # the next open deletes it
 
 
-def _record(store: StoreFile, record: c.Record | None, old: OldCatalog) -> dict[str, Any]:
+def _merge_record(store: StoreFile, record: c.Record | None, old: OldCatalog) -> dict[str, Any]:
     """The record of a store for its first event.
 
     The newer source wins: the file may have a change whose event was lost, and the old catalog one
@@ -245,7 +245,7 @@ def _record(store: StoreFile, record: c.Record | None, old: OldCatalog) -> dict[
         return data
     template = old.templates.get(record.template or "")
     data |= {"created": record.created, "server": record.server}
-    data["settings"] = _settings(store, record, template)
+    data["settings"] = _own_settings(store, record, template)
     if template is not None:
         data["template"] = record.template
     if record.revision > store.revision:
@@ -253,7 +253,9 @@ def _record(store: StoreFile, record: c.Record | None, old: OldCatalog) -> dict[
     return data
 
 
-def _settings(store: StoreFile, record: c.Record, template: c.Template | None) -> dict[str, Any]:
+def _own_settings(
+    store: StoreFile, record: c.Record, template: c.Template | None
+) -> dict[str, Any]:
     """The store's own settings: its old record's settings, overridden by a newer file."""
     is_template_lost = record.template is not None and template is None
     settings = store.settings | record.settings if is_template_lost else dict(record.settings)
@@ -281,7 +283,7 @@ def _write_catalog(
         connection = files.create_staging(path, identity, keyring.for_new(SYSTEM))
         begin_after(connection, position, now_us())
         applier.adopt(connection)
-        commands = [_command(stream) for stream in changes]
+        commands = [_to_append_command(stream) for stream in changes]
         for start in range(0, len(commands), _BATCH_SIZE):
             outcomes += applier.commit(commands[start : start + _BATCH_SIZE])[1]
         files.finish_staging(connection)
@@ -289,7 +291,7 @@ def _write_catalog(
         raise Internal(f"The catalog cannot be rebuilt ({refused[0]}): please report this.")
 
 
-def _command(changes: list[c.Change]) -> Any:
+def _to_append_command(changes: list[c.Change]) -> Any:
     events = [NewEvent(kind, data, metadata=actor()) for _, _, kind, data in changes]
     part = stream_append(changes[0][0], -1, new_events(events))
     return append_events(uuid7_bytes(), [part])

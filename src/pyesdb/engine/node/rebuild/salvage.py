@@ -47,7 +47,7 @@ def read(path: Path, keys: Keys, database: str) -> OldCatalog:
     after it.
     """
     fold = Fold()
-    meta, events = _content(path, keys) if path.exists() else ({}, [])
+    meta, events = _read_catalog(path, keys) if path.exists() else ({}, [])
     position = max((event.position for event in events), default=0)
     database_id = meta.get("database")
     if (database_id, meta.get("store"), meta.get("incarnation")) != (database, SYSTEM, 0):
@@ -58,7 +58,7 @@ def read(path: Path, keys: Keys, database: str) -> OldCatalog:
         except _DAMAGE_ERRORS as error:
             logger.warning("%s: event %d is unusable: %s", path, event.position, error)
     records = [*fold.trash.values(), *fold.records.values()]
-    records.sort(key=_exists)  # a store that was recovered under another id has two records
+    records.sort(key=_is_retained)  # a store that was recovered under another id has two records
     return OldCatalog(
         {record.incarnation: record for record in records},
         {name: template for name, template in fold.templates.items() if not template.removed},
@@ -69,11 +69,11 @@ def read(path: Path, keys: Keys, database: str) -> OldCatalog:
     )
 
 
-def _exists(record: Record) -> bool:
+def _is_retained(record: Record) -> bool:
     return record.exists or record.in_trash
 
 
-def _content(path: Path, keys: Keys) -> tuple[dict[str, Any], list[RecordedEvent]]:
+def _read_catalog(path: Path, keys: Keys) -> tuple[dict[str, Any], list[RecordedEvent]]:
     """Read a catalog's identity and its events."""
     try:
         try_repair(path)
@@ -85,16 +85,16 @@ def _content(path: Path, keys: Keys) -> tuple[dict[str, Any], list[RecordedEvent
         logger.warning("%s: the file is unreadable: %s", path, error)
         return {}, []
     try:
-        meta = _meta(path, reader)
+        meta = _read_meta(path, reader)
         source = OneConnection(reader, Origin(SYSTEM, 0))
-        front = _pages(reader, source, "all_forwards", 0)
+        front = _read_pages(reader, source, "all_forwards", 0)
         last = front[-1].position if front else 0
-        return meta, front + _pages(reader, source, "all_backwards", last)[::-1]
+        return meta, front + _read_pages(reader, source, "all_backwards", last)[::-1]
     finally:
         reader.connection.close()
 
 
-def _meta(path: Path, reader: Reader) -> dict[str, Any]:
+def _read_meta(path: Path, reader: Reader) -> dict[str, Any]:
     try:
         return dict(reader.all("meta"))
     except _DAMAGE_ERRORS as error:
@@ -102,7 +102,9 @@ def _meta(path: Path, reader: Reader) -> dict[str, Any]:
         return {}
 
 
-def _pages(reader: Reader, source: OneConnection, name: str, after: int) -> list[RecordedEvent]:
+def _read_pages(
+    reader: Reader, source: OneConnection, name: str, after: int
+) -> list[RecordedEvent]:
     """Events of a catalog, read from its start or its end up to the first unreadable one."""
     events: list[RecordedEvent] = []
     low, high, size = after, POSITION_MAX, _PAGE

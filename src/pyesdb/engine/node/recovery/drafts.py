@@ -90,14 +90,14 @@ def missing_key_error(store_id: str) -> AccessDenied:
 def new_draft(node: Context) -> Generator[Draft]:
     """A draft for the duration of a block; at its end the draft is deleted unless it is in use."""
     sweep(node)
-    draft = _begin(node.layout)
+    draft = _create_draft(node.layout)
     try:
         yield draft
     finally:
-        _end(node, draft)
+        _clean_up_draft(node, draft)
 
 
-def _begin(layout: Layout) -> Draft:
+def _create_draft(layout: Layout) -> Draft:
     for _ in range(_TRIES):
         path = layout.drafts / f"{uuid4().hex}{_LOCK}"
         with _mutex:
@@ -126,7 +126,7 @@ def _release(path: Path, lock: LockFile | None) -> None:
         _own_locks.discard(path)
 
 
-def _end(node: Context, draft: Draft) -> None:
+def _clean_up_draft(node: Context, draft: Draft) -> None:
     """Delete what is left of a draft. In a forked child the catalog raises Forked, so it stays."""
     try:
         if draft.name not in _referenced_drafts(node):
@@ -138,14 +138,14 @@ def _end(node: Context, draft: Draft) -> None:
         _release(draft.lock.path, draft.lock)
 
 
-def _forget(_: object) -> None:
+def _reset_after_fork(_: object) -> None:
     """Reset the draft locks in a forked child, because the drafts belong to the parent."""
     global _mutex
     _mutex = new_lock()
     _own_locks.clear()
 
 
-in_child(_forget)
+in_child(_reset_after_fork)
 
 
 def _referenced_drafts(node: Context) -> set[str]:
@@ -161,10 +161,10 @@ def sweep(node: Context) -> None:
             with _mutex:
                 own = path in _own_locks
             if not own:
-                _sweep(node, path, name)
+                _delete_if_orphaned(node, path, name)
 
 
-def _sweep(node: Context, path: Path, name: str) -> None:
+def _delete_if_orphaned(node: Context, path: Path, name: str) -> None:
     lock = LockFile(path)
     try:
         if lock.try_acquire(lock) and name not in _referenced_drafts(node):
