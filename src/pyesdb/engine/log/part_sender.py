@@ -25,7 +25,7 @@ FLIGHTS_MAX = 1
 """A node has at most this many messages in flight to one stream."""
 GATHER_FROM = 4
 GATHER_S = 0.02
-"""After a message with GATHER_FROM or more batches, wait this long for its callers to write."""
+"""With GATHER_FROM or more active batches, the next message waits up to this long for more."""
 _EXPIRY_S = 0.5
 """How often unsettled batches are checked for expiry."""
 

@@ -71,7 +71,7 @@ def add(tx: Tx, records: RecordMap, command: Command, outcome: Outcome) -> bytes
 
 
 def prune(tx: Tx) -> None:
-    """Delete old records among the next 2000 by id: no time index or long pause is needed."""
+    """Delete old records among the next 2000 by id, to avoid a time index and long pauses."""
     cursor = tx.meta.get("prune_after", b"")
     last = tx.all("later_record", cursor, _PRUNE_ROWS - 1)
     oldest = tx.now - tx.settings.dedup_window

@@ -68,7 +68,7 @@ def _erase_stream_name(tx: Tx, id_: int, key: bytes) -> bool:
 
 
 def _erase_name(tx: Tx, statements: _Statements, id_: int, cached_ids: dict[str, int]) -> bool:
-    """Delete an event type or tag that no event uses."""
+    """Delete a type or tag that no event uses."""
     unused, rename, drop = statements
     rows = tx.all(unused, id_)
     if not rows:

@@ -154,7 +154,7 @@ def _fetch_backup(node: Node, store_id: str, incarnation: int, part: Path) -> Ba
 
 
 def _fetch_if_newer(node: Node, store_id: str, part: Path) -> BackupInfo | None:
-    """Fetch another node's backup if this node's replica is halted and lacks the last events."""
+    """Fetch another node's backup if the local replica is halted and lacks the latest events."""
     replica = node.running(store_id)
     if replica is None or not replica.is_halted:
         return None
@@ -262,7 +262,7 @@ def _write(
     *,
     sync: bool = True,
 ) -> BackupInfo:
-    """Write a complete backup to the temporary file `part`."""
+    """Write a complete backup under a temporary name."""
     copy_snapshot(node, snapshot, part, on_progress)
     digest, encrypted = archive.Digest(part), archive.is_encrypted(part)
     manifest = _build_manifest(

@@ -74,7 +74,6 @@ def _is_retained(record: Record) -> bool:
 
 
 def _read_catalog(path: Path, keys: Keys) -> tuple[dict[str, Any], list[RecordedEvent]]:
-    """Read a catalog's identity and its events."""
     try:
         try_repair(path)
         reader = Reader(path, read_only=False, keys=keys)
