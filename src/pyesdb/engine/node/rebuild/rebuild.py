@@ -245,7 +245,7 @@ def _merge_record(store: StoreFile, record: c.Record | None, old: OldCatalog) ->
         return data
     template = old.templates.get(record.template or "")
     data |= {"created": record.created, "server": record.server}
-    data["settings"] = _own_settings(store, record, template)
+    data["settings"] = _settings(store, record, template)
     if template is not None:
         data["template"] = record.template
     if record.revision > store.revision:
@@ -253,9 +253,7 @@ def _merge_record(store: StoreFile, record: c.Record | None, old: OldCatalog) ->
     return data
 
 
-def _own_settings(
-    store: StoreFile, record: c.Record, template: c.Template | None
-) -> dict[str, Any]:
+def _settings(store: StoreFile, record: c.Record, template: c.Template | None) -> dict[str, Any]:
     """The store's own settings: its old record's settings, overridden by a newer file."""
     is_template_lost = record.template is not None and template is None
     settings = store.settings | record.settings if is_template_lost else dict(record.settings)

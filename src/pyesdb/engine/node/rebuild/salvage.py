@@ -58,7 +58,7 @@ def read(path: Path, keys: Keys, database: str) -> OldCatalog:
         except _DAMAGE_ERRORS as error:
             logger.warning("%s: event %d is unusable: %s", path, event.position, error)
     records = [*fold.trash.values(), *fold.records.values()]
-    records.sort(key=_is_retained)  # a store that was recovered under another id has two records
+    records.sort(key=_is_retained)  # a store recovered under another id has two records
     return OldCatalog(
         {record.incarnation: record for record in records},
         {name: template for name, template in fold.templates.items() if not template.removed},
