@@ -26,7 +26,7 @@ from pyesdb.model.versions import ANY
 
 STARTED, FINISHED = "RedactionStarted", "RedactionFinished"
 STEP_EVENTS = 64
-"""The positions in one command. The machine may end a step earlier."""
+"""A command redacts at most this many events. The state machine may stop earlier."""
 
 
 def redact(

@@ -1,4 +1,4 @@
-"""The nodes of this process: all handles of a directory share one node, which counts them.
+"""Shares one reference-counted node among this process's handles to a directory.
 
 Invariants: a directory never has two writing nodes; a child never uses a node of its parent.
 """
@@ -35,7 +35,7 @@ def open_node(
     replication: Replication | None = None,
     of_stopped_node: bool = False,
 ) -> Node:
-    """The node of a directory, created if this process does not have it open."""
+    """Return the directory's shared node, creating it on first use."""
     detect_fork()
     with _registry_lock:
         existing = _find(base, read_only=read_only)
@@ -85,7 +85,7 @@ def keep_closed(base: Path) -> Generator[None]:
 
 
 def open_memory(keys: KeySource | None = None) -> Node:
-    """A node in a private temporary directory, which is deleted at close and at exit."""
+    """Open a node in a private temporary directory, which is deleted at close or at exit."""
     detect_fork()
     base = Path(tempfile.mkdtemp(prefix="pyesdb-memory-"))
     with _registry_lock:

@@ -1,4 +1,4 @@
-"""What a node needs to replicate its stores. The cluster implements it."""
+"""The replication interfaces that a node uses and the cluster implements."""
 
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -42,7 +42,7 @@ class NewStream(NamedTuple):
 
     key: str
     until: int
-    """The last time of the catalog's log (us) at which it may be recorded."""
+    """The deadline for recording the stream, in microseconds on the catalog log's clock."""
 
 
 OnCreated = Callable[[NewStream | PyesdbError], None]
@@ -64,11 +64,11 @@ class Erasure(Protocol):
         ...
 
     def finish_purge(self, store_id: str) -> bool:
-        """Return whether no node has data of the purged stores of an id."""
+        """Return True if no node still has data from purged stores with this id."""
         ...
 
     def erase_traces(self, request: EraseTraces) -> str:
-        """Erase the data from this node. Returns what remains, or ""."""
+        """Erase the data from this node. Return a description of any remaining data, or ""."""
         ...
 
 
@@ -90,15 +90,15 @@ class Replication(Protocol):
         ...
 
     def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> Log:
-        """The NATS stream of one period of a store's log. It is not started."""
+        """Return a `Log`, not yet started, for the NATS stream of one period."""
         ...
 
     def follow_records(self, records: LogRecords) -> None:
-        """From now on, find the streams of a store in these records."""
+        """Use `records` from now on to look up each store's NATS streams."""
         ...
 
     def report_progress(self, read: Callable[[str, int], Progress]) -> None:
-        """From now on, answer other nodes with `read(store_id, incarnation)`, which may block."""
+        """Answer peers' progress requests with `read(store_id, incarnation)`, which may block."""
         ...
 
     def new_stream(
@@ -139,7 +139,7 @@ class Replication(Protocol):
         ...
 
     def stale_since(self, incarnation: int) -> int | None:
-        """Since when (us) no majority has answered for a store, or None. It does not block."""
+        """Return when (microseconds) the store lost its majority, or None. Never blocks."""
         ...
 
     def last_entry(self, incarnation: int) -> int:
@@ -158,7 +158,7 @@ class Replication(Protocol):
         ...
 
     def first_entry(self, incarnation: int, record: LogRecord | None = None) -> int:
-        """The number of the first entry that the log of a store still has, or will have.
+        """Return the log's oldest retained entry number, or its next number if it is empty.
 
         `record` describes the log before the catalog is open.
         """

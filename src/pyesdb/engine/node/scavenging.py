@@ -37,7 +37,7 @@ from pyesdb.model.results import ScavengeResult
 from pyesdb.runtime.telemetry.log import logger
 
 REWRITE_BYTES = 64 << 20
-"""Files up to this size are rewritten without a request: writers wait about a second."""
+"""Files up to this size are rewritten by default, which blocks writers for about a second."""
 
 GROWN_BYTES = 8 << 20
 """From this size, old files are converted for stepwise shrinking, while that is still quick."""
@@ -139,7 +139,7 @@ def clean_replica(node: Node, runtime: StoreRuntime) -> bool:
     if runtime.applier.cleaned_count == local_cleaned_count(runtime.path):
         _clean_at[runtime] = entry
         return True
-    # that value may be unknown, or not committed yet
+    # Ask the file, because the applier's count may be unknown or uncommitted.
     cleaned = runtime.peek(leftovers.cleaned_count)
     if cleaned == local_cleaned_count(runtime.path):
         return True
@@ -195,7 +195,7 @@ class _FileCleaner:
         return emptied and (is_clean or rewritten)
 
     def _run_exclusively(self, step: Callable[[], bool]) -> bool:
-        """Run a step while no process writes and return its answer; False if the store is busy."""
+        """Run `step` with writers excluded. Return its result, or False if the store is busy."""
         deadline = time.monotonic() + _QUIET_S
         try:
             return run_without_writers(self._node, self._runtime, deadline, step)

@@ -31,7 +31,7 @@ from pyesdb.model.mutexes import new_lock
 from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
 
 BUDGET_S = 5.0
-"""Time limit of one call for reading changed stores. The rest keep their previous statistics."""
+"""Each call reads changed stores for at most this long. Unread stores keep their old sample."""
 SUBSCRIPTIONS_MAX = 100
 """The maximum number of subscriptions that are reported for one store."""
 
@@ -48,7 +48,7 @@ class _CachedSample(NamedTuple):
     stamp: Stamp = ()
     """The stamp before the store was last read."""
     applied: int = 0
-    """The last entry that this process had applied then. The files change before a commit ends."""
+    """The last applied entry at that read. Needed because files change before a commit ends."""
     read: float = 0.0
 
 
@@ -59,7 +59,7 @@ class StoreSampler:
         self._mutex = new_lock()
         """Held while all stores are sampled, so that two callers do not read the same stores."""
         self._cache: dict[int, _CachedSample] = {}
-        """By incarnation."""
+        """The latest sample of each store, by incarnation."""
 
     def handlers(self) -> tuple[Handler[Any], ...]:
         """Return the handlers of the requests for statistics."""
@@ -144,7 +144,7 @@ class StoreSampler:
 
 
 def _is_here(node: Node, record: Record) -> bool:
-    """Whether this directory has a store or should have it. In a cluster it may be elsewhere."""
+    """Whether the store is assigned to this node, or has a folder on it."""
     is_assigned = node.replication is None or node.replication.keeps(record.incarnation)
     return is_assigned or node.layout.folder(record.store_id).exists()
 
@@ -155,7 +155,7 @@ def _read_priority(cached: _CachedSample) -> tuple[bool, float, int]:
 
 
 def _is_current(node: Node, cached: _CachedSample, *, may_read: bool) -> bool:
-    """Whether a new sample of a store would show nothing new."""
+    """Whether the cached sample can be reused."""
     if cached.sample.reason or content_stamp(cached.path) != cached.seen:
         return False
     runtime = node.running(cached.record.store_id)
@@ -173,7 +173,7 @@ def _peek(node: Node, record: Record, status: StoreStatus) -> StoreSample:
     """Read a store, and close it again if only this read has opened it."""
     path = node.layout.file(record.store_id)
     if node.replication and node.running(record.store_id) is None and path.exists():
-        # A runtime would follow the log. It is needed only to replace a faulty replica.
+        # Read the file directly: a runtime follows the log, and only a faulty replica needs one.
         with suppress(PyesdbError), open_file(path) as reader:
             if identity_of(reader.connection).get("incarnation") == record.incarnation:
                 return _read(reader, record.store_id, status)

@@ -20,9 +20,9 @@ from pyesdb.model.errors import DiskFull, StoreRemoved
 from pyesdb.runtime.telemetry.clock import now_us
 
 EVERY_US = 7 * 86_400_000_000
-"""A changed store gets a new base when its newest base has this age, or the window's."""
+"""A changed store gets a new base after this time, or after the backup window if shorter."""
 ENTRIES_MIN_BYTES = 16 << 20
-"""Fewer entries replay in seconds, so their size alone causes no new base."""
+"""Entries below this total size replay in seconds, so their size never triggers a new base."""
 _DAY_US = 86_400_000_000
 _UNDELAYED_SPANS = 4
 """After this many spans in a day, each further span waits twice as long as the previous one."""
@@ -30,7 +30,7 @@ _DELAY_MIN_US, _DELAY_MAX_US = 10_000_000, 3_600_000_000
 
 
 class BaseOrder(NamedTuple):
-    """A base to write for the span `span`, or for a new span if that is ""."""
+    """A request to write a base backup. An empty `span` starts a new span."""
 
     store: LocalStore
     span: str
@@ -57,7 +57,7 @@ def is_delayed(history: History, now: int) -> bool:
 def write_base(
     node: Node, bucket: Bucket, order: BaseOrder, session: str, check_running: Callable[[], None]
 ) -> tuple[Base, Change]:
-    """Upload a base. It counts only after a pack has recorded the returned change."""
+    """Upload a base backup. It takes effect once a pack records the returned change."""
     record, key = order.store.record, order.store.read_key()
     with drafts.new_draft(node) as draft, typed_errors(draft.folder):
         time = max(_back_up(node, order, draft.file, check_running), order.after + 1)

@@ -39,7 +39,7 @@ class Bucket(Protocol):
         ...
 
     def folders(self) -> list[str]:
-        """The folders at the top."""
+        """List the top-level folders."""
         ...
 
     def read(self, name: str, size: int | None = None) -> Iterator[bytes]:
@@ -55,7 +55,7 @@ class Bucket(Protocol):
         ...
 
     def delete(self, names: Sequence[str]) -> None:
-        """Delete the objects that exist."""
+        """Delete the named objects, ignoring any that are missing."""
         ...
 
 
@@ -167,7 +167,7 @@ class CloudBucket:
                 address.bucket,
                 prefix=f"{address.prefix}/{folder}".strip("/") or None,
                 config=address.options,
-                # only an explicit endpoint can be http://
+                # Allowing HTTP affects only an explicitly configured http:// endpoint.
                 client_options={"allow_http": True, "timeout": timedelta(seconds=REQUEST_S)},
                 retry_config={"max_retries": 3, "retry_timeout": timedelta(seconds=RETRY_S)},
             )
@@ -187,7 +187,7 @@ class CloudBucket:
             ) from None
 
     def _translate(self, error: Exception) -> PyesdbError:
-        """Keep only status and code: the rest of a response may quote keys and signatures."""
+        """Convert to a PyESDB error with only status and code: responses may quote secrets."""
         details = str(error)
         status = re.search(r"status(?: code)?: ([0-9]{3})", details)
         code = re.search(r"<Code>(\w+)</Code>", details)

@@ -102,7 +102,7 @@ def read_report(node: Node) -> Report | None:
 
 
 def status(node: Node) -> BackupStatus:
-    """The status, without a request to the bucket."""
+    """Return the backup status without contacting the bucket."""
     shipper, now = node.shipper, now_us()
     url = shipper.url if shipper else url_of(node)
     if not url:

@@ -17,7 +17,7 @@ from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
 ORPHAN_US = 2 * 86_400_000_000
-"""An object that no index names is deleted at this age. Until then, a pack may still name it."""
+"""Unindexed objects are deleted only at this age, because a pack may yet refer to them."""
 _SWEEP_EVERY = 24
 """Every nth fold lists all objects, to find the uploads of crashed shippers."""
 
@@ -50,7 +50,7 @@ def fold(bucket: Bucket, scratch: Path, window_us: int, check_running: Callable[
         return
     _sweep(bucket, index, None if index.number % _SWEEP_EVERY == 0 else index.to_sweep, began)
     bucket.upload(name + objects.COPY, BytesIO(content))
-    # Last, because these objects show that a fold is unfinished.
+    # Delete these objects last, because their presence marks the fold as unfinished.
     bucket.delete(
         sorted(name for name in view.names if _is_replaced(name, index.number, index.packs))
     )

@@ -1,4 +1,4 @@
-"""The handlers of the requests about continuous backup. They load the rest only when needed."""
+"""Request handlers for continuous backup. The bucket code is imported lazily."""
 
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.shipping import control

@@ -1,4 +1,4 @@
-"""What a bucket knows about a store, and how packs change that. These structs are stored data.
+"""A store's backup history, and how packs update it. These structs are stored in the bucket.
 
 Times are microseconds since 1970.
 """
@@ -77,11 +77,11 @@ class Part(msgspec.Struct, frozen=True, array_like=True, gc=False):
     after: int
     end: Point
     size: int = 0
-    """The bytes of its records before compression."""
+    """The uncompressed size of the part's records, in bytes."""
     stored: int = 0
-    """The bytes of its frame in the pack."""
+    """The size of the part's frame in the pack, in bytes."""
     redacted: int = 0
-    """The time of its last redaction."""
+    """The time of the last redaction in this part, or 0."""
 
 
 class Change(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -158,12 +158,12 @@ class History(msgspec.Struct, omit_defaults=True):
         return has_expired
 
     def described_at(self, time: int | None) -> Description:
-        """The store's record at a time; None for the newest record."""
+        """Return the store's description at `time`, or the newest one if `time` is None."""
         earlier = [record for record in self.descriptions if time is None or record.time <= time]
         return earlier[-1] if earlier else self.descriptions[0]
 
     def exists_at(self, time: int | None) -> bool:
-        """Whether the store existed at a time; None for the latest time."""
+        """Whether the store existed at `time`, or still exists if `time` is None."""
         record = self.described_at(time)
         if time is None:
             return not record.removed

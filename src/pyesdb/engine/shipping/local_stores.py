@@ -1,4 +1,4 @@
-"""The shipper's side of a directory: which stores have changed, and what their journals have.
+"""Finds the local stores that have changed, and reads their journals for the shipper.
 
 Invariant: a store stays active until the bucket has its committed state, and each later commit
 makes it active again.
@@ -40,7 +40,7 @@ class LocalStore:
     record: Record
     folder: Path
     state: Point | None = None
-    """Its committed state at the last check; None if this node has no file of it."""
+    """The committed state at the last check; None if the store has no local file."""
     key: str = ""
     """See `Span.key`."""
     behind: tuple[int, int] | None = None
@@ -49,26 +49,26 @@ class LocalStore:
     retry_at: float = 0.0
     """After a failed base: when to order the next one (monotonic seconds)."""
     unlinked_rounds: int = 0
-    """For how many rounds its journal has not continued the bucket's entries."""
+    """The number of rounds in which the journal lacked the bucket's next entry."""
     stamp: tuple[int, ...] = ()
     """The result of `read_stamp` when the store last became idle."""
     closed_state: tuple[tuple[int, ...], Point] | None = None
-    """The stamp and the state of its closed file, so that the file is opened only once."""
+    """The closed file's stamp and state, cached to avoid reopening the file."""
     cursor: tuple[int, int] = (-1, 0)
     """The last entry that was read, and the file offset after its record."""
     trimmed_to: int = -1
     """An entry up to which the journal has no closed file, so that rounds need not list them."""
     missing_link: bytes = b""
-    """A chain that no record continues, so later rounds need not read the journal again."""
+    """A chain hash with no successor in the journal, cached so that later rounds skip the read."""
 
     def mark_shipped(self) -> None:
-        """Record that the bucket has its state. A base's error stays until the next attempt."""
+        """Mark the store as fully shipped. Keep a failed base's error until its retry is due."""
         self.behind, self.unlinked_rounds = None, 0
         if time.monotonic() >= self.retry_at:
             self.error = ""
 
     def read_stamp(self) -> tuple[int, ...]:
-        """A value that each commit changes. Two commits may have the same file time."""
+        """Return a change stamp. It includes the journal size: commits may share an mtime."""
         return *content_stamp(f"{self.folder}/store.db"), journal.open_size(self.folder)
 
     def read_key(self) -> str:
@@ -98,7 +98,7 @@ class LocalStore:
     def _follow(
         self, end: Point, state: Point, size: int, source: _Records
     ) -> list[journal.Record]:
-        """A record is committed if `state` or a later record continues its chain."""
+        """Return the committed records: those whose chain `state` or a later record continues."""
         committed: list[journal.Record] = []
         chain, candidates = end.chain, dict[bytes, tuple[journal.Record, int]]()
         for record, offset in source:
@@ -146,7 +146,7 @@ def _records_of(path: Path | str, start: int) -> _Records:
 
 
 def _read_from(path: Path | str, start: int) -> bytes:
-    """The rest of a file, with few system calls: after each, a round waits for the GIL."""
+    """Read from `start` to the end. Use few system calls, as each must reacquire the GIL."""
     try:
         descriptor = os.open(path, os.O_RDONLY)
     except FileNotFoundError:
@@ -161,7 +161,7 @@ def _read_from(path: Path | str, start: int) -> bytes:
 
 
 class LocalStores:
-    """The stores of a node. Only one thread may use it at a time."""
+    """Tracks which of a node's stores need shipping. Not thread-safe."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -239,7 +239,7 @@ class LocalStores:
         return Point(state.seq, state.chain, 0)
 
     def catch_up(self, store: LocalStore) -> Point:
-        """The state of a replica after it has applied every committed entry."""
+        """Apply every committed entry to the replica, and return its state."""
         self._runtime(store.record).catch_up(_LOCK_S)
         return self._peek(store.record)
 

@@ -42,17 +42,17 @@ class Pack(msgspec.Struct, frozen=True):
     session: str
     time: int
     seen: dict[str, int]
-    """The last pack of each node that its writer had applied."""
+    """By node: the last pack that this pack's writer had applied."""
     index: int
-    """The number of the index that its writer had read."""
+    """The number of the index that this pack's writer had read."""
     catalog: CatalogState | None
-    """None if it is large and has not changed."""
+    """Omitted (None) if the catalog is large and unchanged."""
     changes: list[Change]
     parts: list[Part]
 
 
 class Index(msgspec.Struct):
-    """The result of all packs up to `packs`."""
+    """The bucket's state after applying each node's packs up to its number in `packs`."""
 
     version: int
     number: int = 0
@@ -122,7 +122,7 @@ def store_objects(names: Iterable[str]) -> Iterator[StoreObject]:
 
 @cache
 def load_zstd() -> Any:
-    """The module for Zstandard. Raises InvalidConfig."""
+    """Import the Zstandard module. Raises InvalidConfig if it is not installed."""
     try:
         return import_module(
             "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"

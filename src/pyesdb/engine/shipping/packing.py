@@ -21,7 +21,7 @@ from pyesdb.model.errors import InvalidConfig, Unavailable
 from pyesdb.runtime.telemetry.clock import now_us
 
 PACK_BYTES = 16 << 20
-"""A round that has more compressed entries writes several packs, which bounds its memory."""
+"""A pack is written once its compressed entries reach this size, to bound memory use."""
 RECEIPTS = ".pyesdb.packs"
 """The file with the last pack number that each recent session of this directory has tried."""
 _SESSIONS_MAX = 100
@@ -30,7 +30,7 @@ REPEATED_TOKENS_MAX = 100
 
 
 class Packer:
-    """The next pack of one node."""
+    """Builds and uploads one node's packs."""
 
     def __init__(self, node: Node, view: BucketView, name: str) -> None:
         self._node, self._view, self._name = node, view, name
@@ -43,7 +43,7 @@ class Packer:
         self.discard()
 
     def discard(self) -> None:
-        """Begin an empty pack."""
+        """Discard the pending changes and entries."""
         self.changes: list[Change] = []
         self._parts: list[Part] = []
         self._frames = bytearray()
@@ -54,7 +54,7 @@ class Packer:
         return len(self._frames) >= PACK_BYTES
 
     def add(self, incarnation: int, span: Span, records: Sequence[Record]) -> Point:
-        """Add the next records of a span, and return their end. Without any, confirm its end."""
+        """Add records to a span, and return its new end. An empty list confirms the old end."""
         if not records:
             self._parts.append(Part(incarnation, span.id, span.end.seq, span.end))
             return span.end
@@ -72,7 +72,7 @@ class Packer:
         position = self._node.catalog.count()[1]
         if self._catalog is None or self._catalog.position != position:
             summary, stored = summarize(self._node), self._view.index.catalog
-            # A catalog that was lost and rebuilt does not know that there were tokens.
+            # Keep the bucket's flag, because a rebuilt catalog forgets that tokens existed.
             guarded = summary.guarded or (stored is not None and stored.summary.guarded)
             self._catalog = CatalogState(position, replace(summary, guarded=guarded, erased={}))
         return self._catalog
@@ -110,7 +110,7 @@ class Packer:
         name, header = objects.pack_name(self._name, number), objects.encode(pack)
         self._save_receipt(number)
         bucket, content = self._view.bucket, header + self._frames
-        # After a lost answer, the request is sent again, and finds its own pack.
+        # If a response was lost, the retry finds its own pack, which counts as success.
         if not (bucket.create(name, content) or self._is_stored(name, header)):
             self._view.refresh()
             self.check_only_shipper()
@@ -127,7 +127,7 @@ class Packer:
         receipts = dict(list(self._receipts.items())[-_SESSIONS_MAX:])
         if previous := self._view.index.sessions.get(self._name):
             receipts[previous] = self._receipts.get(previous, number - 1)
-        # A directory for backups that is unmounted for a while looks like an empty bucket.
+        # Never lower the number: an unmounted backup directory looks like an empty bucket.
         receipts[self.session] = max(number, receipts.get(self.session, 0))
         path = self._node.base / RECEIPTS
         write_synced(

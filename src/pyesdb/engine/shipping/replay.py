@@ -34,7 +34,7 @@ from pyesdb.model.keys import Key
 from pyesdb.runtime.telemetry.clock import now_us
 
 STEPS = 1000
-"""The total of a restore's progress. The replay is the first half."""
+"""A restore reports progress in this many steps. The replay takes the first half."""
 _DATABASE = re.compile(r"[0-9a-f-]{32,36}")
 _BATCH_BYTES = 4 << 20
 _CLOCK_SKEW_US = 60_000_000
@@ -78,7 +78,7 @@ def format_time(time: int) -> str:
 
 
 def second_half(on_progress: Progress | None) -> Progress | None:
-    """The progress function for the step after the replay."""
+    """Wrap `on_progress` so that the step after the replay reports 50 to 100 %."""
     return on_progress and (
         lambda done, total: on_progress(STEPS * (total + done) // max(1, 2 * total), STEPS)
     )
@@ -99,7 +99,7 @@ def open_source(
 
 
 class Source:
-    """The backups of one database at one time."""
+    """Reads a database's backups for a restore to one point in time."""
 
     def __init__(self, view: BucketView, spool: Spool, scratch: Path, at: int | None) -> None:
         self.view, self._spool, self._scratch, self._at = view, spool, scratch, at
@@ -107,7 +107,7 @@ class Source:
         self._stores = {key: history for key, history in stores if history.descriptions}
 
     def existing(self) -> dict[str, int]:
-        """The incarnations of the stores that existed at the time, by id."""
+        """Map store ids to the incarnations that existed at the restore time."""
         return {
             history.described_at(self._at).store_id: key
             for key, history in self._stores.items()
@@ -115,7 +115,7 @@ class Source:
         }
 
     def find(self, store_id: str) -> int:
-        """The incarnation that had an id at the time, or else last before. Raises StoreNotFound."""
+        """Return the id's latest incarnation as of the restore time. Raises StoreNotFound."""
         if key := self.existing().get(store_id):
             return key
         created = {

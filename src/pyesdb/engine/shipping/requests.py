@@ -34,7 +34,7 @@ _FOREVER_S = 1e10
 
 
 def list_windows(node: Node, store_id: str | None) -> list[BackupWindow]:
-    """The windows in the database's bucket."""
+    """List the restorable time ranges in the database's bucket."""
     if (shipper := node.shipper) is not None:
         return shipper.windows(store_id)
     return (
@@ -79,7 +79,7 @@ def _read_live_chain(node: Node, store_id: str) -> bytes | None:
 
 
 def request_erasure(node: Node, store_id: str) -> None:
-    """Record that the bucket must drop the past of all stores with an id."""
+    """Request the erasure of the existing backups for every incarnation of `store_id`."""
     control.required_url(node)
     if known := node.catalog.incarnations_of(store_id):
         _record_erasure(node, store_id, known)
@@ -129,7 +129,7 @@ def _wait_for_erasures(context: RequestContext, url: str, erasures: dict[int, in
     if (shipper := node.shipper) is not None:
         shipper.flush(max(erasures), WAIT_S)
     elif not (node.replication or node.read_only) and node.lock_file(SHIPPER_LOCK).holder() is None:
-        # The usual shipper's window is unknown here, so nothing may expire.
+        # Expire nothing, because the regular shipper's backup window is unknown here.
         with closing(Shipper(node, url, window_s=_FOREVER_S)) as own, suppress(Unavailable):
             own.ship()
         deadline = -inf

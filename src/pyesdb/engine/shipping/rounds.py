@@ -45,7 +45,7 @@ class Options(NamedTuple):
 
 
 class Rounds:
-    """The rounds of one node. Only one thread may run them at a time."""
+    """Runs one node's shipping rounds. Not thread-safe."""
 
     def __init__(self, node: Node, view: BucketView, options: Options, complete_until: int) -> None:
         self._node, self._view, self._options = node, view, options
@@ -63,7 +63,7 @@ class Rounds:
         self._generation = self._position = -1
 
     def run(self, urgent: Collection[int] | None = ()) -> None:
-        """Run a round. `urgent` incarnations (None: all) are shipped now, whatever their home."""
+        """Run a round. Ship `urgent` incarnations (None: all) even if this is not their home."""
         began, replication = now_us(), self._node.replication
         if replication and replication.stale_since(0) is not None:
             raise Unavailable("This node has no majority, so its replicas may be behind.")
@@ -96,7 +96,7 @@ class Rounds:
         return is_erasing or has_results or self._position != self.stores.position
 
     def _gaps_of_unreadable_stores(self) -> list[Change]:
-        """The gaps to record, because other processes may still write to these stores."""
+        """Return gap markers for unreadable stores, to which other processes may still write."""
         if self._node.replication:  # another replica ships them
             return []
         failed = [store.record for store in self.stores.active if store.error and not store.state]
@@ -262,7 +262,7 @@ class Rounds:
             self._order_base(store, "")
 
     def _may_link_later(self, store: LocalStore, span: Span, state: Point) -> bool:
-        """In a cluster, another journal may have the link, or this replica may be behind."""
+        """Whether to wait: another node may have the missing entry, or this replica may lag."""
         replication = self._node.replication
         if replication is None:
             return False

@@ -32,7 +32,7 @@ FOLD_BYTES = 256 << 20
 STOP_S = 60.0
 """How long an orderly stop waits for the last round."""
 _BASE_THREADS = 2
-"""With two, the base of a large store does not delay the first base of a new store."""
+"""Two threads, so that a large store's base does not delay a new store's first base."""
 _BACK_OFF = 10
 """A failed base or fold waits this many times its duration, because both can be expensive."""
 _BACK_OFF_MAX_S = 600.0
@@ -41,7 +41,7 @@ _GRACE_US = 5_000_000
 
 
 class _Stopped(Exception):
-    """The shipper is stopping during work that the next shipper can do."""
+    """Raised at shutdown to abort work that the next shipper can redo."""
 
 
 class Shipper:
@@ -95,7 +95,7 @@ class Shipper:
     # -- steps
 
     def ship(self) -> None:
-        """Do all due work on this thread. Raises an error unless the bucket has everything then."""
+        """Do all due work on this thread. Raise an error if the bucket still lacks changes."""
         self._catch_up()
         if self._fold_wanted.is_set():
             self.fold()
@@ -253,7 +253,7 @@ class Shipper:
 
     @contextmanager
     def running(self) -> Generator[None]:
-        """Ship in the background. The end of the block ships the last changes."""
+        """Ship in the background during the block, and ship the remaining changes on exit."""
         self._has_threads = True
         threads = [
             (self._run_folds, "pyesdb-fold", 1.0),

@@ -90,7 +90,7 @@ class BucketView:
             self._spool.clear()
 
     def refresh(self) -> "BucketView":
-        """Read what is new in the bucket. Raises Corrupt if the index is lost."""
+        """Apply the bucket's new indexes and packs. Raises Corrupt if the index is lost."""
         known_packs = sum(self.index.packs.values())  # includes the folded packs
         while True:
             with suppress(_FoldedError):
@@ -154,7 +154,7 @@ class BucketView:
         return objects.decode(name, data, Pack), data[size:]
 
     def _skip(self, node: str, number: int) -> None:
-        """Skip a lost pack. It may have continued any store, until a later part disproves that."""
+        """Skip a lost pack, marking every existing store's newest span as possibly incomplete."""
         name = objects.pack_name(node, number)
         self.index.packs[node] = number
         self.index.sessions.pop(node, None)

@@ -23,7 +23,7 @@ Progress = Callable[[int, int], None]
 """Called with (bytes done, bytes total)."""
 
 Steps = Generator[tuple[int, int]]
-"""Long work in steps; each yields (bytes done, bytes total)."""
+"""A generator that works in steps, and yields (bytes done, bytes total) after each."""
 
 STEP_PAGES = 256
 """Pages between two calls of a progress function: 1 MiB."""
@@ -52,7 +52,7 @@ class FileSnapshot:
             self.identity = files.identity_of(self.connection)
 
     def all(self, name: str) -> list[tuple[Any, ...]]:
-        """The rows of a named statement."""
+        """Run a named statement and return all rows."""
         with typed_errors(self.path):
             return self.connection.execute(statement(name)).fetchall()
 
@@ -111,7 +111,7 @@ def _create_target(path: Path, key: Key | None) -> files.Connection:
     """Create a file to copy into, and write its header, which enables page checksums."""
     os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
     connection = files.open_new(path) if key is None else cipher.open_new(path, key)
-    # exclusive: in a child, the end of the write only releases locks and takes no new ones
+    # Lock exclusively, so that ending the write in a forked child takes no new locks.
     pragmas = "journal_mode=OFF", "locking_mode=EXCLUSIVE", "synchronous=OFF", "cache_size=-2000"
     try:
         for pragma in pragmas:

@@ -1,4 +1,4 @@
-"""Connections to SQLite files that survive a fork. PyESDB opens no others.
+"""Fork-safe connections, which PyESDB uses for all its SQLite files.
 
 They call SQLite under the lock of their thread (`forking.in_sqlite`), and a child can abandon them.
 Invariant: a child never ends a transaction of its parent.
@@ -44,7 +44,7 @@ class AdaptingCursor(apsw.Cursor):
     """A cursor for a file that had format 1, and that any process may migrate at any moment."""
 
     def execute(self, *args: Any, **named: Any) -> apsw.Cursor:
-        """Try again if the statement did not compile because the views do not fit the format."""
+        """Execute a statement, retrying once if the views had to be adapted to the format."""
         try:
             return super().execute(*args, **named)
         except apsw.SQLError:
@@ -67,7 +67,7 @@ class Cursor(AdaptingCursor):
             return super().executemany(*args, **named)
 
     def fetchall(self) -> list[tuple[apsw.SQLiteValue, ...]]:
-        """See apsw, whose own method would take the lock again for each row."""
+        """Fetch all rows under one lock acquisition. apsw's method would lock for each row."""
         with in_sqlite():
             return list(iter(super().__next__, None))
 
@@ -134,7 +134,7 @@ class Connection(apsw.Connection):
             self.set_progress_handler(forking.pause_for_fork, _FORK_CHECK_STEPS)
             stat = os.stat(self.filename)
             self.file = stat.st_dev, stat.st_ino
-            """Device and inode."""
+            """The database file's device and inode numbers."""
             forking.open_connections.add(self)
             descriptor_locks.register(self, self.file)
         if self.file in _unusable_files:
@@ -251,7 +251,7 @@ class Connection(apsw.Connection):
         descriptor_locks.unregister(self, self.file)
 
     def after_close(self) -> None:
-        """Call after `shut`."""
+        """Close the file's lock descriptors if no connection remains. Call this after `shut`."""
         descriptor_locks.close_descriptors(self.file)
 
     def __enter__(self) -> Self:
@@ -295,7 +295,7 @@ Connection.shut = apsw.Connection.close  # pyright: ignore[reportAttributeAccess
 
 
 def _skip_close() -> None:
-    """Replaces a close that would roll back the transaction of the parent."""
+    """Do nothing, because a real close would roll back the parent's transaction."""
 
 
 def _refuse_statement(*_: object) -> bool:

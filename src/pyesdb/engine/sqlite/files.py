@@ -51,7 +51,7 @@ VFS = "cksmvfs"
 CHECKSUM_BYTES = 8
 STATEMENTS = 400
 WRITER_KIB, READER_KIB = 2000, 1000
-"""The initial size of a connection's page cache."""
+"""The initial page cache sizes of write and read connections."""
 LOG_PAGES = 4000
 """A checkpoint runs when the WAL reaches this many pages."""
 LOG_KEPT = 64 << 20
@@ -156,7 +156,7 @@ def ensure_wal_mode(connection: Connection, path: Path) -> None:
 
 
 def set_pragmas(connection: Connection, *pragmas: str) -> None:
-    """Change settings of a connection, without keeping the statements in its memory."""
+    """Run PRAGMA statements without adding them to the statement cache."""
     for pragma in pragmas:  # not as one script: if that is interrupted, `close` fails
         connection.execute(f"PRAGMA {pragma}", can_cache=False).fetchall()
 
@@ -291,7 +291,7 @@ def check_format(connection: Connection, path: Path) -> None:
 
 
 def _require_checksums(connection: Connection, path: Path) -> None:
-    """Refuse a file whose pages would not be checked: one byte of its header decides that."""
+    """Raise Corrupt if checksums are off, which a single damaged header byte can cause."""
     if connection.execute("PRAGMA checksum_verification").get != "1":
         raise Corrupt(
             f"{path} has no page checksums, because its header is damaged or another program has "
@@ -368,7 +368,7 @@ def create(path: Path, identity: Mapping[str, int | str], key: Key | None = None
 
 
 def _write_new(path: Path, content: bytes) -> None:
-    """Write a file that only its owner may read. A file object could warn after an interrupt."""
+    """Write an owner-only file. Use a raw descriptor: a file object may warn if interrupted."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
         while content:

@@ -89,10 +89,10 @@ class _Member:
     """Keeps the lock of a thread in `_locks` until the thread ends."""
 
     _mark = (0,)
-    """For an object whose creation a signal interrupted: its lock is not in `_locks`."""
+    """Default in case a signal interrupts `__init__`, before the lock is added to `_locks`."""
 
     def __init__(self, lock: threading.RLock) -> None:
-        # own references: at interpreter exit this module may be gone before the thread
+        # Keep references, because at exit this module may be torn down before the thread ends.
         self._lock, self._locks, self._mark = lock, _locks, _mark
 
     def __del__(self) -> None:
@@ -289,7 +289,7 @@ def _reset_in_child(reason: str, error: Forked) -> None:
 
 
 def leak(part: object) -> None:
-    """Never free an object, because that would close it."""
+    """Leak a reference to an object, so that its destructor never closes it."""
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(part))
 
 
@@ -305,7 +305,7 @@ def _register_hooks() -> None:
 
 
 _register_hooks()
-# otherwise the exit of a child that used nothing would free, and close, files of its parent
+# Detect a fork at exit too, or a child that never used SQLite would close its parent's files.
 atexit.register(detect_fork)
 
 

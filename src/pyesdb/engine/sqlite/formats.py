@@ -18,7 +18,7 @@ FIRST_FORMAT = 1
 FORMAT = 4
 """The newest format. From 3 on, a file gets a format together with that machine version."""
 _MIGRATIONS = {3: "format_3", 4: "format_4"}
-"""The statement that leads to each format from the previous one."""
+"""The name of the migration statement for each target format."""
 FORMATS = (FIRST_FORMAT, *_MIGRATIONS)
 
 
@@ -33,7 +33,7 @@ def format_for(machine: int) -> int:
 
 
 def migrate(connection: apsw.Connection, target: int) -> None:
-    """Raise the format of a file to `target` in the open transaction. It reads no event."""
+    """Migrate a file to format `target` in the open transaction, without reading events."""
     try:
         _run(connection, statement("format_1_views_dropped"))
         for number, name in _MIGRATIONS.items():

@@ -40,10 +40,10 @@ class LockFile:
         self._fd = -1
         self._closed = False
         self._owner: object = None
-        # `with` on the lock itself: a signal can interrupt the `with` of a Condition half-way
+        # Always enter this mutex directly: a signal can interrupt a Condition's `with` half-way.
         self._mutex = new_lock()
         self._released: threading.Condition | None = None
-        """Created at the first wait, because a process keeps a lock file for every store."""
+        """Created lazily to save memory, because a process keeps a lock file for every store."""
         self._queue: list[object] = []
         """Threads of this process that wait in `acquire`, in order of arrival."""
         self._open_mutex = new_lock()
@@ -155,7 +155,7 @@ class LockFile:
                 self._close_descriptor()
 
     def release_and_close(self, owner: object) -> None:
-        """`release`, then `close_if_unused`."""
+        """Release the lock, and close the descriptor unless another thread needs it."""
         self.release(owner)
         self.close_if_unused()
 
@@ -254,7 +254,7 @@ class NoLockFile(LockFile):
         super().__init__(Path())
 
     def try_acquire(self, owner: object) -> bool:
-        """There is nothing to take."""
+        """Always succeed."""
         return True
 
     def acquire(self, owner: object) -> None:
@@ -264,7 +264,7 @@ class NoLockFile(LockFile):
         """There is nothing to release."""
 
     def holder(self) -> None:
-        """No other process holds it."""
+        """Return None, because no other process can hold this lock."""
 
 
 _lock_files: WeakSet[LockFile] = WeakSet()

@@ -145,7 +145,7 @@ def has_store_schema(connection: Connection) -> bool:
 
 def added_roots(connection: Connection) -> dict[str, int]:
     """The root page of each table and index that another program has added."""
-    # not the schema of a new store, because a store creates some tables at their first use
+    # Scan all statements, not just the schema, because some tables are created on first use.
     own_names = {name for text in texts().values() for name in _CREATED_NAME.findall(text)}
     rows = connection.execute(
         "SELECT name, iif(sql IS NULL, tbl_name, name), rootpage FROM sqlite_schema WHERE rootpage"
@@ -253,7 +253,7 @@ def _weights(count: int) -> tuple[list[int], list[int]]:
 
 
 def _advance_sums(sums: tuple[int, int]) -> tuple[int, int]:
-    """How two more words change the sums, apart from their own values."""
+    """Advance the checksum by two zero words."""
     first = sum(sums) % _MODULUS
     return first, (first + sums[1]) % _MODULUS
 

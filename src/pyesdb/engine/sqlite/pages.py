@@ -30,7 +30,7 @@ def find_damaged(
     most: int,
     settle: Callable[[], None] = lambda: None,
 ) -> list[tuple[int, str]]:
-    """Damaged pages (numbered from 1), each with what is wrong; at most `most`.
+    """Return up to `most` damaged pages as (page number from 1, problem).
 
     `on_pages` is called with (done, total) pages. A page that a checkpoint is writing may look
     damaged, and a page that a power cut tore during a checkpoint is intact in the WAL. So suspect

@@ -1,4 +1,4 @@
-"""Writes a store's file under another key.
+"""Re-encrypts a store's file with a new key.
 
 `PRAGMA rekey` would change pages in place under the open connections of others, and after a crash a
 rollback journal would have to restore a mixture. So a complete, durable file is written beside the

@@ -42,7 +42,7 @@ def statement(name: str) -> str:
 
 @lru_cache(maxsize=1024)
 def rows(name: str, count: int) -> str:
-    """A statement whose last brackets, a row of values or `IN (?)`, are repeated `count` times."""
+    """Return a statement with its last row of values, or `IN (?)` item, repeated `count` times."""
     text = statement(name)
     start, end = text.rindex("("), text.rindex(")") + 1
     row = text[start:end]

@@ -30,7 +30,7 @@ from pyesdb.model.errors import Corrupt
 _HEADER, _FRAME = 32, 24
 _LITTLE, _BIG = 0x377F0682, 0x377F0683
 _MAX_GAP_FRAMES = 8
-"""At most this many consecutive frames may be damaged beyond recognition."""
+"""Search at most this many frames for a recognizable one, starting at a damaged frame."""
 _CHUNK = 1 << 20
 _ZERO_BYTES = 256 << 10
 _ZEROS = bytes(4096)

@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class WeakConnections(Generic[T]):
-    """Connections that are still in use. Several threads can use it at once."""
+    """A thread-safe set of weakly referenced connections."""
 
     def __init__(self) -> None:
         self._references: set[ref[T]] = set()

@@ -14,9 +14,9 @@ class CacheSizes(NamedTuple):
     """The page cache of the write connection, and of each read connection."""
     idle_readers: int
     names: int
-    """Cached streams, types and tags, for writing and again for reading."""
+    """At most this many streams, types and tags are cached, separately for writes and reads."""
     parameters: int
-    """The bytes of events that a cached statement may keep."""
+    """A cached statement may retain at most this many bytes of event data."""
     log_pages: int
     """The length of the write-ahead log at which a checkpoint runs."""
     log_bytes: int
@@ -38,10 +38,10 @@ SMALL = CacheSizes(128, 128, 1, 128, 32 << 10, 160, 900_000)
 
 # These estimates include what the allocator wastes when stores keep opening and closing.
 STORE_BYTES = 128 << 10
-"""The Python objects of an open store, and the index of its write-ahead log."""
+"""Estimated memory for an open store's Python objects and WAL index."""
 CONNECTION_BYTES = 160 << 10
-"""SQLite's schema and buffers for one connection."""
+"""Estimated memory for one connection's SQLite schema and buffers."""
 STATEMENTS_BYTES = 128 << 10
-"""The compiled statements of a connection, unless more were measured."""
+"""Estimated memory for a connection's compiled statements, unless more was measured."""
 NAME_BYTES = 400
-"""A cached name, with its row."""
+"""Estimated memory for one cached name and its row."""

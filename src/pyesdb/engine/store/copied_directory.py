@@ -28,7 +28,7 @@ from pyesdb.runtime.telemetry.log import logger
 _COPIED = b"copied"
 """Recorded instead of the inodes while a copy is not verified, or if it is inconsistent."""
 _HEADER = 32
-"""The bytes of a write-ahead log without frames."""
+"""The size of the WAL header, in bytes."""
 
 
 class CopyCheck:
@@ -58,7 +58,7 @@ class CopyCheck:
             raise corruption
 
     def _examine(self, lock: LockFile, inode: int) -> Corrupt | None:
-        """The error of the file, or None. Several threads and processes may do this at once."""
+        """Return an error if the file is an inconsistent copy. Safe to run concurrently."""
         recorded, current = lock.read(), self._inodes(inode, lock)
         if recorded == _COPIED or (recorded not in (b"", current) and self._has_wal()):
             self._write(lock, _COPIED)
@@ -92,7 +92,7 @@ class CopyCheck:
             return False
 
     def _problem(self) -> str:
-        """The first problem of the copy; "" if it is consistent."""
+        """Verify the copy, and return its first problem; "" if it is consistent."""
         logger.info("%s was copied while it was in use: it is verified once.", self._path)
         try:
             if self._last_entry_without_wal() > self._last_entry(files.open_without_checkpoint):

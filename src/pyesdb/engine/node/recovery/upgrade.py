@@ -40,7 +40,7 @@ from pyesdb.runtime.telemetry.log import logger
 
 
 def lock_and_upgrade(node: Context, shared: LockFile | None, *, exclusive: bool) -> LockFile | None:
-    """Lock the directory, and upgrade it unless another process was faster.
+    """Lock the directory, and upgrade it unless another process has already done so.
 
     `shared`: the lock of a read-only handle of this process. Raises DatabaseLocked if another
     process has the directory open.
@@ -99,7 +99,7 @@ def _in_use_error(node: Context, lock: LockFile) -> DatabaseLocked:
 
 
 def _upgrade(node: Context, lock: LockFile) -> None:
-    """Raise the version of `$system`, then the format of the directory."""
+    """Upgrade the machine version of `$system`, then the directory's format."""
     if format_of(node.base) == FORMAT:  # by another process, while this one waited
         return
     lock.write(msgspec.json.encode(this_process(upgrading=True)))

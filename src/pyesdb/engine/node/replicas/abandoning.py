@@ -25,7 +25,7 @@ from pyesdb.model.names import check_store_id
 from pyesdb.model.results import CopyState
 
 ANSWER_US = 10_000_000
-"""How long an answer is valid. A node forgets an abandoned stream when it restarts."""
+"""An answer expires after this time, because a restarted node forgets abandoned streams."""
 _SYNCING_S = 2.0
 """How long a node syncs files for one request, so that a slow disk does not void its answer."""
 _DELIVERY_S = 0.02
@@ -33,7 +33,7 @@ _DELIVERY_S = 0.02
 
 
 def abandon_stream(node: Context, request: AbandonStream) -> CopyState | None:
-    """Apply no further entry of a stream, and return the synced replica; None if there is none.
+    """Stop applying a NATS stream. Sync the replica, if there is one, and return its state.
 
     If the file cannot be read, as on a full disk, the state has no chain, and the last entry that
     the file may have. Raises Unavailable if that entry is not known.
@@ -51,7 +51,7 @@ def abandon_stream(node: Context, request: AbandonStream) -> CopyState | None:
 def abandon_shared_stream(
     node: Context, request: AbandonSharedStream
 ) -> dict[int, CopyState | None]:
-    """Like `abandon_stream`, by incarnation. It omits the stores that it cannot report on yet."""
+    """Abandon a shared NATS stream. Return the replica states known so far, by incarnation."""
     assert node.periods is not None
     if not is_shared(request.stream):
         raise RequestError(f"{request.stream!r:.80} is not the name of a shared stream.")

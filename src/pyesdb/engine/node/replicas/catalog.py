@@ -33,7 +33,7 @@ from pyesdb.runtime.telemetry.log import logger
 
 _RETRY_S = 0.5
 _OUTDATED = "outdated"
-"""An empty file beside the catalog, which disappears when the folder is replaced."""
+"""Name of the marker file that makes the next start fetch a new catalog."""
 
 
 def mark_outdated(node: Context) -> None:
@@ -87,7 +87,7 @@ def _copy_if_outdated(node: Context, replication: Replication, path: Path) -> bo
 
 
 def _first_entry(replication: Replication, path: Path) -> int:
-    """The first entry in the stream that a catalog's file follows. Raises Unavailable."""
+    """Return the first entry number in the catalog file's NATS stream. Raises Unavailable."""
     return replication.first_entry(0, record_of(commit.last_end(path)))
 
 
@@ -132,7 +132,7 @@ def _has_only_leftovers(node: Context) -> bool:
 
 
 def _reset_to_first_entry(node: Context, begins: int) -> None:
-    """Replace the file by one that has only entry 1."""
+    """Replace the catalog's file with a new file that contains only entry 1."""
     if node.layout.folder(SYSTEM).exists():
         reconcile.discard(node, SYSTEM)
     make_system(node, node.layout.file(SYSTEM), begins)

@@ -54,7 +54,7 @@ from pyesdb.runtime.telemetry.log import logger
 STEP_S = 15.0
 """The timeout of one step on one store."""
 _MOVED_S = 0.01
-"""How long to wait for a file that is being moved."""
+"""The pause between retries while a file is being moved out of the trash."""
 
 
 def check_here(node: Context, record: c.Record) -> None:
@@ -82,7 +82,7 @@ def create_replica(node: Context, record: c.Record, deadline: float) -> None:
             reconcile.reconcile(node, store_id, deadline)
         if is_here(node, record):
             return
-    # During a replay of the catalog, a store may only seem empty.
+    # Catch up first: while the catalog is replaying, a store may wrongly appear empty.
     if node.periods and is_empty(node, record):
         node.periods.catch_up_once(STEP_S)
     can_replay = record.begins is not None and not record.draft
@@ -103,7 +103,7 @@ def is_empty(node: Context, record: c.Record) -> bool:
 
 
 def check_replica(node: Context, store_id: str) -> None:
-    """Raise StoreStarting if this node must copy a store from another one, which may take long."""
+    """Raise StoreStarting if this node must first download the store, which may be slow."""
     record = node.catalog.get(store_id)
     if node.replication is None or record is None or not record.ready or is_here(node, record):
         return
@@ -162,7 +162,7 @@ def _is_missing(node: Context, record: c.Record) -> bool:
 
 
 def _exists(node: Context, record: c.Record) -> bool:
-    """Whether a store exists. It may have been removed, and another one made under its id."""
+    """Whether this incarnation is still ready, and has not been removed or replaced."""
     latest = node.catalog.get(record.store_id)
     return latest is not None and latest.ready and latest.incarnation == record.incarnation
 
@@ -251,7 +251,7 @@ def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float
     store = node.database, record.incarnation
     command = catalog_command(Seal, store, record.removal, sealed=True, revision=record.removal)
     try:
-        # a repetition would wake the store
+        # Seal only once, because a second seal would wake the store.
         if runtime.peek(answers.seal_revision) < record.removal:
             with suppress(StoreRemoved):  # another seal was first, and its period has ended
                 runtime.submit(command, max(0.0, deadline - time.monotonic()))
@@ -313,7 +313,7 @@ def list_copies(node: Context, request: ListCopies) -> list[CopyState]:
 
 
 def may_lack_runtime(node: Context, incarnation: int) -> bool:
-    """Whether a store of a cluster sleeps or shares a stream, so that it follows no own stream."""
+    """Whether a store has no dedicated NATS stream, because it sleeps or uses a shared one."""
     if node.periods is None:
         return False
     period = node.periods.records.of(incarnation).current
@@ -350,7 +350,7 @@ def idle_state(node: Context, record: c.Record, *, durable: bool = False) -> Cop
 def _cached_state(
     node: Context, record: c.Record, path: Path, *, durable: bool
 ) -> CopyState | None:
-    """Unless the state must be `durable`, the file is read only if it has changed."""
+    """Return the cached state. Read the file instead if it has changed or `durable` is set."""
     stamp = content_stamp(path)
     if not durable and (cached := node.file_states.get(record.incarnation, stamp)):
         return cached.of(record.store_id, record.incarnation)
@@ -461,7 +461,7 @@ def running_state(node: Context, runtime: StoreRuntime, request: ListCopies) -> 
 
 
 def _problem(error: PyesdbError) -> str:
-    """The text of an error. For a fault, the cluster's status has advice of its own."""
+    """Return an error's message, without a fault's advice: the cluster status adds its own."""
     return message_of(error).split_advice()[0] if isinstance(error, Fault) else str(error)
 
 

@@ -47,15 +47,15 @@ class Reconciler:
         self._position = 0
         """The position in the catalog up to which changes were queued."""
         self._queued: OrderedDict[str, None] = OrderedDict()
-        """The ids to reconcile. The last one is next, so that no new change waits for a backlog."""
+        """Store ids to reconcile, taken newest first so that new changes skip the backlog."""
         self._requested_ids: SimpleQueue[str] = SimpleQueue()
-        """The ids that other threads have added."""
+        """Store ids that other threads have queued through `recheck`."""
         self._unfinished: set[str] = set()
-        """The ids to try again later."""
+        """Store ids whose reconciliation must be retried."""
         self._reconciled: dict[str, c.Record] = {}
-        """The records that are reconciled."""
+        """The catalog record that was last reconciled, by store id."""
         self._unsettled: dict[str, StoreRuntime] = {}
-        """The unsettled replicas. The node has only weak references to them."""
+        """Keeps unsettled replicas alive, because the node holds only weak references."""
         self._settled: dict[int, int] = {}
         """The last entry of each settled replica in a shared stream, by incarnation."""
         self._indexed: dict[str, float | None] = {}
@@ -163,7 +163,7 @@ class Reconciler:
             self._release()
 
     def _next(self) -> str | None:
-        """Remove the next id from the queue. A change during its visit queues it again."""
+        """Queue the newly changed stores, then pop the next store id to reconcile."""
         is_first = not self._position
         changed, self._position = self._node.catalog.changed_after(self._position)
         if is_first:  # stores with streams come first, because they have entries to apply
@@ -327,7 +327,7 @@ class Reconciler:
                 replica_files.renew(node, record, time.monotonic() + replica_files.STEP_S)
                 runtime = node.runtime(record.store_id, replica_files.STEP_S)
             self._unsettled[record.store_id] = runtime
-            # Otherwise thousands of files would wait for the pool, and clients' calls after them.
+            # Block here, or thousands of files would queue in the pool ahead of client calls.
             runtime.follow(blocking=True)
             return
         self._unsettled.pop(record.store_id, None)
@@ -337,5 +337,5 @@ class Reconciler:
 
 
 def _is_being_created(record: c.Record) -> bool:
-    """Whether another node, or this one, is creating a store now."""
+    """Whether any node is presumably still creating the store."""
     return record.last == c.CREATED and now_us() - record.created < _ABANDONED_S * 1e6

@@ -43,7 +43,7 @@ def wait_for_copies(node: Context, store_id: str, incarnation: int) -> None:
 
 
 def catch_up(node: Context, record: c.Record) -> None:
-    """Apply all of a store's entries on this node, because its content shows whether it is used."""
+    """Apply all of a store's entries locally, so that its content shows whether it is in use."""
     if not replica_files.is_here(node, record):
         replica_files.create_replica(node, record, time.monotonic() + _COPIES_S)
     with suppress(StoreNotFound, StoreRemoved):  # it was replaced meanwhile

@@ -1,1 +1,1 @@
-"""What a node does in the background."""
+"""A node's background maintenance."""

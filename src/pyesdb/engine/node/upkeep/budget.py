@@ -15,13 +15,13 @@ LARGE_MAX = 64
 LARGE_BYTES = 8 << 20
 """The memory that is set aside for a store with large caches."""
 REOPENINGS_MAX, WINDOW_S = 600, 60.0
-"""Evictions are frequent if this many evicted stores open again within this time."""
+"""Log a warning if this many evicted stores reopen within this time."""
 
 Limit = Literal["stores", "descriptors", "memory"]
 
 
 class Usage(NamedTuple):
-    """What open stores use of each limit."""
+    """The resources that open stores consume."""
 
     stores: int = 0
     descriptors: int = 0
@@ -29,34 +29,34 @@ class Usage(NamedTuple):
 
 
 class Budget:
-    """The limits, and how much of them is used. `OpenStores` changes it under its mutex."""
+    """Resource limits and current usage. `OpenStores` updates them under its mutex."""
 
     def __init__(self) -> None:
         self.stores = STORES_MAX
         self.descriptors = descriptor_limit() * 2 // 3
-        """The rest is for connections, and for the program's own files."""
+        """Stores get two thirds of the limit, leaving the rest for sockets and other files."""
         self.journals = max(0, descriptor_limit() - 1024) // 8
-        """The part of that rest which the journals of quiet stores may use."""
+        """The journals of quiet stores may use this many additional descriptors."""
         self.memory = default_memory()
         self.used = Usage()
         self.evictions: dict[Limit, int] = {"stores": 0, "descriptors": 0, "memory": 0}
         self._evicted: dict[int, Limit] = {}
-        """The incarnations that were evicted in this window of time."""
+        """The limit that caused each eviction in the current window, by incarnation."""
         self._reopenings = 0
         self._window_end = 0.0
         self._has_warned = False
 
     @property
     def large_stores(self) -> int:
-        """How many stores may have large caches. They get half of the memory at most."""
+        """The maximum number of stores with large caches, within half of the memory budget."""
         return min(LARGE_MAX, self.memory // 2 // LARGE_BYTES)
 
     def replace(self, old: Usage, new: Usage) -> None:
-        """Count the new usage of a store instead of its old usage."""
+        """Update the totals after a store's usage has changed from `old` to `new`."""
         self.used = Usage(*[total - a + b for total, a, b in zip(self.used, old, new, strict=True)])
 
     def exceeded_limit(self) -> Limit | None:
-        """Return a limit that is exceeded."""
+        """Return the first exceeded limit, or None."""
         used = self.used
         if used.stores > self.stores:
             return "stores"
@@ -100,5 +100,5 @@ class Budget:
 
 
 def default_memory() -> int:
-    """Return the budget in bytes if `memory_budget_bytes` is not set."""
+    """Return the default for `memory_budget_bytes`."""
     return memory_limit() // MEMORY_SHARE

@@ -27,7 +27,7 @@ K = TypeVar("K", bound=Hashable)
 BUSY_S = 1.0
 """For this long after a change, an unsettled store is polled at each call."""
 ROTATION_S, ROTATION_MAX = 0.25, 500
-"""The rotation polls all its stores in this time, but at most this many: 1 or 2 % of a core."""
+"""Per interval, the rotation polls at most this many stores, which costs 1-2 % of a core."""
 REPEAT_MAX_S = 120.0
 """The longest interval between two reports of an unsettled store."""
 _FINE_NS, _COARSE_NS = 20_000_000, 2_000_000_000
@@ -38,7 +38,7 @@ _OLD_NS = 10_000_000_000
 
 @dataclass(slots=True)
 class _Files:
-    """The files of one store. Times are monotonic seconds."""
+    """The polling state of one store's files. Times are monotonic seconds."""
 
     path: str
     is_locked: Callable[[], bool]
@@ -68,7 +68,7 @@ class _Files:
 
 
 class Detector(Generic[K]):
-    """The files of some stores. Only one thread may use an object at a time."""
+    """Watches store files for commits by other processes. Not thread-safe."""
 
     def __init__(self, linger_s: float = 0.0, notices_above: int = 0) -> None:
         """A store settles `linger_s` after a change at the earliest, because another may follow.

@@ -55,7 +55,7 @@ class FileState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class FileStates:
-    """The states of the files in the directory `base`, by incarnation. Any thread may use it."""
+    """A thread-safe cache of the file states in the directory `base`, by incarnation."""
 
     def __init__(self, base: Path) -> None:
         self._path = base / FILE

@@ -18,11 +18,11 @@ _CHANGES = _MODIFY | _ATTRIBUTES | _MOVE | _CREATE | _DELETE | _DELETE_SELF | _M
 _OVERFLOW = -1
 """The watch number that signals dropped notifications."""
 _NOTICE = Struct("iIII")
-"""The number of the watch, what happened, a cookie, and the size of the name that follows."""
+"""Layout of `inotify_event`: watch descriptor, event mask, cookie and name length."""
 
 
 class DirectoryWatcher(Generic[T]):
-    """Directories that are watched until their next change, each on behalf of some keys."""
+    """One-shot directory watches, identified by keys that the caller chooses."""
 
     def __init__(self) -> None:
         self._library: Any = None
@@ -34,7 +34,7 @@ class DirectoryWatcher(Generic[T]):
         return len(self._numbers)
 
     def add(self, key: T, directory: str) -> bool:
-        """Let `take` return the key after the next change; returns False if that is impossible."""
+        """Watch `directory` until its next change. Return False if it cannot be watched."""
         if not self._open():
             return False
         path = os.fsencode(directory)

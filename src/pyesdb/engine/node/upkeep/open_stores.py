@@ -1,4 +1,4 @@
-"""The stores of a node that have files open: which of them close, and which get large caches.
+"""Tracks a node's open stores, and decides which to close and which get large caches.
 
 An *idle* store has its files closed, but its runtime lives as long as it has handles, and opens the
 files again at the next call. So a call never races with a close.
@@ -24,15 +24,15 @@ from pyesdb.runtime.telemetry.log import logger
 BUSY = 20.0
 """A store is busy if it averages this many commits and reads between two calls of `resize`."""
 _WEIGHT = 0.3
-"""The weight of the last interval in that average."""
+"""The weight of the latest interval in a store's moving average of operations."""
 _HYSTERESIS = 4
 """The rate of a store with large caches is multiplied by this, so that sizes rarely change."""
 CROWDED_S = 300.0
-"""How long quiet stores stay small after the last shortage of large caches."""
+"""Quiet stores keep small caches for this long after large caches last ran out."""
 _QUIET = 1.0
-"""Below this average, `resize` no longer examines a small store."""
+"""`resize` stops examining a store with small caches once its rate falls below this."""
 IDLE_CHECKS_MAX = 500
-"""A call of `close_idle` ends after a batch of this many stores contains no idle one."""
+"""Batch size of `close_idle`, which stops after a batch in which no store was closed."""
 _CLOSERS = 8
 """Threads that close stores at shutdown. They mostly wait for the disk."""
 _NOTHING = Usage()
@@ -43,7 +43,7 @@ class _Account:
     """The activity and resource usage of one open store."""
 
     operations: int
-    """Its count of commits and reads at the last `resize`."""
+    """The store's total commits and reads at the last `resize`."""
     rate: float = 0.0
     usage: Usage = _NOTHING
     has_changed: bool = True
@@ -56,11 +56,11 @@ class _Visit:
 
     began: float = field(default_factory=time.monotonic)
     opened: StoreRuntime | None = None
-    """The store, if it was closed before."""
+    """The store's runtime, if this visit opened the store."""
 
 
 def _take(stores: set[StoreRuntime], limit: int) -> list[StoreRuntime]:
-    """Remove some stores from a set, to which other threads may add meanwhile."""
+    """Pop up to `limit` stores. Other threads may add to the set concurrently."""
     return [stores.pop() for _ in range(min(limit, len(stores)))]
 
 
@@ -73,13 +73,13 @@ class OpenStores:
         self._mutex = new_lock()
         self._open: dict[StoreRuntime, _Account] = {}
         self._candidates: dict[StoreRuntime, float] = {}
-        """Stores to evict, from the end, each with its `last_active` when they were sorted."""
+        """Eviction candidates, least recently used last, with `last_active` at sort time."""
         self._due: set[StoreRuntime] = set()
         """The stores that the next `resize` examines. Stores add themselves without the mutex."""
         self._unmeasured: set[StoreRuntime] = set()
         """The stores whose caches may have grown since `close_idle` measured them."""
         self._unchecked: set[StoreRuntime] = set()
-        """The rest of the current pass of `close_idle` over the open stores."""
+        """The open stores that `close_idle` has yet to check in its current pass."""
         self._freed = 0
         """How many idle stores were closed since memory was last returned to the system."""
         self.on_closed: Callable[[StoreRuntime], None] = lambda _: None
@@ -106,7 +106,7 @@ class OpenStores:
         return sorted(runtimes, key=lambda runtime: runtime.last_active)
 
     def add(self, runtime: StoreRuntime) -> bool:
-        """Register a store that opens a file; returns whether it is its first one.
+        """Register a store that is opening a file. Return True if it was not yet registered.
 
         If too many are open, the least recently used ones close. Called before the file is opened,
         to make room, and again after, because a concurrent close may have removed the store again.
@@ -137,7 +137,7 @@ class OpenStores:
         return visit is not None and visit.opened is runtime
 
     def _update_usage(self, runtime: StoreRuntime) -> None:
-        """Under the mutex: update what a store uses of the budget."""
+        """Update a store's share of the budget. The caller holds the mutex."""
         account = self._open.get(runtime)
         if account is not None and not self._is_visited(runtime):
             usage = Usage(1, runtime.descriptors, runtime.memory)
@@ -228,14 +228,14 @@ class OpenStores:
         This does not take the mutex, because a signal handler may have interrupted its holder.
         """
         if len(self._open) > LARGE_MAX:
-            # Afterwards the node closes each store that is still open, for whatever reason.
+            # Failures are ignored, because the node closes any remaining stores afterwards.
             with suppress(RuntimeError), ThreadPoolExecutor(_CLOSERS) as closers:
                 closers.map(StoreRuntime.close_if_idle, self._open.copy())
 
     # -- periodic tasks
 
     def resize(self) -> None:
-        """Give the large caches to the busiest stores, and count what all stores use now."""
+        """Give the busiest stores large caches, and update the budget's usage."""
         accounts = self._take_due()
         for runtime, account in accounts:
             if operations := runtime.operations - account.operations:
@@ -264,7 +264,7 @@ class OpenStores:
         self.trim()
 
     def _take_due(self) -> list[tuple[StoreRuntime, _Account]]:
-        """Return the stores whose size may change. If few are open, all become large."""
+        """Return the stores whose cache sizes may change: all of them if few are open."""
         with self._mutex:
             if self.budget.used.stores > self.budget.large_stores:
                 self._crowded_until = time.monotonic() + CROWDED_S
@@ -302,7 +302,7 @@ class OpenStores:
             if not self._unchecked:
                 self._unchecked = set(self._open)
                 usages = [account.usage for account in self._open.values()]
-                # a signal may have interrupted a change of the sums
+                # Recompute the totals, because a signal may have interrupted an update.
                 self.budget.used = Usage(*map(sum, zip(*usages, strict=True)))
         while closed := self._close_next_idle(now):
             self._freed += closed
@@ -316,7 +316,7 @@ class OpenStores:
             return_free_memory()
 
     def _close_next_idle(self, now: float) -> int:
-        """Check the next stores of the pass, and return how many were closed."""
+        """Close the idle stores in the next batch, and return their count."""
         with self._mutex:
             runtimes = _take(self._unchecked, IDLE_CHECKS_MAX)
         closed = 0

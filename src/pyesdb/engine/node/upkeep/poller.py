@@ -77,7 +77,7 @@ class Poller:
             ) from error
 
     def poll(self, now: float) -> float:
-        """Poll what is due; returns the seconds until the next poll, or `LINGER_S`."""
+        """Poll the stores that are due. Return the seconds until the next poll."""
         detector = self._detector
         with self._mutex:
             added, self._added = self._added, set()
@@ -143,7 +143,7 @@ class Poller:
         with self._mutex:
             if not self._stopped and not self._added:
                 self._changed.wait(max(0.0, wait_s))
-            # after the main thread has ended, no new thread may be startable for a later call
+            # Keep running after the main thread ends, when starting a new thread may fail.
             is_needed = self._watched or not threading.main_thread().is_alive()
             keeps_running = bool(is_needed) and not self._stopped
             if not keeps_running:

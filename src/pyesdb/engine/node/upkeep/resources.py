@@ -20,7 +20,7 @@ def descriptor_limit() -> int:
 
 
 def raise_descriptor_limit() -> int:
-    """Raise and return the soft limit. Only commands do so; a host program keeps its limits."""
+    """Raise and return the soft limit. For the CLI only: embedding programs keep their limits."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for target in _DESCRIPTORS_WANTED:
         soft = target if hard == resource.RLIM_INFINITY else min(hard, target)

@@ -1,1 +1,1 @@
-"""The changes of all stores, for workers."""
+"""Tracks which stores have changed, so that workers can be notified."""

@@ -35,12 +35,12 @@ Listener = Callable[[str], None]
 
 
 class StoreWatch:
-    """The changes of all stores of a node. It starts with the first call of `report`."""
+    """Tracks changes to a node's stores, starting at the first call of `report`."""
 
     def __init__(self, node: Context) -> None:
         self._node = node
         self.on_commit: list[Listener] = []
-        """What the node's stores call after each commit. Empty until the watch has started."""
+        """Callbacks that stores run after each commit. Empty until the watch has started."""
         self.listeners: set[Listener] = set()
         self.changed = Signal()
         """Notified of a change in any store, and when the database closes."""
@@ -91,7 +91,7 @@ class StoreWatch:
         return WatchedStore(record.store_id, record.incarnation, state, entry)
 
     def _next_number(self) -> int:
-        """Change numbers are times, because a counter would reveal how busy other tenants are."""
+        """Return a time-based change number. A counter would reveal other tenants' activity."""
         self._last = max(self._last + 1, time.monotonic_ns())
         return self._last
 
@@ -182,6 +182,6 @@ class StoreWatch:
         self._stopped.set()
         self.changed.notify()
         thread = self._thread
-        # while the interpreter shuts down, a daemon thread never runs again
+        # Do not join during interpreter shutdown, when daemon threads no longer run.
         if thread and thread is not threading.current_thread() and not sys.is_finalizing():
             thread.join(5.0)

@@ -151,7 +151,7 @@ class EventCheck:
         self._check_indexes(first, last, payloads)
 
     def _query(self, name: str, *args: Any) -> list[Row]:
-        """The rows of a statement. If they cannot be read, add a problem and return none."""
+        """Return a statement's rows. On a read error, record a problem and return no rows."""
         try:
             return self.reader.all(name, *args)
         except FAILURES as error:

@@ -55,7 +55,7 @@ class Findings:
 
     @property
     def any(self) -> bool:
-        """Whether anything was found."""
+        """Whether any problem was found."""
         return bool(self._problems)
 
     def add(self, kind: str, place: str, what: str, advice: str) -> None:

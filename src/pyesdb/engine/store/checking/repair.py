@@ -47,7 +47,7 @@ _NEVER_UPDATED = ("command", "snapshot", "mark")
 """Tables whose rows are only inserted and deleted, so that no single byte of a page changes."""
 
 _locks: dict[Path, threading.Lock] = {}
-"""One thread examines a file; others wait for its result."""
+"""One lock per file, so that one thread examines it while the others wait for the result."""
 _outcomes: dict[Path, tuple[Stamp, Pages]] = {}
 """The last result for each file, valid while its stamp is the same."""
 os.register_at_fork(after_in_child=_locks.clear)
@@ -94,7 +94,7 @@ def _stamp(path: Path) -> Stamp:
 
 
 def _exclude_pages_in_wal(path: Path, mismatches: dict[int, Mismatch]) -> dict[int, Mismatch]:
-    """The pages that SQLite does not read from the WAL.
+    """Drop the mismatches of pages that SQLite reads from the WAL.
 
     A power cut in a checkpoint leaves torn pages in the file. The WAL has them intact, and the next
     checkpoint writes them again.
@@ -135,7 +135,7 @@ def _repair(path: Path, *, read_only: bool) -> Pages:
     if problem:
         logger.error("%s has pages that do not match their checksums: %s", path, problem)
         return Pages.DAMAGED
-    # the evidence comes last, so that an interrupted repair can be completed
+    # Repair the evidence page last, so that an interrupted repair can be completed.
     last = {evidence: mismatches.pop(evidence)}
     other_programs.write_checksums(path, mismatches)
     other_programs.write_checksums(path, last)

@@ -11,7 +11,7 @@ from pyesdb.engine.store.reader import Reader
 
 
 def ask(reader: Reader, findings: Findings, name: str) -> list[tuple[Any, ...]]:
-    """The rows of a statement about the store as a whole. If they cannot be read, add a problem."""
+    """Run a store-wide query. On a read error, record a problem and return no rows."""
     try:
         return reader.all(name)
     except FAILURES as error:

@@ -167,7 +167,7 @@ class TableCheck:
     # -- dictionaries and other tables
 
     def streams(self, last: int, clock: int) -> int:
-        """Check the rows of streams; returns how many there are."""
+        """Check the rows of the `stream` table, and return their count."""
 
         def check(row: Row) -> None:
             id_, name, created, touched, state, first, swept, version = row
@@ -222,7 +222,7 @@ class TableCheck:
                 self.findings.add("mark", f"mark {seq}", "it is missing", RESTORE)
 
     def snapshots(self) -> None:
-        """Check that each snapshot belongs to a stream that exists, and not past its end."""
+        """Check that each snapshot refers to an existing stream and version."""
 
         def check(row: Row) -> None:
             _, source, stream, version, metadata, state, last = row

@@ -137,14 +137,14 @@ class Progress:
         self._on_progress = on_progress
 
     def __call__(self, steps: int) -> None:
-        """Add steps."""
+        """Advance by `steps` and report the progress."""
         self.done = min(self.total, self.done + steps)
         if self._on_progress:
             self._on_progress(self.done, self.total)
         yield_to_fork()
 
     def end(self) -> None:
-        """Report the end."""
+        """Report completion."""
         self(self.total)
 
 
@@ -166,7 +166,6 @@ def _check_pages(
     progress: Progress,
     checkpoint: Callable[[], None] = lambda: None,
 ) -> None:
-    """Verify the checksum of each page."""
     reported = 0
 
     def on_pages(done: int, _: int) -> None:
