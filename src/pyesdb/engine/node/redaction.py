@@ -36,7 +36,7 @@ def redact(
     job.check()
     timeout_s = runtime.config.timeout
     node.system.catch_up(timeout_s)
-    _check_allowed(node, runtime)
+    _check_redaction_allowed(node, runtime)
     runtime.catch_up(timeout_s)  # a lagging replica would miss acknowledged events
     end, plan = runtime.ask(head), RedactionPlan(runtime, job)
     total = end if job.dry_run else 2 * end  # the search is the first half
@@ -49,7 +49,7 @@ def redact(
         data = {"incarnation": runtime.incarnation, "events": events, "reason": job.reason}
         append_to_catalog(node.system, ACTION_PREFIX + runtime.store_id, ANY, kind, data)
 
-    _check_allowed(node, runtime)  # the search may have taken minutes
+    _check_redaction_allowed(node, runtime)  # the search may have taken minutes
     audit(STARTED, len(plan.positions))
     done = events = dropped = 0
     while positions := tuple(plan.positions[done : done + STEP_EVENTS]):
@@ -66,7 +66,7 @@ def redact(
     return replace(plan.result, events=events, snapshots_dropped=dropped)
 
 
-def _check_allowed(node: Node, runtime: StoreRuntime) -> None:
+def _check_redaction_allowed(node: Node, runtime: StoreRuntime) -> None:
     if node.replication is not None and node.machine() < REDACTION_SINCE:
         raise not_upgraded("redact events", node.machine())
     record = node.catalog.get(runtime.store_id)

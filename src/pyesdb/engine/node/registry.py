@@ -38,14 +38,14 @@ def open_node(
     """Return the directory's shared node, creating it on first use."""
     detect_fork()
     with _registry_lock:
-        existing = _find(base, read_only=read_only)
+        existing = _find_node(base, read_only=read_only)
         if existing is not None:
             if exclusive and not existing.exclusive:
                 raise _already_open_error(existing)
             existing.keys.add(keys)
             existing.handles += 1
             return existing
-        twin = _find(base, read_only=not read_only)
+        twin = _find_node(base, read_only=not read_only)
         if twin is not None and exclusive:
             raise _already_open_error(twin)
         if twin is not None and not read_only:
@@ -78,7 +78,7 @@ def keep_closed(base: Path) -> Generator[None]:
     """
     detect_fork()
     with _registry_lock:
-        node = _find(base, read_only=False) or _find(base, read_only=True)
+        node = _find_node(base, read_only=False) or _find_node(base, read_only=True)
         if node is not None:
             raise _already_open_error(node)
         yield
@@ -141,7 +141,7 @@ def _key(base: Path, *, read_only: bool) -> tuple[int, int, bool]:
     return status.st_dev, status.st_ino, read_only
 
 
-def _find(base: Path, *, read_only: bool) -> Node | None:
+def _find_node(base: Path, *, read_only: bool) -> Node | None:
     try:
         return _registry.get(_key(base, read_only=read_only))
     except OSError:

@@ -94,7 +94,7 @@ class StoreSampler:
                 started = time.monotonic()
                 may_read = started < deadline and (cached.read > 0 or first_reads_left_s > 0)
                 is_periodic = first_reads_s is not None
-                if is_periodic and _is_current(node, cached, may_read=may_read):
+                if is_periodic and _can_reuse_sample(node, cached, may_read=may_read):
                     samples.append(cached.sample)
                     continue
                 samples.append(self._sample(node, cached, may_read=may_read))
@@ -128,7 +128,7 @@ class StoreSampler:
         has_changed = stamp != cached.stamp or applied > cached.applied
         if has_changed and may_read and status is not StoreStatus.STARTING:
             try:
-                sample = _peek(node, record, status)
+                sample = _peek_sample(node, record, status)
                 cached = cached._replace(stamp=stamp, applied=applied, read=time.monotonic())
                 if status is StoreStatus.FAILED:  # reading has fetched a missing replica
                     status, reason = status_of(node, record)
@@ -154,7 +154,7 @@ def _read_priority(cached: _CachedSample) -> tuple[bool, float, int]:
     return bool(cached.sample.reason), cached.read, -max(cached.seen[1::2], default=0)
 
 
-def _is_current(node: Node, cached: _CachedSample, *, may_read: bool) -> bool:
+def _can_reuse_sample(node: Node, cached: _CachedSample, *, may_read: bool) -> bool:
     """Whether the cached sample can be reused."""
     if cached.sample.reason or content_stamp(cached.path) != cached.seen:
         return False
@@ -169,7 +169,7 @@ def _last_applied(node: Node, record: Record) -> int:
     return 0 if runtime is None else runtime.applier.newest
 
 
-def _peek(node: Node, record: Record, status: StoreStatus) -> StoreSample:
+def _peek_sample(node: Node, record: Record, status: StoreStatus) -> StoreSample:
     """Read a store, and close it again if only this read has opened it."""
     path = node.layout.file(record.store_id)
     if node.replication and node.running(record.store_id) is None and path.exists():

@@ -103,19 +103,19 @@ class DirectoryBucket:
     def create(self, name: str, content: bytes) -> bool:
         """See `Bucket`."""
         with typed_errors(self._root), suppress(FileExistsError):
-            with self._writing(name, replace=False) as target:
+            with self._write_atomically(name, replace=False) as target:
                 target.write(content)
             return True
         return False
 
     def upload(self, name: str, file: IO[bytes]) -> None:
         """See `Bucket`."""
-        with typed_errors(self._root), self._writing(name, replace=True) as target:
+        with typed_errors(self._root), self._write_atomically(name, replace=True) as target:
             file.seek(0)
             shutil.copyfileobj(file, target, CHUNK_BYTES)
 
     @contextmanager
-    def _writing(self, name: str, *, replace: bool) -> Generator[IO[bytes]]:
+    def _write_atomically(self, name: str, *, replace: bool) -> Generator[IO[bytes]]:
         path = self._root / name
         part = path.with_name(f"{path.name}.{uuid4().hex}.part")
         _make_folder(path.parent)
@@ -162,7 +162,7 @@ class CloudBucket:
         self._errors = exceptions
         self._label = "The bucket" + private(f" {address.scheme}://{address.bucket}")
         kinds: dict[str, Any] = {"s3": store.S3Store, "gs": store.GCSStore, "az": store.AzureStore}
-        with self._translating():
+        with self._translate_errors():
             self._store: Any = kinds[address.scheme](
                 address.bucket,
                 prefix=f"{address.prefix}/{folder}".strip("/") or None,
@@ -173,7 +173,7 @@ class CloudBucket:
             )
 
     @contextmanager
-    def _translating(self) -> Generator[None]:
+    def _translate_errors(self) -> Generator[None]:
         try:
             yield
         except (self._errors.BaseError, OSError, ValueError) as error:
@@ -210,19 +210,19 @@ class CloudBucket:
 
     def names(self, folder: str) -> list[str]:
         """See `Bucket`."""
-        with self._translating():
+        with self._translate_errors():
             return [
                 row["path"] for page in self._store.list(folder, chunk_size=1000) for row in page
             ]
 
     def folders(self) -> list[str]:
         """See `Bucket`."""
-        with self._translating():
+        with self._translate_errors():
             return list(self._store.list_with_delimiter()["common_prefixes"])
 
     def read(self, name: str, size: int | None = None) -> Iterator[bytes]:
         """See `Bucket`. It reads in ranges, because the timeout covers a whole response."""
-        with self._translating(), suppress(FileNotFoundError):
+        with self._translate_errors(), suppress(FileNotFoundError):
             total = self._store.head(name)["size"]
             total = total if size is None else min(size, total)
             for start in range(0, total, _PART_BYTES):
@@ -233,7 +233,7 @@ class CloudBucket:
 
     def create(self, name: str, content: bytes) -> bool:
         """See `Bucket`."""
-        with self._translating(), suppress(self._errors.AlreadyExistsError):
+        with self._translate_errors(), suppress(self._errors.AlreadyExistsError):
             self._store.put(name, content, mode="create")
             return True
         return False
@@ -242,12 +242,12 @@ class CloudBucket:
         """See `Bucket`."""
         part_bytes = max(_PART_BYTES, file.seek(0, os.SEEK_END) // _PARTS_MAX)
         file.seek(0)
-        with self._translating():
+        with self._translate_errors():
             self._store.put(name, file, chunk_size=part_bytes, max_concurrency=2)
 
     def delete(self, names: Sequence[str]) -> None:
         """See `Bucket`."""
-        with self._translating():
+        with self._translate_errors():
             try:
                 self._store.delete(list(names))
             except FileNotFoundError:  # only S3 deletes a missing object without an error

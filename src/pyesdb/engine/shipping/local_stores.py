@@ -213,10 +213,10 @@ class LocalStores:
         """The committed state of a store, without its time; None if it has no file here."""
         node, record = self._node, store.record
         if not record.ready:
-            return self._read_trash(store)
+            return self._read_trashed_state(store)
         runtime = node.running(record.store_id)
         if runtime is not None and (runtime.applier.open or runtime.problem):
-            return self._peek(record)
+            return self._peek_state(record)
         stamp = store.read_stamp()
         if store.closed_state and store.closed_state[0] == stamp:
             return store.closed_state[1]
@@ -226,12 +226,12 @@ class LocalStores:
             if not stamp[0] or not is_here(node, record):
                 return None
         with node.open_stores.visit(record.store_id):
-            state = self._peek(record)
+            state = self._peek_state(record)
         has_wal = stamp[2] > 0  # a commit in the WAL may become visible without a new stamp
         store.closed_state = None if has_wal else (stamp, state)
         return state
 
-    def _peek(self, record: Record) -> Point:
+    def _peek_state(self, record: Record) -> Point:
         runtime = self._runtime(record)
         if problem := runtime.problem:
             raise Unavailable(f"The replica does not follow its log: {problem}")
@@ -241,9 +241,9 @@ class LocalStores:
     def catch_up(self, store: LocalStore) -> Point:
         """Apply every committed entry to the replica, and return its state."""
         self._runtime(store.record).catch_up(_LOCK_S)
-        return self._peek(store.record)
+        return self._peek_state(store.record)
 
-    def _read_trash(self, store: LocalStore) -> Point | None:
+    def _read_trashed_state(self, store: LocalStore) -> Point | None:
         path, store_id = store.folder / "store.db", store.record.store_id
 
         def read() -> Point | None:

@@ -288,7 +288,7 @@ class _Replay:
     def _keys(self) -> list[Key]:
         return [self.key] if self.key else []
 
-    def _snapshot(self) -> closing[FileSnapshot]:
+    def _open_snapshot(self) -> closing[FileSnapshot]:
         return closing(FileSnapshot(self._file, read_only=False, keys=self._keys))
 
     def unpack(self, chunks: Iterator[bytes], keys: cipher.Keys) -> Manifest:
@@ -306,7 +306,7 @@ class _Replay:
             self.key = cipher.key_for(manifest.key, keys, Path(manifest.store_id))
             cipher.write_check(path, manifest.key)
         backup.enable_wal(path, self._keys)
-        with self._snapshot() as snapshot:
+        with self._open_snapshot() as snapshot:
             if not other_programs.has_no_executable_schema(snapshot.connection):
                 raise DamagedObjectError(base.name)
             self._removed = _count_removed(snapshot)
@@ -318,7 +318,7 @@ class _Replay:
         entry_cipher = journal.EntryCipher(self.key) if self.key else None
         first = self._base.point.seq
         with closing(Applier(self._file, "os", keys=self._keys)) as applier:
-            for batch in self._batches(records, at):
+            for batch in self._iter_batches(records, at):
                 applier.deliver_together(
                     [journal.to_entry(record, entry_cipher) for record in batch]
                 )
@@ -331,7 +331,7 @@ class _Replay:
                 share = (last.seq - first) / (span.end.seq - first)
                 self._on_progress(round(STEPS * (0.1 + 0.4 * share)), STEPS)
 
-    def _batches(
+    def _iter_batches(
         self, records: Iterator[journal.Record], at: int | None
     ) -> Iterator[list[journal.Record]]:
         batch, size = list[journal.Record](), 0
@@ -354,7 +354,7 @@ class _Replay:
     def seal(self, manifest: Manifest) -> Path:
         """Write the file as a backup, without the bytes that the entries have removed."""
         target = self._file.with_name(f"{manifest.store_id}.backup")
-        with self._snapshot() as snapshot:
+        with self._open_snapshot() as snapshot:
             backup.run_steps(snapshot.copy(target), None)
             state, frozen = newest_state(snapshot.all), bool(snapshot.identity.get("frozen"))
             has_traces = self._has_redaction or _count_removed(snapshot) != self._removed

@@ -125,7 +125,7 @@ class Rounds:
         self.stores.active.add(store)
         with self._isolating_failure(store):
             store.state, store.key = self.stores.read_state(store), store.read_key()
-            if store.state is not None and not self._is_current(store):
+            if store.state is not None and not self._is_shipped(store):
                 store.behind = store.behind or (store.state.seq, self.checked)
                 return True
             store.mark_shipped()
@@ -145,7 +145,7 @@ class Rounds:
         requested = self._node.catalog.shipping.erasures.get(incarnation, 0)
         return max(requested, self._view.erasure_of(incarnation))
 
-    def _is_current(self, store: LocalStore) -> bool:
+    def _is_shipped(self, store: LocalStore) -> bool:
         span, state = self._usable_span(store), store.state
         if state is None:
             return True
@@ -169,7 +169,7 @@ class Rounds:
         records, _ = catalog.changed_after(0 if is_reloaded else self._position)
         ids = {record.store_id for record in records}
         if ids:
-            self._describe_vanished(erasures)
+            self._record_vanished_stores(erasures)
             for store in [store for store in known.values() if store.record.store_id in ids]:
                 self._add_description(store)
         suspects = (
@@ -178,7 +178,7 @@ class Rounds:
         return {
             store
             for store in suspects
-            if not self._is_current(store) and self._detect_change(store)
+            if not self._is_shipped(store) and self._detect_change(store)
         }
 
     def _add_description(self, store: LocalStore) -> None:
@@ -199,7 +199,7 @@ class Rounds:
         description = Description(position, time, *fields, 0 if record.ready else record.removed)
         self.packer.changes.append(Change(record.incarnation, description))
 
-    def _describe_vanished(self, erasures: dict[int, int]) -> None:
+    def _record_vanished_stores(self, erasures: dict[int, int]) -> None:
         """Record the removal of stores that have left the trash before a round saw them there."""
         stores, now = self._view.index.stores, now_us()
         for key in self._node.catalog.erased_among(stores.keys() - self.stores.all.keys()):
@@ -234,18 +234,18 @@ class Rounds:
         stores = filter(None, map(self.stores.all.get, finished))
         return {store for store in stores if self._detect_change(store)}
 
-    def _has_turn(self, store: LocalStore, rounds: int) -> bool:
+    def _is_home_or_overdue(self, store: LocalStore, rounds: int) -> bool:
         waited = now_us() - store.behind[1] if store.behind else 0
         is_overdue = waited > rounds * self._options.round_us
         return is_overdue or self._options.is_home(store.record.incarnation)
 
     def _ship(self, store: LocalStore, *, is_urgent: bool) -> None:
         key, state, span = store.record.incarnation, store.state, self._usable_span(store)
-        if state is None or self._is_current(store):
+        if state is None or self._is_shipped(store):
             return
         if span and store.behind and span.end.seq >= store.behind[0] and span.end.seq < state.seq:
             store.behind = state.seq, max(store.behind[1], min(span.end.time, self.checked))
-        if not (is_urgent or self._has_turn(store, TAKE_OVER_ROUNDS)):
+        if not (is_urgent or self._is_home_or_overdue(store, TAKE_OVER_ROUNDS)):
             return
         if span and self._add_entries(store, span, state):
             store.unlinked_rounds = 0
@@ -258,7 +258,7 @@ class Rounds:
                 f"The journal of store {store.record.store_id} keeps losing entries, so its next "
                 "base is delayed. Check the free disk space, and the log messages of its writers."
             )
-        elif self._has_turn(store, TAKE_OVER_BASE_ROUNDS):
+        elif self._is_home_or_overdue(store, TAKE_OVER_BASE_ROUNDS):
             self._order_base(store, "")
 
     def _may_link_later(self, store: LocalStore, span: Span, state: Point) -> bool:
@@ -298,7 +298,7 @@ class Rounds:
         span, state = self._usable_span(store), store.state
         if state is None:
             return
-        if self._is_current(store):
+        if self._is_shipped(store):
             store.mark_shipped()
         if span and not span.has_gap and span.end.seq <= state.seq:
             with self._isolating_failure(store):

@@ -87,7 +87,7 @@ class Shipper:
     def close(self) -> None:
         """Save the last report, and release the directory's lock for the next shipper."""
         if self._node.shipper is self:
-            self._report(is_running=False)
+            self._save_report(is_running=False)
             self._node.shipper = None
             self._rounds.stores.close()
             self._lock.release_and_close(self)
@@ -124,7 +124,7 @@ class Shipper:
         """Fold the packs now, and delete what has expired or was erased."""
         drafts, window_us = self._node.layout.drafts, self._options.window_us
         try:
-            with self._reporting("fold"), typed_errors(drafts):
+            with self._record_errors("fold"), typed_errors(drafts):
                 folding.fold(self._view.bucket, drafts, window_us, self._check_running)
                 self._has_expired = False
         finally:
@@ -135,14 +135,14 @@ class Shipper:
     def _run_round(self, urgent: Collection[int] | None) -> None:
         with self._mutex:
             try:
-                with self._reporting("round"), typed_errors(self._node.base):
+                with self._record_errors("round"), typed_errors(self._node.base):
                     if not (self._is_on and control.url_of(self._node)):
                         control.switch_on(self._node, self.url)
                         self._is_on = True
                     self._rounds.run(urgent)
                     self._plan_upkeep(now_us())
             finally:
-                self._report(is_running=True)
+                self._save_report(is_running=True)
 
     def _plan_upkeep(self, now: int) -> None:
         """Order the bases and the fold that are due."""
@@ -203,7 +203,7 @@ class Shipper:
     # -- status
 
     @contextmanager
-    def _reporting(self, step: str) -> Generator[None]:
+    def _record_errors(self, step: str) -> Generator[None]:
         """Keep a step's error for the status. In the background, log it when it changes."""
         try:
             yield
@@ -219,7 +219,7 @@ class Shipper:
         if self._errors.pop(step, None):
             logger.info("Continuous backup works again.")
 
-    def _report(self, *, is_running: bool) -> None:
+    def _save_report(self, *, is_running: bool) -> None:
         stores = list(self._rounds.stores.active)
         times = [store.behind[1] for store in stores if store.behind]
         errors = [*self._errors.values(), *(store.error for store in stores if store.error), ""]
@@ -277,7 +277,7 @@ class Shipper:
         while not self._stop.is_set():
             began = time.monotonic()
             flushes = [self._flushes.pop() for _ in range(len(self._flushes))]
-            with suppress(Exception):  # `_reporting` has logged it
+            with suppress(Exception):  # `_record_errors` has logged it
                 self._run_round({incarnation for incarnation, _ in flushes})
             for _, done in flushes:
                 done.set()
@@ -297,5 +297,5 @@ class Shipper:
                 began = time.monotonic()
                 try:
                     self.fold()
-                except Exception:  # noqa: BLE001  (`_reporting` has logged it)
+                except Exception:  # noqa: BLE001  (`_record_errors` has logged it)
                     self._stop.wait(self._back_off_s(began))

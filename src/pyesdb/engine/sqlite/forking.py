@@ -85,7 +85,7 @@ class InheritedConnection(Protocol):
         ...
 
 
-class _Member:
+class _LockRegistration:
     """Keeps the lock of a thread in `_locks` until the thread ends."""
 
     _mark = (0,)
@@ -123,7 +123,7 @@ def _register_thread() -> threading.RLock:
     if _refusal:
         raise Forked(_refusal)
     lock = new_rlock()
-    member = _Member(lock)
+    member = _LockRegistration(lock)
     with _entry_lock:
         _locks.add(lock)
     _thread_state.member, _thread_state.lock = member, lock

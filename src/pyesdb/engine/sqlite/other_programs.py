@@ -113,7 +113,7 @@ def rowid_ranges(path: Path, numbers: list[int]) -> list[tuple[int, int]]:
             page = _read_page(file, size, number)
             count = int.from_bytes(page[3:5])
             if page[0] == _LEAF_OF_TABLE and 0 < count <= size // 4:
-                ranges.append((_rowid(page, 0), _rowid(page, count - 1)))
+                ranges.append((_parse_rowid(page, 0), _parse_rowid(page, count - 1)))
     return ranges
 
 
@@ -138,8 +138,8 @@ def has_store_schema(connection: Connection) -> bool:
     with in_sqlite(), closing(apsw.Connection(":memory:")) as reference:
         reference.execute(statement("schema")).fetchall()
         formats.migrate(reference, formats.format_of(connection))
-        expected = _schema(reference)
-    actual = _schema(connection)
+        expected = _read_schema(reference)
+    actual = _read_schema(connection)
     return expected <= actual and not any(kind == "trigger" for kind, _, _ in actual)
 
 
@@ -171,7 +171,7 @@ def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bo
     with typed_errors(path), _open_raw_file(path, "", _READ) as file:
         size, total = pages.sizes(file)
         content = _read_page(file, size, number)
-    misfit, weights = _to_mismatch(content), _weights((size - CHECKSUM_BYTES) // 4)
+    misfit, weights = _to_mismatch(content), _word_weights((size - CHECKSUM_BYTES) // 4)
     changes: set[tuple[int, ...]] = {(0, 0)}
     for start in range(size - CHECKSUM_BYTES - 3):
         pointer = content[start : start + 4]
@@ -201,13 +201,13 @@ def has_no_executable_schema(connection: Connection) -> bool:
 
     They would run in the process that opens it, and the file may come from an untrusted source.
     """
-    schema = _schema(connection)
+    schema = _read_schema(connection)
     return not any(
         kind == "trigger" or sql.upper().startswith("CREATE VIRTUAL") for kind, _, sql in schema
     )
 
 
-def _schema(connection: apsw.Connection) -> set[tuple[object, object, str]]:
+def _read_schema(connection: apsw.Connection) -> set[tuple[object, object, str]]:
     rows = connection.execute("SELECT type, name, coalesce(sql, '') FROM sqlite_schema").fetchall()
     return {(kind, name, _without_comments(str(sql))) for kind, name, sql in rows}
 
@@ -224,7 +224,7 @@ def _digest(content: bytes) -> bytes:
     return blake2b(content[:-CHECKSUM_BYTES], digest_size=16).digest()
 
 
-def _rowid(page: bytes, cell: int) -> int:
+def _parse_rowid(page: bytes, cell: int) -> int:
     """The rowid of a cell. It follows the size of the content; both are SQLite varints."""
     offset = int.from_bytes(page[8 + 2 * cell : 10 + 2 * cell])
     while page[offset] & 0x80:
@@ -241,7 +241,7 @@ def _rowid(page: bytes, cell: int) -> int:
 
 
 @lru_cache(maxsize=1)
-def _weights(count: int) -> tuple[list[int], list[int]]:
+def _word_weights(count: int) -> tuple[list[int], list[int]]:
     """The factor of each word in the two sums."""
     first, second = [0] * count, [0] * count
     odd, even = (0, 1), (1, 1)
@@ -261,13 +261,13 @@ def _advance_sums(sums: tuple[int, int]) -> tuple[int, int]:
 def _sums(content: bytes) -> tuple[int, int]:
     count = (len(content) - CHECKSUM_BYTES) // 4
     words = struct.unpack_from(f"<{count}I", content)
-    first, second = _weights(count)
+    first, second = _word_weights(count)
     return sum(map(mul, words, first)) % _MODULUS, sum(map(mul, words, second)) % _MODULUS
 
 
 def _is_one_byte_change(first: int, second: int) -> bool:
     """Whether one changed byte can cause these differences of the two sums."""
-    for first_weight, second_weight in zip(*_weights(_WORDS), strict=True):
+    for first_weight, second_weight in zip(*_word_weights(_WORDS), strict=True):
         if (first * second_weight - second * first_weight) % _MODULUS:
             continue
         weight, difference = (first_weight, first) if first_weight % 2 else (second_weight, second)

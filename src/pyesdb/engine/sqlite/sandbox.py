@@ -123,7 +123,7 @@ def _check(sql: str, parameters: Parameters) -> tuple[str, ...]:
     for view, names in VIEWS.items():
         nulls = ", ".join(f"NULL AS {name}" for name in names)
         connection.execute(f"CREATE TEMP VIEW {view} AS SELECT {nulls}")
-    refusals = _restrict(connection)
+    refusals = _restrict_to_select(connection)
     columns: list[str] = []
 
     def on_compiled(cursor: apsw.Cursor, first_statement: str, _: object) -> bool:
@@ -149,7 +149,7 @@ def _check(sql: str, parameters: Parameters) -> tuple[str, ...]:
     return tuple(columns)
 
 
-def _restrict(connection: apsw.Connection) -> list[str]:
+def _restrict_to_select(connection: apsw.Connection) -> list[str]:
     """Allow only SELECT with SQLite's core functions. Returns a list that collects the refusals."""
     rows = connection.execute("PRAGMA function_list").fetchall()
     functions = {name for name, is_core, *_ in rows if is_core} - _UNSAFE_FUNCTIONS
@@ -194,7 +194,7 @@ def _read(path: Path, request: Request, columns: tuple[str, ...]) -> SqlResult:
         if not request.identity.items() <= files.identity_of(connection).items():
             raise _file_changed_error(path)
         head = connection.execute(statement("head")).get
-        _restrict(connection)
+        _restrict_to_select(connection)
         rows, truncated = _fetch(connection.execute(request.sql, request.parameters), columns)
     finally:
         connection.close()

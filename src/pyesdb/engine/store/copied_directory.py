@@ -49,7 +49,7 @@ class CopyCheck:
             inode = os.stat(self._path).st_ino
             checked_inode, corruption = self._last_result
             if inode != checked_inode:
-                corruption = self._examine(self._lock, inode)
+                corruption = self._verify_if_copied(self._lock, inode)
                 self._last_result = inode, corruption
         except (*FAILURES, PyesdbError) as error:  # opening the file reports the error
             logger.debug("%s: cannot tell whether it was copied: %s", self._path, error)
@@ -57,9 +57,9 @@ class CopyCheck:
         if corruption is not None:
             raise corruption
 
-    def _examine(self, lock: LockFile, inode: int) -> Corrupt | None:
+    def _verify_if_copied(self, lock: LockFile, inode: int) -> Corrupt | None:
         """Return an error if the file is an inconsistent copy. Safe to run concurrently."""
-        recorded, current = lock.read(), self._inodes(inode, lock)
+        recorded, current = lock.read(), self._encode_inodes(inode, lock)
         if recorded == _COPIED or (recorded not in (b"", current) and self._has_wal()):
             self._write(lock, _COPIED)
             if problem := self._problem():
@@ -80,7 +80,7 @@ class CopyCheck:
         with suppress(OSError):
             lock.write(content)
 
-    def _inodes(self, inode: int, lock: LockFile) -> bytes:
+    def _encode_inodes(self, inode: int, lock: LockFile) -> bytes:
         """Inodes of the file, its directory and its lock; one alone could match by chance."""
         others = os.stat(self._path.parent).st_ino, os.stat(lock.path).st_ino
         return b"files %d %d %d" % (inode, *others)

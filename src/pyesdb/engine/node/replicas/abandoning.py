@@ -69,11 +69,11 @@ def abandon_shared_stream(
 def _state_of(node: Context, store_id: str, incarnation: int) -> CopyState | None:
     for record in node.catalog.get(store_id), *node.catalog.trash(store_id):
         if record is not None and record.incarnation == incarnation:
-            return _last_state(node, record)
+            return _read_synced_state(node, record)
     raise Unavailable(f"The catalog of this node does not have store {store_id!r} yet.")
 
 
-def _last_state(node: Context, record: Record) -> CopyState | None:
+def _read_synced_state(node: Context, record: Record) -> CopyState | None:
     request = ListCopies(durable=True, marks=True, removed=True, store_ids=(record.store_id,))
     runtime, last = node.running(record.store_id), None
     if runtime is not None and runtime.incarnation == record.incarnation:

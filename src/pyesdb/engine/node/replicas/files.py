@@ -146,13 +146,13 @@ def is_here(node: Context, record: c.Record) -> bool:
 
 def make_room(node: Context, record: c.Record) -> None:
     """Under the store's lock: move away the files of a previous store with the same id."""
-    if _exists(node, record) and not is_here(node, record):
+    if _is_live_incarnation(node, record) and not is_here(node, record):
         reconcile.make_room(node, record.store_id)
 
 
 def _is_missing(node: Context, record: c.Record) -> bool:
     """Under the lock: whether a store needs a replica here. Moves away any predecessor's files."""
-    if not _exists(node, record):
+    if not _is_live_incarnation(node, record):
         return False
     if node.layout.folder(record.store_id).exists():
         if is_here(node, record):
@@ -161,7 +161,7 @@ def _is_missing(node: Context, record: c.Record) -> bool:
     return True
 
 
-def _exists(node: Context, record: c.Record) -> bool:
+def _is_live_incarnation(node: Context, record: c.Record) -> bool:
     """Whether this incarnation is still ready, and has not been removed or replaced."""
     latest = node.catalog.get(record.store_id)
     return latest is not None and latest.ready and latest.incarnation == record.incarnation
@@ -190,7 +190,7 @@ def _release(node: Context, replication: Replication, record: c.Record, deadline
     node.close_removed(record, error)
 
     def delete() -> None:
-        if _exists(node, record) and is_here(node, record):
+        if _is_live_incarnation(node, record) and is_here(node, record):
             reconcile.discard(node, record.store_id)
 
     run_locked(node, record.store_id, deadline, delete)
@@ -222,7 +222,7 @@ def _fetch(node: Context, record: c.Record, deadline: float, *, again: bool) -> 
             node.close_removed(record, error)
 
         def place() -> None:
-            if _exists(node, record) if again else _is_missing(node, record):
+            if _is_live_incarnation(node, record) if again else _is_missing(node, record):
                 reconcile.install_replica(node, store_id, draft.folder)
 
         run_locked(node, store_id, deadline, place)
@@ -305,7 +305,7 @@ def list_copies(node: Context, request: ListCopies) -> list[CopyState]:
     states = [running_state(node, node.system, request)] if ids is None or SYSTEM in ids else []
     records = node.catalog.records().values() if ids is None else map(node.catalog.get, ids)
     local = [_replica_state(node, record, request) for record in records if record and record.ready]
-    states += [_check_chain(node, copy) for copy in local if copy is not None]
+    states += [_flag_chain_mismatch(node, copy) for copy in local if copy is not None]
     if request.removed:
         for id_ in [None] if request.store_ids is None else request.store_ids:
             states += _trashed_replicas(node, id_, durable=request.durable)
@@ -327,7 +327,7 @@ def _replica_state(node: Context, record: c.Record, request: ListCopies) -> Copy
     if is_idle and may_lack_runtime(node, record.incarnation):
         state = idle_state(node, record, durable=request.durable)
         if state is not None:
-            return replace(state, kept=_is_kept(node, record.incarnation))
+            return replace(state, kept=_stays_on_node(node, record.incarnation))
     if not node.layout.file(record.store_id).exists():
         node.on_missing_file(record)
     if not is_here(node, record):
@@ -336,7 +336,7 @@ def _replica_state(node: Context, record: c.Record, request: ListCopies) -> Copy
         with node.open_stores.visit(record.store_id):
             return running_state(node, node.runtime(record.store_id, 0), request)
     except PyesdbError as error:
-        return _unreadable(record.store_id, record.incarnation, error)
+        return _unreadable_state(record.store_id, record.incarnation, error)
 
 
 def idle_state(node: Context, record: c.Record, *, durable: bool = False) -> CopyState | None:
@@ -397,7 +397,7 @@ def _file_state(record: c.Record, path: Path, *, durable: bool) -> CopyState | N
     return CopyState(*names, last, marks[last].hex(), marks=marks, is_clean=is_clean)
 
 
-def _check_chain(node: Context, copy: CopyState) -> CopyState:
+def _flag_chain_mismatch(node: Context, copy: CopyState) -> CopyState:
     """Compare a replica with the chains that the catalog has recorded for the ends of periods."""
     log = node.periods.records.of(copy.incarnation) if node.periods else LogRecord()
     if copy.problem or not log.contradicts(copy.entry, bytes.fromhex(copy.chain)):
@@ -418,7 +418,7 @@ def _trashed_replicas(node: Context, store_id: str | None, *, durable: bool) -> 
     return [copy for copy in states if copy is not None]
 
 
-def _is_kept(node: Context, incarnation: int) -> bool:
+def _stays_on_node(node: Context, incarnation: int) -> bool:
     kept = node.replication is None or node.replication.keeps(incarnation)
     return kept and incarnation not in node.leaving
 
@@ -451,11 +451,11 @@ def running_state(node: Context, runtime: StoreRuntime, request: ListCopies) -> 
         if request.durable:
             runtime.sync()
     except PyesdbError as error:
-        return _unreadable(runtime.store_id, runtime.incarnation, error)
+        return _unreadable_state(runtime.store_id, runtime.incarnation, error)
     names = runtime.store_id, runtime.incarnation
-    kept = _is_kept(node, runtime.incarnation)
+    kept = _stays_on_node(node, runtime.incarnation)
     problem, _ = message_of(runtime.current_failure).split_advice()
-    cause = _cause(runtime) if problem else ""
+    cause = _failure_cause(runtime) if problem else ""
     closed = runtime.applier.end.entry if runtime is node.system else 0
     return CopyState(*names, state.seq, state.chain.hex(), problem, marks, kept, cause, closed)
 
@@ -465,11 +465,11 @@ def _problem(error: PyesdbError) -> str:
     return message_of(error).split_advice()[0] if isinstance(error, Fault) else str(error)
 
 
-def _unreadable(store_id: str, incarnation: int, error: PyesdbError) -> CopyState:
+def _unreadable_state(store_id: str, incarnation: int, error: PyesdbError) -> CopyState:
     return CopyState(store_id, incarnation, 0, "", _problem(error), cause=error.code)
 
 
-def _cause(runtime: StoreRuntime) -> str:
+def _failure_cause(runtime: StoreRuntime) -> str:
     """The kind of a replica's current failure."""
     if runtime.damaged:
         return Corrupt.code

@@ -105,7 +105,7 @@ class Reconciler:
     def _on_entry(self, incarnation: int) -> None:
         """Give a settled replica a runtime if its log has changed. It never blocks a thread."""
         entry = self._settled.get(incarnation)
-        if entry is not None and not self._is_current(incarnation, entry):
+        if entry is not None and not self._is_caught_up(incarnation, entry):
             self._settled.pop(incarnation, None)
             store_id = self._node.catalog.id_of(incarnation)
             if runtime := self._node.running(store_id):
@@ -113,7 +113,7 @@ class Reconciler:
             else:
                 self.recheck(store_id)
 
-    def _is_current(self, incarnation: int, entry: int) -> bool:
+    def _is_caught_up(self, incarnation: int, entry: int) -> bool:
         """Whether a log ends with a replica's last entry, as far as this node knows.
 
         If a stream has lost entries of the replica, only a runtime reports that.
@@ -156,13 +156,13 @@ class Reconciler:
             self._unfinished.clear()
             self._compare_with_streams()
             reconcile.sweep(self._node)
-        while not self._stopped and (store_id := self._next()) is not None:
-            self._visit(store_id)
+        while not self._stopped and (store_id := self._pop_next_store_id()) is not None:
+            self._try_reconcile(store_id)
         if not only_changed:
             self._check_running()
-            self._release()
+            self._release_unassigned()
 
-    def _next(self) -> str | None:
+    def _pop_next_store_id(self) -> str | None:
         """Queue the newly changed stores, then pop the next store id to reconcile."""
         is_first = not self._position
         changed, self._position = self._node.catalog.changed_after(self._position)
@@ -176,7 +176,7 @@ class Reconciler:
             self._queued.move_to_end(store_id)
         return self._queued.popitem()[0] if self._queued else None
 
-    def _visit(self, store_id: str) -> None:
+    def _try_reconcile(self, store_id: str) -> None:
         self._reconciled.pop(store_id, None)
         self._unfinished.add(store_id)
         record = self._node.catalog.get(store_id)
@@ -222,7 +222,7 @@ class Reconciler:
                 except Exception as error:  # noqa: BLE001  (as above)
                     logger.warning("Store %s cannot be copied yet: %r", store_id, error)
 
-    def _release(self) -> None:
+    def _release_unassigned(self) -> None:
         """Delete the replicas that this node should not host, if the other nodes have them."""
         for store_id in list(self._unsettled):
             record = self._reconciled.get(store_id)
@@ -245,8 +245,8 @@ class Reconciler:
         period = self._records.of(incarnation).current
         if period and not (is_shared(period.stream) and self._periods.fits(incarnation, period)):
             return False
-        entry = self._intact_entry(record) if self._hosts(record) else None
-        if entry is None or not self._is_current(incarnation, entry):
+        entry = self._last_entry_if_intact(record) if self._hosts(record) else None
+        if entry is None or not self._is_caught_up(incarnation, entry):
             return False
         self._drop_runtime(record.store_id)
         if period:
@@ -254,7 +254,7 @@ class Reconciler:
             self._on_entry(incarnation)  # an entry may have arrived meanwhile
         return True
 
-    def _intact_entry(self, record: c.Record) -> int | None:
+    def _last_entry_if_intact(self, record: c.Record) -> int | None:
         """Return the last entry of a replica; None if the replica is missing or needs work.
 
         A replica with scavenged data keeps its runtime until `clean_replicas` rewrites it.

@@ -83,10 +83,10 @@ class Budget:
                 "More stores are active than can stay open (%s), so calls are slower: they must "
                 "close one store and open another. Raise %s.",
                 f"about {self.used.stores - 1:,}",
-                self._describe(limit),
+                self._describe_limit(limit),
             )
 
-    def _describe(self, limit: Limit) -> str:
+    def _describe_limit(self, limit: Limit) -> str:
         match limit:
             case "stores":
                 return f"the setting max_open_stores, which is {self.stores:,}"

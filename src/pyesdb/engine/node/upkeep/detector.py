@@ -37,7 +37,7 @@ _OLD_NS = 10_000_000_000
 
 
 @dataclass(slots=True)
-class _Files:
+class _PollState:
     """The polling state of one store's files. Times are monotonic seconds."""
 
     path: str
@@ -76,7 +76,7 @@ class Detector(Generic[K]):
         Notices are a limited resource. They are used only for more than `notices_above` stores.
         """
         self._linger_s, self._notices_above = linger_s, notices_above
-        self._files: dict[K, _Files] = {}
+        self._files: dict[K, _PollState] = {}
         self._notices = DirectoryWatcher[K]()
         self._rotation: dict[K, None] = {}
         """The least recently polled store comes first."""
@@ -89,7 +89,7 @@ class Detector(Generic[K]):
 
         `is_locked` returns True if another process holds the lock file, or if that is unknown.
         """
-        self._files.setdefault(key, _Files(str(path), is_locked))
+        self._files.setdefault(key, _PollState(str(path), is_locked))
         return self._poll(key, now)
 
     def discard(self, key: K) -> None:

@@ -131,7 +131,7 @@ class OpenStores:
     def _is_crowded(self) -> bool:
         return time.monotonic() < self._crowded_until
 
-    def _is_visited(self, runtime: StoreRuntime) -> bool:
+    def _is_open_for_visit(self, runtime: StoreRuntime) -> bool:
         """Whether a store is open only for a periodic task, and so outside the budget."""
         visit = self._visits.get(runtime.store_id)
         return visit is not None and visit.opened is runtime
@@ -139,7 +139,7 @@ class OpenStores:
     def _update_usage(self, runtime: StoreRuntime) -> None:
         """Update a store's share of the budget. The caller holds the mutex."""
         account = self._open.get(runtime)
-        if account is not None and not self._is_visited(runtime):
+        if account is not None and not self._is_open_for_visit(runtime):
             usage = Usage(1, runtime.descriptors, runtime.memory)
             if usage != account.usage:
                 self.budget.replace(account.usage, usage)
@@ -164,7 +164,7 @@ class OpenStores:
                 self._candidates = {store: store.last_active for store in reversed(self.all())}
                 is_sorted = True
                 continue
-            if self._is_visited(runtime):  # closing it would free none of the budget
+            if self._is_open_for_visit(runtime):  # closing it would free none of the budget
                 continue
             if runtime is not but and runtime.last_active == last_active and self.close(runtime):
                 with self._mutex:
@@ -272,7 +272,7 @@ class OpenStores:
             return [
                 (runtime, self._open[runtime])
                 for runtime in (dict.fromkeys(due) if self._is_crowded() else self._open)
-                if runtime in self._open and not self._is_visited(runtime)
+                if runtime in self._open and not self._is_open_for_visit(runtime)
             ]
 
     def _choose_large(self, accounts: list[tuple[StoreRuntime, _Account]]) -> set[StoreRuntime]:
@@ -304,7 +304,7 @@ class OpenStores:
                 usages = [account.usage for account in self._open.values()]
                 # Recompute the totals, because a signal may have interrupted an update.
                 self.budget.used = Usage(*map(sum, zip(*usages, strict=True)))
-        while closed := self._close_next_idle(now):
+        while closed := self._close_idle_batch(now):
             self._freed += closed
         with self._mutex:
             unmeasured = _take(self._unmeasured, len(self._unmeasured))
@@ -315,7 +315,7 @@ class OpenStores:
             self._freed = 0
             return_free_memory()
 
-    def _close_next_idle(self, now: float) -> int:
+    def _close_idle_batch(self, now: float) -> int:
         """Close the idle stores in the next batch, and return their count."""
         with self._mutex:
             runtimes = _take(self._unchecked, IDLE_CHECKS_MAX)

@@ -71,10 +71,10 @@ class StoreWatch:
             complete = request.cursor[:8] != self._epoch
             after = 0 if complete else int.from_bytes(request.cursor[8:])
             with self._mutex:
-                numbers, last = self._numbers, self._next_number()
+                numbers, last = self._numbers, self._next_change_number()
                 ids = list(takewhile(lambda id_: numbers[id_] > after, reversed(numbers)))
         stores = [
-            self._describe(records[id_], tags)
+            self._describe_store(records[id_], tags)
             for id_ in reversed(ids)
             if id_ in records and id_.startswith(request.prefix) and visible(id_)
         ]
@@ -82,7 +82,7 @@ class StoreWatch:
             stores = [store for store in stores if store.state != "gone"]
         return StoreReport(self._epoch + last.to_bytes(8), complete, stores)
 
-    def _describe(self, record: Record, tags: set[str]) -> WatchedStore:
+    def _describe_store(self, record: Record, tags: set[str]) -> WatchedStore:
         node = self._node
         if not record.ready or (tags and not tags.issubset(node.config_of(record).tags)):
             return WatchedStore(record.store_id, record.incarnation, "gone")
@@ -90,7 +90,7 @@ class StoreWatch:
         state = "frozen" if record.frozen else "running"
         return WatchedStore(record.store_id, record.incarnation, state, entry)
 
-    def _next_number(self) -> int:
+    def _next_change_number(self) -> int:
         """Return a time-based change number. A counter would reveal other tenants' activity."""
         self._last = max(self._last + 1, time.monotonic_ns())
         return self._last
@@ -101,7 +101,7 @@ class StoreWatch:
             return
         with self._mutex:
             self._numbers.pop(store_id, None)
-            self._numbers[store_id] = self._next_number()
+            self._numbers[store_id] = self._next_change_number()
         self.changed.notify()
         for listener in list(self.listeners):
             listener(store_id)

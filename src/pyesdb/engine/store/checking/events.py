@@ -145,7 +145,7 @@ class EventCheck:
                 if row[ENTRY] is not None or row[CREATED] != self._last_created:
                     self._check_order(row)
                 if self.paths:
-                    payloads += self._payloads(row)
+                    payloads += self._extract_payload_rows(row)
         self.tally.events += len(rows)
         self._check_versions(first, last)
         self._check_indexes(first, last, payloads)
@@ -300,7 +300,7 @@ class EventCheck:
                     f"the event is not found by its {path!r}", REINDEX,
                 )  # fmt: skip
 
-    def _payloads(self, row: Row) -> list[tuple[str, str, int]]:
+    def _extract_payload_rows(self, row: Row) -> list[tuple[str, str, int]]:
         if not (row[CONTENT] is None or is_json(row[CONTENT])):
             return []
         return payload_rows(self.paths, row[DATA], row[POSITION])

@@ -131,7 +131,7 @@ def _repair(path: Path, *, read_only: bool) -> Pages:
     mismatches = _exclude_pages_in_wal(path, mismatches)
     if not mismatches:
         return Pages.FIT
-    problem, evidence = _examine(path, mismatches)
+    problem, evidence = _verify_mismatches(path, mismatches)
     if problem:
         logger.error("%s has pages that do not match their checksums: %s", path, problem)
         return Pages.DAMAGED
@@ -153,7 +153,7 @@ def _repair(path: Path, *, read_only: bool) -> Pages:
     )
 
 
-def _examine(path: Path, mismatches: dict[int, Mismatch]) -> tuple[str, int]:
+def _verify_mismatches(path: Path, mismatches: dict[int, Mismatch]) -> tuple[str, int]:
     """Return why these pages cannot be proven intact, or "" if they can.
 
     Also returns the number of a page that proves that another program wrote to the file.
@@ -231,7 +231,7 @@ class _PageVerifier:
             (ids,) = self._reader.all("dictionary_ids")
         if totals != (state.events, state.streams):
             return f"the last state counts {state.events} events and {state.streams} streams"
-        for begin, end in self._ranges(until):
+        for begin, end in self._position_ranges(until):
             EventCheck(self._reader, self._findings, end, state.clock, begin).run(lambda _: None)
         tables = TableCheck(self._reader, self._findings, lambda _: None, until)
         for table, check in (
@@ -269,7 +269,7 @@ class _PageVerifier:
                     leaf_paths.add(tree_path[: tree_path.rindex("/") + 1])
         return owners, [numbers[tree_path] for tree_path in leaf_paths]
 
-    def _ranges(self, until: int) -> list[tuple[int, int]]:
+    def _position_ranges(self, until: int) -> list[tuple[int, int]]:
         """Return the position ranges (exclusive, inclusive] of the appends on these pages."""
         # if the WAL has one of these pages, the file lacks its newest rows
         if not self._pages_in_log.isdisjoint(self._leaves):

@@ -51,7 +51,7 @@ class TableCheck:
         self.until = until
         self.complete = True
 
-    def _walk(
+    def _check_rows(
         self, name: str, key: tuple[Any, ...], bounds: tuple[int, ...], check: Callable[[Row], None]
     ) -> int:
         """Check and count a statement's rows, paginating by their leading key columns."""
@@ -104,14 +104,14 @@ class TableCheck:
 
     def indexes(self) -> None:
         """Check that each row of an index of events leads to an event with the same values."""
-        self._walk("verify_by_stream", (0, -1), (self.until,), self._check_stream_index_row)
-        self._walk("verify_by_type", (0, 0), (self.until,), self._check_type_index_row)
+        self._check_rows("verify_by_stream", (0, -1), (self.until,), self._check_stream_index_row)
+        self._check_rows("verify_by_type", (0, 0), (self.until,), self._check_type_index_row)
         self.tags()
         self.payloads()
 
     def tags(self) -> None:
         """Check that each row of the index of tags leads to an event with the tag."""
-        self._walk("verify_by_tag", (0, 0), (self.until,), self._check_tag_index_row)
+        self._check_rows("verify_by_tag", (0, 0), (self.until,), self._check_tag_index_row)
 
     def _check_stream_index_row(self, row: Row) -> None:
         if row[3] is None:
@@ -136,7 +136,7 @@ class TableCheck:
             try:
                 with self.reader.transaction():
                     meta = dict(self.reader.all("meta"))
-                    rows = self._payload_page(key)
+                    rows = self._read_payload_page(key)
             except FAILURES as error:
                 self._report_unreadable("event_payload", error)
                 return
@@ -150,7 +150,7 @@ class TableCheck:
             self.on_step(len(rows))
             key = rows[-1][:3] if rows else ()
 
-    def _payload_page(self, key: Row) -> list[Row]:
+    def _read_payload_page(self, key: Row) -> list[Row]:
         rows: list[Row] = []
         size = 0
         cursor = self.reader.connection.cursor()
@@ -182,7 +182,7 @@ class TableCheck:
                 message = "its numbers contradict each other or its events"
                 self.findings.add("stream", f"stream {name!r} (row {id_})", message, RESTORE)
 
-        return self._walk("verify_streams", (0,), (last,), check)
+        return self._check_rows("verify_streams", (0,), (last,), check)
 
     def check_pruned(self) -> None:
         """Check the records of the appends from which a scavenge removed events."""
@@ -202,7 +202,7 @@ class TableCheck:
                     "pruned", place, "it contradicts the stream or its events", RESTORE
                 )
 
-        self._walk("verify_pruned", (0,), (self.until,), check)
+        self._check_rows("verify_pruned", (0,), (self.until,), check)
 
     def marks(self, known: dict[int, bytes], last: int) -> None:
         """Check the recorded chain of every 1000th entry."""
@@ -216,7 +216,7 @@ class TableCheck:
                     "mark", f"mark {seq}", "the chain differs from the entry's chain", RESTORE
                 )
 
-        self._walk("verify_marks", (0,), (), check)
+        self._check_rows("verify_marks", (0,), (), check)
         for seq in range(1000, last + 1, 1000):
             if self.complete and seq not in seen:
                 self.findings.add("mark", f"mark {seq}", "it is missing", RESTORE)
@@ -231,7 +231,7 @@ class TableCheck:
                 place = f"snapshot of {stream!r} by {source!r} at version {version}"
                 self.findings.add("snapshot", place, message, FORGET)
 
-        self._walk("verify_snapshots", (0,), (), check)
+        self._check_rows("verify_snapshots", (0,), (), check)
 
     def subscriptions(self) -> None:
         """Check that subscriptions can be read, and that the events of their deliveries exist."""
@@ -251,8 +251,8 @@ class TableCheck:
             message = "its event does not exist, or it belongs to no subscription"
             self.findings.add("delivery", place, message, SUBSCRIPTION)
 
-        self._walk("verify_subscriptions", (0,), (), check)
-        self._walk("verify_deliveries", (0, 0), (), report_orphan)
+        self._check_rows("verify_subscriptions", (0,), (), check)
+        self._check_rows("verify_deliveries", (0, 0), (), report_orphan)
 
     def event_keys(self) -> None:
         """Check that each key leads to an event, or to one that a scavenge has removed."""
@@ -263,7 +263,7 @@ class TableCheck:
                 self.findings.add("event_key", place, "there is no such event", RESTORE)
 
         if self._has_table("event_key"):
-            self._walk("verify_event_keys", (b"", b""), (), check)
+            self._check_rows("verify_event_keys", (b"", b""), (), check)
 
     def commands(self) -> int:
         """Check that recorded outcomes can be read; returns the last position they mention."""
@@ -279,7 +279,7 @@ class TableCheck:
                 message = f"its recorded outcome cannot be read: {error}"
                 self.findings.add("command", f"command {row[0].hex()}", message, RESTORE)
 
-        self._walk("verify_commands", (b"", b""), (), check)
+        self._check_rows("verify_commands", (b"", b""), (), check)
         return last
 
 
