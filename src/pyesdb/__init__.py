@@ -137,7 +137,7 @@ _LAZY_IMPORTS = {
 """Imported on first use (PEP 562): optional features, and async (a third of the import time)."""
 
 
-if not TYPE_CHECKING:  # else a misspelt name would be of any type
+if not TYPE_CHECKING:  # hidden from type checkers, so that they report misspelt names
 
     def __getattr__(name: str) -> _Any:
         from importlib import import_module, metadata

@@ -133,7 +133,7 @@ def release_ids(
 
     `events` has one item for each part of the append.
     """
-    if is_effect_id(command_id):  # another append with these ids would count as its duplicate
+    if is_effect_id(command_id):  # reusing these ids would make another append a duplicate
         return
     for part, part_events in zip(command.appends, events, strict=True):
         record_failure(_to_list(part_events), part.events, (store, part.stream))
@@ -193,7 +193,7 @@ def to_result(command: c.AppendEvents, outcome: Outcome, token: Token) -> Any:
 
 def _stream_result(stream: str, outcome: Appended, token: Token, index: int = 0) -> AppendResult:
     _, count, version, position = outcome.results[index]
-    return AppendResult(  # positional arguments halve this cost, which every append pays
+    return AppendResult(  # hot path: positional arguments halve the construction cost
         stream,
         version if version >= 0 else None,
         position if position >= 0 else None,

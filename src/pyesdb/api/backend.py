@@ -55,7 +55,7 @@ class Read(ReadPosition, Protocol):
     """A read in progress. `open` determines where the read ends."""
 
     def open(self) -> list[RecordedEvent]:
-        """Determine the read's end. Return the first page, which is empty only if it is done."""
+        """Fix the read's end and return the first page. An empty page means the read is done."""
         ...
 
     def next_page(self) -> list[RecordedEvent]:
@@ -245,7 +245,7 @@ class AsyncDatabaseBackend(OpenDatabase, Protocol):
 
 
 class WatchedDatabase(Protocol):
-    """What a worker needs of a database backend. Asynchronous backends return awaitables."""
+    """The backend interface that a worker uses. Asynchronous backends return awaitables."""
 
     @property
     def is_connected(self) -> bool:

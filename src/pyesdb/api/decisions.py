@@ -1,4 +1,4 @@
-"""Validates the arguments of both `handle` methods, and turns a decision into an append."""
+"""Validates the arguments of sync and async `handle`, and turns a decision into an append."""
 
 import time
 from collections import Counter
@@ -41,9 +41,9 @@ class DecideCall(msgspec.Struct, Generic[S]):
     snapshot_every: int | None
     command_id: UUID
     repeated: bool
-    """Whether the caller passed the command id, in which case the call may be a repetition."""
+    """True if the caller supplied the command id, so this call may be a retry."""
     types: Types | None = None
-    """The registered event types. They determine what `evolve` gets, and so the state."""
+    """The registered event types. They affect the state, because they decode `evolve`'s input."""
 
 
 def check_handle(
@@ -98,9 +98,9 @@ def decision_of(answer: Any) -> list[Any]:
 
 
 _PAUSE_ATTEMPTS_MAX = 32
-"""The longest pause after a conflict leaves time for this many attempts of other callers."""
+"""The backoff after a conflict is at most this multiple of one attempt's duration."""
 _PAUSES_LEFT_MIN = 16
-"""A pause leaves time for at least this many more pauses of its length."""
+"""A backoff takes at most the remaining time divided by this number."""
 _PAUSE_MAX_S = 1.0
 _QUEUE_SHARE = 0.75
 _LAST_ATTEMPT_S = 0.1
@@ -173,7 +173,7 @@ def build_append(
     guarded = [_with_expected_version(item, stream, expected) for item in appends]
     if plain or (stream is not None and all(item.stream != stream for item in guarded)):
         guarded.insert(0, Append(stream, plain, expected=expected))
-    if sum(item.stream == stream for item in guarded) > 1:  # its parts would lose their order
+    if sum(item.stream == stream for item in guarded) > 1:  # the event order would be lost
         raise RequestError(
             "The target appears twice in one decision; nothing was stored: return its events "
             "either directly or in one Append."
@@ -256,5 +256,5 @@ def stored_span(order: DecideCall[Any], result: Result) -> dict[str, Any] | None
         return None
     span = {"after": min(firsts) - 1, "before": max(lasts) + 1}
     if isinstance(target, str) and lasts[0] - firsts[0] + 1 == stored_parts[0].count:
-        return span  # the range has no other events, and a selector would cost more statements
+        return span  # omit the selector: it costs statements, and the range has no other events
     return span | {"select": selector}

@@ -63,7 +63,7 @@ class FollowState:
         self.scanned = head if after is None else after
         """The last position examined."""
         self._failures = store.changes.failures
-        """The number of failed checks for changes, as of the last fetch."""
+        """The store's count of failed change polls at the time of the last fetch."""
         self._page = _FIRST_PAGE
         self._events: Sequence[RecordedEvent] = ()
         self._next = 0
@@ -108,7 +108,7 @@ class FollowState:
         """Record a query's result, which may be empty even if more events follow (`is_behind`)."""
         self.store.changes.head.on_read(part.position)
         self.outage.on_answer()
-        # nothing is called from here on, so no signal handler can interrupt these assignments
+        # Make no calls below, so that no signal handler can interrupt these assignments.
         self._events = part.events
         self._next = 0
         self.scanned = part.scanned

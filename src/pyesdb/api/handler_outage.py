@@ -25,11 +25,11 @@ class KnownOutage(ConnectionError):
     """An outage that a built-in handler reports. A low `max_retries` does not park its event."""
 
     failures = 1
-    """How often in a row the event has failed this way, including attempts that did not count."""
+    """The event's consecutive outage failures, including uncounted attempts."""
 
 
 def stray_cancellation() -> RuntimeError:
-    """Return the failure of a handler that raised CancelledError while its caller continues."""
+    """Build the error for a handler that raised CancelledError without being cancelled."""
     return RuntimeError(
         "The handler raised CancelledError. If it awaits a task that was cancelled, catch that "
         "error."

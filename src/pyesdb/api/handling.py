@@ -28,7 +28,7 @@ from pyesdb.runtime.telemetry.log import logger
 
 S = TypeVar("S")
 _LOADS = 20
-"""The maximum number of attempts to load. A gap that outlasts them is not caused by a scavenge."""
+"""The limit on load attempts. A gap that persists this long is not caused by a scavenge."""
 
 
 class DecisionRunner(ABC, Generic[S]):
@@ -41,11 +41,11 @@ class DecisionRunner(ABC, Generic[S]):
 
     @abstractmethod
     def _result(self, answer: Any) -> Awaitable[Any]:
-        """Wait for what a method of the store has returned."""
+        """Resolve the return value of a sync or async store method."""
 
     @abstractmethod
     async def _decision(self, answer: Any) -> Any:
-        """Wait for what `decide` has returned."""
+        """Resolve the return value of a sync or async `decide`."""
 
     @abstractmethod
     async def _for_each(self, events: Any, add: Callable[[RecordedEvent], None]) -> None: ...
@@ -105,7 +105,7 @@ class DecisionRunner(ABC, Generic[S]):
                 if conflict is None:
                     raise
                 raise conflict from error  # the conflicts used up the time
-            except (e.CommandMismatch, e.OutcomeUnknown):  # an earlier call may have stored it
+            except (e.CommandMismatch, e.OutcomeUnknown):  # an earlier call may have succeeded
                 with suppress(e.PyesdbError):
                     if handled := await self._find_earlier():
                         return handled
@@ -116,7 +116,7 @@ class DecisionRunner(ABC, Generic[S]):
         return Handled(fold.state, result, self._retries)
 
     async def _load_and_decide(self) -> tuple[Fold[S], StreamVersion, list[Any]] | Handled[S]:
-        """If `decide` refuses a state that proves outdated, decide once more."""
+        """Load the state and call `decide`. If it raises on a stale state, retry once."""
         fold, version = await self._load()
         try:
             return fold, version, await self._decide(fold.state)
@@ -128,7 +128,7 @@ class DecisionRunner(ABC, Generic[S]):
             refused_extent = fold.extent
             fold, version = await self._load()
             if self._order.repeated and (handled := await self._find_earlier()):
-                return handled  # the lagging node did not know the earlier call
+                return handled  # the earlier call became visible only after catching up
             if fold.extent == refused_extent:
                 raise
         return fold, version, await self._decide(fold.state)
@@ -220,7 +220,7 @@ class DecisionRunner(ABC, Generic[S]):
         return Handled(fold.state, outcome, self._retries)
 
     async def _record_snapshot(self, fold: Fold[S], version: StreamVersion, result: Result) -> None:
-        """Record a snapshot if one is due. It is an optimisation: the events are stored already."""
+        """Record a snapshot if one is due. This is optional: the events are already stored."""
         codec, stream, every = self._codec, self._order.target, self._order.snapshot_every
         if codec is None or not every or not isinstance(stream, str):
             return
@@ -261,7 +261,7 @@ class DecisionRunner(ABC, Generic[S]):
         guarded = replace(command, loaded_at=fold.loaded_at)
         try:
             outcome = await self._result(self._store._submit(guarded))
-        except (e.RequestError, e.NewerFormat):  # an earlier release, which cannot redact
+        except (e.RequestError, e.NewerFormat):  # older releases cannot redact: no guard needed
             outcome = await self._result(self._store._submit(command))
         return outcome.value is not None
 

@@ -1,4 +1,4 @@
-"""Converts the arguments of both `redact` methods into a job."""
+"""Converts the arguments of sync and async `redact` into a job."""
 
 from collections.abc import Iterable, Mapping
 from itertools import islice
@@ -23,7 +23,7 @@ def redaction(
     keep_snapshots: object,
     dry_run: object,
 ) -> Redaction:
-    """Return the checked job. Raises RequestError."""
+    """Validate the arguments and build the redaction job. Raises RequestError."""
     replacements = _encode_values(DATA, data) | _encode_values(METADATA, metadata)
     if whole_data is not None:
         replacements[DATA] = encode_data(whole_data, None, "The new data")[0]
@@ -53,5 +53,5 @@ def _encode_values(part: str, values: Any) -> Replacements:
         raise RequestError(
             f"The argument {part} must map paths to new values, as in {{'customer.email': '***'}}."
         )
-    # Spaces around a raw value would make each repetition a change.
+    # Strip raw values, or their whitespace would make a repeated redaction count as a change.
     return {f"{part}.{path}": encode(value, "A new value").strip() for path, value in pairs.items()}

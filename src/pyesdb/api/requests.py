@@ -36,12 +36,12 @@ def delete(
 
 
 def _optional_flag(value: object, name: str) -> bool | UnsetType:
-    """Check a flag that older releases do not know. It is sent only if it is set."""
+    """Validate a flag. False becomes UNSET, because older releases do not know the field."""
     return check_bool(value, name) or UNSET
 
 
 def _optional_number(value: object, name: str) -> int | UnsetType:
-    """Check a number that older releases do not know. It is sent only if it is given."""
+    """Validate a number. None becomes UNSET, because older releases do not know the field."""
     return UNSET if value is None else check_int(value, name)
 
 

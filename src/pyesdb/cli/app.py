@@ -48,7 +48,7 @@ from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Version
 
 _ALIASES = {"subscription": "sub", "follow": "tail"}
-"""Terms of the Python API that work as commands. click's spelling hint would not match them."""
+"""Python API terms accepted as command aliases, since click's typo hints would not match them."""
 
 
 class ExitCodeGroup(click.Group):
@@ -82,7 +82,7 @@ class ExitCodeGroup(click.Group):
         return code if isinstance(code, int) else exits.OK
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Return the command of a name or of an alias. Aliases are not listed in the help."""
+        """Look up a command by name or alias. Aliases are not listed in the help."""
         return super().get_command(ctx, _ALIASES.get(cmd_name, cmd_name))
 
     def invoke(self, ctx: click.Context) -> Any:
@@ -97,7 +97,7 @@ class ExitCodeGroup(click.Group):
 
 
 def _flush_stdout() -> None:
-    """Write the output that was printed before an error, if it can be written."""
+    """Flush any output printed before an error, if stdout is still writable."""
     try:
         sys.stdout.flush()
     except OSError:

@@ -28,7 +28,7 @@ BATCH_BYTES = 3 << 20
 _READ_EVENTS = 16
 """How many redeliveries are read between two checks of the size."""
 _SHORT_S = 1.0
-"""A shorter wait may end before the consumer has stored its cursor past unselected events."""
+"""With a wait below this, the claim may end before the cursor is stored past unselected events."""
 
 
 class Batch(NamedTuple):

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def has_task_ended(owner: Owner) -> bool:
-    """True if the task is done. It presumably passed its event on, as a `wait_for` task does."""
+    """True if the task is done. Assume that it handed its event on, as a `wait_for` task does."""
     return not isinstance(owner, asyncio.Task) or owner.done()
 
 
@@ -89,7 +89,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         store, steps = await self._begin()
         if self._steps is None:  # if two tasks started the consumer, the first one wins
             self._store, self._steps = store, steps
-            steps.set_window(self._share)  # it may have changed before the start
+            steps.set_window(self._share)  # the window may have changed during startup
             if self._stopped:
                 steps.stop()
         return self._steps

@@ -129,7 +129,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
             if failed and self._pending_fetch is fetch:
                 self._pending_fetch = None
             raise
-        if self._pending_fetch is fetch:  # if two tasks awaited it, only one uses the result
+        if self._pending_fetch is fetch:  # if two tasks await this fetch, only one uses it
             follow.put(*part)
             self._pending_fetch = None
 

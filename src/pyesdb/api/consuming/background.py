@@ -30,7 +30,7 @@ RETRY_S, RETRY_MAX_S = 1.0, 10.0
 _POLL_S = 0.01
 
 TIMER_MAX_S = 5.0
-"""The timer's longest delay, so that its thread can exit soon if the work becomes unnecessary."""
+"""Caps the timer's delay, so that the timer thread exits soon after its work becomes obsolete."""
 
 
 class BackgroundSender:
@@ -228,5 +228,5 @@ class BackgroundSender:
             )
             self.stop()
         self._on_answer(error if isinstance(error, PyesdbError) else None)
-        self._posted = None  # last, so that a second call can finish after an exception
+        self._posted = None  # clear last, so a second call can finish after an exception
         self.arm()

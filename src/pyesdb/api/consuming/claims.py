@@ -181,7 +181,7 @@ class Claims:
         finally:
             if sent:
                 self._stop_awaiting(sent[0])
-                if sent[0].batch and sent[0] in self.unknown:  # a duplicate ack beats a late ack
+                if sent[0].batch and sent[0] in self.unknown:  # resend: better twice than late
                     self.background.requeue(sent[0].batch)
 
     def _stop_awaiting(self, sent: SentCommand) -> None:
@@ -196,7 +196,7 @@ class Claims:
         try:
             outcome = yield Submit(sent.command, timeout_s)
         except OutcomeUnknown as error:
-            # waiting for the server has used up the time
+            # Retry once, unless an unreachable server has already used up the timeout.
             if again or self.store.is_unreachable(error):
                 raise
             return (yield from self._submit(sent, timeout_s, again=True))

@@ -87,7 +87,7 @@ class ConsumerSteps(Claims):
         *,
         hidden: bool | UnsetType = UNSET,
     ) -> None:
-        """`share` is the maximum number of events to hold. For `ended(owner)`, see `InFlight`."""
+        """`share` limits the number of held events. `InFlight` explains the `ended` callback."""
         in_flight = InFlight(urandom(16), row.kept, ended)
         super().__init__(store, row.number, in_flight, row.cursor, self._on_background)
         self.name = name
@@ -172,7 +172,7 @@ class ConsumerSteps(Claims):
                 yield Wait(None if limit == inf else limit)
             return None
         finally:
-            self.group.leave(waiter)  # first, because other waiters may need only the turn
+            self.group.leave(waiter)  # leave first: others may be waiting only for the turn
             self._waiters.remove(waiter)
             self._waiting_owners.remove(owner)
             for signal in self._signals:
@@ -281,7 +281,7 @@ class ConsumerSteps(Claims):
         )
         self._outage.on_answer()
         if poll is None:
-            yield from self._settle(timeout_s)  # a subscription that replaces it accepts the acks
+            yield from self._settle(timeout_s)  # a replacement subscription would accept the acks
             raise SubscriptionRemoved("removed")
         self._apply_poll(poll)
         if poll.late:
@@ -307,7 +307,7 @@ class ConsumerSteps(Claims):
             self.settings = poll.kept
         self._can_defer = poll.defers
         self.cursor, self.scanned = poll.cursor, poll.scanned
-        if poll.events:  # they are not claimed yet
+        if poll.events:  # stop before these events, which are not claimed yet
             self.scanned = poll.events[0].position - 1
 
     def _is_held_back(self, poll: q.PollResult) -> bool:
@@ -340,7 +340,7 @@ class ConsumerSteps(Claims):
         fields = self.number, self.settings.epoch, consumer, poll.cursor, poll.scanned
 
         def claim(batch: Settlements) -> c.Command | None:
-            if in_flight.closed:  # the claim would come after the consumer has left
+            if in_flight.closed:  # never claim after the consumer has left
                 return None
             rest = positions, capacity, wants_batch, batch.acks, batch.nacks
             return c.with_digest(c.Claim, uuid7_bytes(), *fields, *rest)
@@ -540,7 +540,7 @@ class ConsumerSteps(Claims):
                 self.background.stop()  # takes no lock, so it is safe in a forked child
                 return
             self.in_flight.close()
-            if self.is_orphaned:  # its `Database` is closed, but others still use the store
+            if self.is_orphaned:  # this `Database` is closed, but others still use the store
                 self.leave()
                 return
             interrupted = cause is not None and not isinstance(cause, (Exception, GeneratorExit))
@@ -569,7 +569,7 @@ class ConsumerSteps(Claims):
         yield from self.flush(waiter, end)
         self.flushing.append(waiter)
         try:
-            while self.unknown:  # another thread's claim would leave its events in flight
+            while self.unknown:  # resolve other threads' claims, or their events stay in flight
                 if not (yield from self._resolve(_remaining_s(end))):
                     yield self._wait_until(end)
         finally:

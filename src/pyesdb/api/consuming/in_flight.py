@@ -83,7 +83,7 @@ class InFlight:
         self.slow_s = 0.0
         """The longest duration of a handler that outlasted its lease."""
         self._streams: dict[str, list[Owner]] = {}
-        """The owners of events by stream, one entry for each event."""
+        """Maps each stream to its current owners, with one list entry per held event."""
         self._acks: list[int] = []
         self._nacks: list[Nack] = []
         self._sent: dict[int, Settlements] = {}
@@ -254,7 +254,7 @@ class InFlight:
         delivery = self.check_delivered(event)
         with self._mutex:
             if self._is_redelivered(delivery):
-                return  # too late
+                return  # the redelivery supersedes this nack
             was_acked, previous = (
                 delivery.position in self._postponed_acks,
                 self._previous.get(delivery.position),

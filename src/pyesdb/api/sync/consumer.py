@@ -224,7 +224,7 @@ class Consumer(Iterator[DeliveredEvent]):
         self._store = store
         self._steps = steps
         self._take = steps.take
-        self._owner = owner  # not in `steps`, whose reference cycle would keep it alive longer
+        self._owner = owner  # held here: the reference cycle in `steps` would delay its collection
 
     def __repr__(self) -> str:
         return f"<Consumer of {self._steps.name!r} in {self._store.store_id!r}>"
@@ -254,7 +254,7 @@ class Consumer(Iterator[DeliveredEvent]):
     def _next(self, timeout_s: float | None) -> DeliveredEvent | None:
         if self._steps.stopped:
             return None
-        owner = current_thread()  # not the thread's id, because ids are reused
+        owner = current_thread()  # use the Thread object, because thread ids are reused
         event = self._take(owner)
         if event is None:
             waiter = SyncWaiter()

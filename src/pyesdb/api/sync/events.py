@@ -12,7 +12,7 @@ from pyesdb.model.states import StreamVersion
 
 
 def _pages(read: Read, page: list[RecordedEvent], _owner: object) -> Iterator[list[RecordedEvent]]:
-    """Yield the pages. A `for` loop keeps only this generator, so it must refer to the owner."""
+    """Yield pages. `_owner` keeps the database open when a loop holds only this generator."""
     while page:
         yield page
         page = read.next_page()

@@ -30,17 +30,17 @@ EXPECTED = "The expected state of the stream: any (default), none, exists, or a 
 
 
 class Expected(ParamType):
-    """any, none, exists, or a version."""
+    """An expected-version parameter: "any", "none", "exists" or a version number."""
 
     name = "any|none|exists|VERSION"
 
     def shell_complete(self, ctx: Any, param: Any, incomplete: str) -> list[CompletionItem]:
-        """Complete the words. The shell cannot know the versions."""
+        """Complete only the keywords; version numbers are not known here."""
         words = ("any", "none", "exists")
         return [CompletionItem(word) for word in words if word.startswith(incomplete)]
 
     def convert(self, value: Any, param: Any, ctx: Any) -> pyesdb.ExpectedVersion:
-        """Return the state or version that a word stands for."""
+        """Parse the argument as a stream state or a version number."""
         words = {
             "any": pyesdb.StreamState.ANY,
             "none": pyesdb.StreamState.NO_STREAM,

@@ -171,7 +171,7 @@ def verify(
 
 
 def reached_text(store: "RestoredStore") -> str:
-    """The end of a sentence that names the time which a restore has reached."""
+    """Return the suffix ", as of TIME" for a restored store, or "" if the time is unknown."""
     return f", as of {store.reached.isoformat(timespec='seconds')}" if store.reached else ""
 
 

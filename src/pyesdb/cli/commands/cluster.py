@@ -76,7 +76,7 @@ def dev(nodes: int | None) -> int:
         for node in local.iter_exits():
             report_warning(_exit_message(node), RuntimeWarning, as_json=current().json)
     except KeyboardInterrupt:
-        return exits.OK  # the regular end
+        return exits.OK  # Ctrl-C is the normal way to stop
     finally:
         local.stop()
     return exits.FAILED

@@ -79,7 +79,7 @@ def _explain(plan: LogRecovery) -> None:
 
 
 def _print_losses(recovery: LogRecovery) -> None:
-    """Name the stores that are known to have had more entries than their newest copies."""
+    """List the stores whose newest replica is known to be missing log entries."""
     for log in recovery.logs:
         if log.lost and log.node:
             click.echo(

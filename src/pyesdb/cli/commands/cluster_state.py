@@ -178,7 +178,7 @@ def _problems(report: ClusterStatus, limit: int) -> Iterable[str]:
         if node.problem:
             yield f"node {node.node}: {node.problem}"
     for store in report.stores[:limit]:
-        if store.problem and not store.shared_stream:  # a warning covers the whole stream
+        if store.problem and not store.shared_stream:  # shared NATS streams get their own warning
             yield f"store {store.store}: {store.problem}"
         for copy in store.copies:
             if copy.problem:

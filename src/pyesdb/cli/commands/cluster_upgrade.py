@@ -1,4 +1,4 @@
-"""`pyesdb cluster upgrade`: the last step after all nodes have got a new release."""
+"""`pyesdb cluster upgrade`: finishes an upgrade once every node runs the new release."""
 
 import click
 

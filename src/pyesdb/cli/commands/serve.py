@@ -145,7 +145,7 @@ def serve(
             "origins": allowed_origins,
         }
         schedule = _backup_schedule(db, settings, backup_to)
-        # before the server, so that the last round follows the last call
+        # Start shipping before the server, so that it stops later and includes the last call.
         stack.enter_context(_shipping(db, settings, backup_to, joined))
         link = LoginLink() if local and _may_print_link(form) else None
         options = ServiceOptions(
@@ -211,7 +211,7 @@ def _wants_kurrent(settings: LoadedConfig, *, flag: bool) -> bool:
 def _is_installed(module: str) -> bool:
     try:
         return find_spec(module) is not None
-    except ModuleNotFoundError:  # its parent package is missing
+    except ModuleNotFoundError:  # the module's parent package is missing
         return False
 
 
@@ -237,7 +237,7 @@ def _kurrent_url(*, is_open: bool, tls: bool) -> str:
 
 
 def _may_print_link(form: "Form") -> bool:
-    """True if the console is installed and the output is a terminal. A pipe may lead to a log."""
+    """True if the console is installed and stdout is a terminal. Piped output may be logged."""
     is_interactive = sys.stdout.isatty() and form == "text" and not current().json
     return is_interactive and all(map(find_spec, ("starlette", "jinja2")))
 
@@ -385,7 +385,7 @@ def _shipping(
 def _backup_schedule(
     db: pyesdb.Database, settings: LoadedConfig, directory: str | None
 ) -> "BackupSchedule | None":
-    """The schedule for backups of all stores, if the settings name a directory for that."""
+    """Return the backup schedule for all stores, if a backup directory is configured."""
     from pyesdb.operations.backup_schedule import BackupSchedule
 
     if directory is None or is_bucket_url(directory):

@@ -195,7 +195,7 @@ def watch(name: str, every: float, limit: int | None) -> None:
                     _print_progress(info, previous)
                 previous = info
         except KeyboardInterrupt:
-            return  # the regular end
+            return  # Ctrl-C is the normal way to stop
 
 
 def _print_progress(info: pyesdb.SubscriptionInfo, last: pyesdb.SubscriptionInfo | None) -> None:

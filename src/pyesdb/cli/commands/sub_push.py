@@ -92,7 +92,7 @@ def _secret(path: str | None) -> tuple[str, str]:
 
 @contextmanager
 def _stop_on_signals(stop: Callable[[], None]) -> Generator[None]:
-    """Let Ctrl-C and SIGTERM end the consumer after its requests in flight."""
+    """On Ctrl-C or SIGTERM, stop the consumer once its requests in flight have finished."""
     numbers = signal.SIGINT, signal.SIGTERM
     previous_handlers = [signal.signal(number, lambda _n, _f: stop()) for number in numbers]
     try:

@@ -83,4 +83,4 @@ def _print(
                 if count == limit:
                     return
     except KeyboardInterrupt:
-        return  # the regular end
+        return  # Ctrl-C is the normal way to stop

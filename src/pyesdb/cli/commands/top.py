@@ -63,7 +63,7 @@ def top(every: float, once: bool, sort: str) -> None:
                     return
                 previous = latest
         except KeyboardInterrupt:
-            return  # the regular end
+            return  # Ctrl-C is the normal way to stop
 
 
 def _lag(store: StoreActivity) -> int:

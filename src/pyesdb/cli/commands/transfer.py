@@ -1,4 +1,4 @@
-"""`pyesdb export` and `pyesdb import`: events of a store into a file, and back."""
+"""`pyesdb export` and `pyesdb import`: copy events between a store and a file."""
 
 import os
 import re
@@ -28,14 +28,14 @@ OTHER_FORMATS = {
     ".db": "a database", ".sqlite": "a database", ".zip": "an archive", ".tar": "an archive",
     ".tgz": "an archive", ".bz2": "compressed with bzip2", ".xz": "compressed with xz",
 }  # fmt: skip
-"""Extensions of file names that an export must not have, with the format they stand for."""
+"""File extensions that `export` refuses, mapped to the format that each one implies."""
 FORMATS = ("jsonl", "cloudevents")
 NUMBER = click.IntRange(min=0)
 
 
 @contextmanager
 def _file_errors(file: str) -> Generator[None]:
-    """Turn an error of opening or writing the file into a usage error."""
+    """Convert a failure to open or write the file into a usage error."""
     try:
         yield
     except (BrokenPipeError, pyesdb.PyesdbError):

@@ -97,7 +97,7 @@ def _warn_of_stale_backup() -> None:
 
 @contextmanager
 def _open_source() -> Generator[pyesdb.Database]:
-    """The database to back up. Unlike other commands, a backup reads a stopped node's directory."""
+    """Open the database to back up, which may be the directory of a stopped cluster node."""
     with ExitStack() as stack:
         try:
             db = stack.enter_context(database(read_only=True))
@@ -344,4 +344,3 @@ def copy(source: str, target: str, as_of: int | datetime | None) -> None:
 
 
 COMMANDS = (backup, restore, copy)
-"""The commands that `pyesdb store` gets from this module."""

@@ -197,7 +197,7 @@ def clean(
     """
     from pyesdb.operations import CleanUp, clean_up
 
-    if prefix == "":  # an unset variable in a script: it would match every store
+    if prefix == "":  # likely an unset shell variable, which must not match every store
         raise click.UsageError("--prefix is empty. Specify a prefix, or omit the option.")
     policy = CleanUp(
         action=action,
@@ -232,4 +232,3 @@ def _outcome(row: "Row") -> str:
 
 
 COMMANDS = (recover, erase, trash, update, freeze, thaw, clean)
-"""The commands that `pyesdb store` gets from this module."""

@@ -46,7 +46,7 @@ class StoreSelection:
 
     @classmethod
     def of(cls, store_id: str | None, prefix: str | None, tags: Sequence[str]) -> "StoreSelection":
-        """Take the parameters that `store_or_filter` adds."""
+        """Build a selection from the parameters that `store_or_filter` adds."""
         return cls(() if store_id is None else (store_id,), prefix, tags)
 
     def for_each(self, db: pyesdb.Database, act: Callable[[str], None]) -> int:

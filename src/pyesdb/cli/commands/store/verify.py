@@ -53,7 +53,7 @@ def _verify(
 
         return verify_catalog(db, on_progress=on_progress)
     result = db.store(store_id).verify(on_progress=on_progress)
-    if result.ok and not is_remote():  # a read-only handle does not clear the store's damage marker
+    if result.ok and not is_remote():  # clear the damage marker; a read-only handle does not
         damage.clear(Path(db.get_store_config(store_id).data_dir, "store.db"))
     return result
 
