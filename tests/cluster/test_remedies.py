@@ -97,7 +97,10 @@ FOLLOWED = {
 """The test that does what each remedy says, and then reads the events."""
 
 WRITERS = {
-    "cli/commands/cluster_state.py": "_print _status _upgrade_notes _problems _notes _verdict",
+    "cli/commands/cluster_state.py": (
+        "_print_status _format_status _upgrade_notes _problem_lines _replica_notes "
+        "_summarize_health"
+    ),
     "cluster/admin/status.py": "describe _short_of_nodes _stores _node",
     "cluster/logs/comparison.py": "compare_replicas _problem_of _replica_status _remedy_for "
     "_remedy_for_history",

@@ -488,7 +488,7 @@ def test_a_late_copy_of_a_call_that_was_given_up_stores_nothing(
     """The call was repeated with its id and another decision; then the first call arrives."""
     command = uuid4()
     first = own_store.handle(SEATS, "s", lambda seats: sold(0), command_id=command)
-    monkeypatch.setattr("pyesdb.api.handling.DecisionRunner._find_earlier", _nothing_known)
+    monkeypatch.setattr("pyesdb.api.handling.DecisionRunner._find_earlier_result", _nothing_known)
     with pytest.raises(pyesdb.CommandMismatch):
         own_store.handle(SEATS, "s", lambda seats: sold(5), command_id=command)
     assert first.result.version == 0

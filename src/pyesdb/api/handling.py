@@ -76,7 +76,7 @@ class DecisionRunner(ABC, Generic[S]):
         order = self._order
         if order.snapshot_every is not None:
             self._codec = codec_of(order.decider, order.types)
-        if order.repeated and (handled := await self._find_earlier()):
+        if order.repeated and (handled := await self._find_earlier_result()):
             return handled
         ticket = self._ticket((self._store._place, order.target))
         try:
@@ -107,11 +107,11 @@ class DecisionRunner(ABC, Generic[S]):
                 raise conflict from error  # the conflicts used up the time
             except (e.CommandMismatch, e.OutcomeUnknown):  # an earlier call may have succeeded
                 with suppress(e.PyesdbError):
-                    if handled := await self._find_earlier():
+                    if handled := await self._find_earlier_result():
                         return handled
                 raise
         ticket.leave()
-        await self._reread(fold, result)
+        await self._fold_appended(fold, result)
         await self._record_snapshot(fold, version, result)
         return Handled(fold.state, result, self._retries)
 
@@ -127,7 +127,7 @@ class DecisionRunner(ABC, Generic[S]):
             await self._result(backend.catch_up(self._deadline.remaining_s))
             refused_extent = fold.extent
             fold, version = await self._load()
-            if self._order.repeated and (handled := await self._find_earlier()):
+            if self._order.repeated and (handled := await self._find_earlier_result()):
                 return handled  # the earlier call became visible only after catching up
             if fold.extent == refused_extent:
                 raise
@@ -184,7 +184,7 @@ class DecisionRunner(ABC, Generic[S]):
         fold.loaded_at = loaded.events.head
         return loaded.version
 
-    async def _reread(self, fold: Fold[S], result: Result) -> None:
+    async def _fold_appended(self, fold: Fold[S], result: Result) -> None:
         """Fold the stored events. An error here must say that the decision is stored.
 
         The events are read back by position, because retention may have hidden some already, and an
@@ -201,7 +201,7 @@ class DecisionRunner(ABC, Generic[S]):
             )
             raise
 
-    async def _find_earlier(self) -> Handled[S] | None:
+    async def _find_earlier_result(self) -> Handled[S] | None:
         """Return what an earlier call with this command id has stored, if that is known."""
         target, command_id = self._order.target, self._order.command_id
         outcome: Result | str | None = await self._result(self._store.outcome(command_id))

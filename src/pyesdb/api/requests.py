@@ -290,7 +290,7 @@ def has_reached(found: q.Reached, at_least: Token | int, store_id: str, incarnat
     return found.applied >= at_least.applied
 
 
-def not_reached(at_least: object) -> DeadlineExceeded:
+def not_reached_error(at_least: object) -> DeadlineExceeded:
     """Build the error for a read that timed out while waiting for `at_least`."""
     return DeadlineExceeded(
         f"The store did not reach at_least={at_least} before the deadline. Try again."
@@ -398,10 +398,10 @@ class UnparkSteps:
         if self._parts is None:
             if self._after is None:
                 return None
-            return self._command(None, self._after)
-        return self._command(self._parts.pop(0), 0) if self._parts else None
+            return self._build_command(None, self._after)
+        return self._build_command(self._parts.pop(0), 0) if self._parts else None
 
-    def _command(self, positions: tuple[int, ...] | None, after: int) -> c.Unpark:
+    def _build_command(self, positions: tuple[int, ...] | None, after: int) -> c.Unpark:
         fields = self._name, self._replay, positions, after, CLAIM_EVENTS_MAX
         return c.with_digest(c.Unpark, uuid7_bytes(), *fields)
 

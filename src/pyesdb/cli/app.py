@@ -63,9 +63,9 @@ class ExitCodeGroup(click.Group):
         extra["standalone_mode"] = False
         with warnings.catch_warnings():
             warnings.showwarning = partial(failures.report_warning, as_json="--json" in words)
-            sys.exit(self._exit_code(words, prog_name, extra))
+            sys.exit(self._run_command(words, prog_name, extra))
 
-    def _exit_code(self, words: list[str], prog_name: str | None, extra: dict[str, Any]) -> int:
+    def _run_command(self, words: list[str], prog_name: str | None, extra: dict[str, Any]) -> int:
         as_json = "--json" in words
         try:
             code = super().main(words, prog_name, **extra)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast, 
 
 import pyesdb
 from pyesdb.api import requests
-from pyesdb.api.sync.consumer import check_run, is_any
+from pyesdb.api.sync.consumer import check_run, is_handler_kind
 from pyesdb.api.typed import resolve_types
 from pyesdb.model.durations import seconds
 from pyesdb.model.errors import RequestError
@@ -181,7 +181,7 @@ class Declaration:
 
         def register(handler: H) -> H:
             check_run(handler, 1)
-            if is_any(handler, inspect.iscoroutinefunction) and not self.is_async:
+            if is_handler_kind(handler, inspect.iscoroutinefunction) and not self.is_async:
                 raise RequestError("An asynchronous handler needs AsyncWorker.")
             self._add(
                 ConsumerPlan(

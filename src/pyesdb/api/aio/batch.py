@@ -65,7 +65,7 @@ async def claim(
         return Batch(events, steps.number, steps.in_flight.lease, to_datetime(now_us()) + left)
 
 
-def _size(events: Sequence[DeliveredEvent]) -> int:
+def _total_bytes(events: Sequence[DeliveredEvent]) -> int:
     return sum(len(event.data) + len(raw_metadata(event)) for event in events)
 
 
@@ -98,7 +98,7 @@ class _BatchSteps(ConsumerSteps):
             page = yield from super()._read_redeliveries(redeliveries[:_READ_EVENTS], lease)
             events, size, redeliveries = (
                 events + page,
-                size + _size(page),
+                size + _total_bytes(page),
                 redeliveries[_READ_EVENTS:],
             )
         self.in_flight.return_unread([position for position, _, _ in redeliveries])
@@ -106,10 +106,10 @@ class _BatchSteps(ConsumerSteps):
 
     def take_batch(self, first: DeliveredEvent) -> list[DeliveredEvent]:
         """Take the claimed events that fit, and return the others to the subscription."""
-        events, size = [first], _size([first])
+        events, size = [first], _total_bytes([first])
         while size < BATCH_BYTES and (event := self.take(asyncio.current_task())) is not None:
             events.append(event)
-            size += _size([event])
+            size += _total_bytes([event])
         self.release_undelivered()
         return events
 

@@ -136,7 +136,7 @@ class AsyncStoreCalls:
             await store.ask(q.Progress()), at_least, store.store_id, store.incarnation
         ):
             if now() >= end:
-                raise requests.not_reached(at_least)
+                raise requests.not_reached_error(at_least)
             await asyncio.sleep(requests.CHECK_S)
 
 

@@ -269,7 +269,7 @@ class Claims:
         fields = self.number, batch.epoch, self.in_flight.lease.consumer
         return c.with_digest(c.Settle, uuid7_bytes(), *fields, batch.acks, batch.nacks)
 
-    def _resolve(self, timeout_s: float) -> Generator[Step, Any, bool]:
+    def _resend_unknown(self, timeout_s: float) -> Generator[Step, Any, bool]:
         """Resend the commands with an unknown outcome, under their original ids.
 
         Return True if any command was resent, in which case `InFlight` may have new events.

@@ -89,7 +89,7 @@ class ConsumerSteps(Claims):
     ) -> None:
         """`share` limits the number of held events. `InFlight` explains the `ended` callback."""
         in_flight = InFlight(urandom(16), row.kept, ended)
-        super().__init__(store, row.number, in_flight, row.cursor, self._on_background)
+        super().__init__(store, row.number, in_flight, row.cursor, self._on_background_outcome)
         self.name = name
         self.hidden = hidden
         self.check_delivered = in_flight.check_delivered
@@ -150,10 +150,10 @@ class ConsumerSteps(Claims):
                 event = self.take(owner)
                 if event is not None:
                     return event
-                self._check_full()
+                self._check_window()
                 limit, outdated = inf, False
                 if self.group.enter(waiter):
-                    self._listen(waiter)
+                    self._register_waiter(waiter)
                     limit = yield from self._try_poll(end, grace_s)
                     outdated = self._outdated
                     if not self._idle:  # only this consumer is blocked, so let others poll
@@ -193,12 +193,12 @@ class ConsumerSteps(Claims):
         changes = self.store.changes
         return changes.head, changes.external, self.group.changed
 
-    def _listen(self, waiter: Waiter) -> None:
+    def _register_waiter(self, waiter: Waiter) -> None:
         """Register the waiter before the poll, so that any change after the poll wakes it."""
         for signal in self._signals:
             signal.add(waiter)
 
-    def _check_full(self) -> None:
+    def _check_window(self) -> None:
         """Raise WindowFull if the waiting callers hold the whole window, which would deadlock."""
         in_flight = self.in_flight
         if self._capacity() <= 0:
@@ -264,7 +264,7 @@ class ConsumerSteps(Claims):
     def _poll(self, timeout_s: float) -> Generator[Step, Any, float]:
         in_flight = self.in_flight
         self._idle = False
-        if (yield from self._resolve(timeout_s)):
+        if (yield from self._resend_unknown(timeout_s)):
             return 0
         in_flight.check_leases()
         if not in_flight.ready:
@@ -459,7 +459,7 @@ class ConsumerSteps(Claims):
         try:
             while True:
                 self.check()
-                yield from self._resolve(_remaining_s(end))
+                yield from self._resend_unknown(_remaining_s(end))
                 unsent, sent = self.in_flight.pending_acks()
                 if unsent:
                     yield from self._settle(_remaining_s(end))
@@ -508,7 +508,7 @@ class ConsumerSteps(Claims):
         if error is not None:
             raise error.with_traceback(None)
 
-    def _on_background(self, error: PyesdbError | None) -> None:
+    def _on_background_outcome(self, error: PyesdbError | None) -> None:
         """Handle the outcome of a batch that was sent in the background."""
         if isinstance(error, Ended):
             self._end(error)
@@ -545,7 +545,7 @@ class ConsumerSteps(Claims):
                 return
             interrupted = cause is not None and not isinstance(cause, (Exception, GeneratorExit))
             limit = min(self.timeout_s, _INTERRUPTED_S) if interrupted else self.timeout_s
-            yield from self._return_all(waiter, time.monotonic() + limit)
+            yield from self._release_all_events(waiter, time.monotonic() + limit)
         except SubscriptionRemoved:
             self.background.stop()
         except PyesdbError as error:
@@ -562,7 +562,7 @@ class ConsumerSteps(Claims):
         else:
             self.background.stop()
 
-    def _return_all(self, waiter: Waiter, end: float) -> Steps:
+    def _release_all_events(self, waiter: Waiter, end: float) -> Steps:
         has_events = (
             bool(self.unknown) or not self.in_flight.empty or bool(self.in_flight.pending_acks()[1])
         )
@@ -570,7 +570,7 @@ class ConsumerSteps(Claims):
         self.flushing.append(waiter)
         try:
             while self.unknown:  # resolve other threads' claims, or their events stay in flight
-                if not (yield from self._resolve(_remaining_s(end))):
+                if not (yield from self._resend_unknown(_remaining_s(end))):
                     yield self._wait_until(end)
         finally:
             self.flushing.remove(waiter)

@@ -34,7 +34,7 @@ def check_run(handler: object, workers: object) -> int:
     """Validate the arguments of `run` and return the number of workers. Raises RequestError."""
     if not callable(handler):
         raise RequestError(f"handler must be callable, not {handler!r:.60}.")
-    if is_any(handler, inspect.isgeneratorfunction, inspect.isasyncgenfunction):
+    if is_handler_kind(handler, inspect.isgeneratorfunction, inspect.isasyncgenfunction):
         raise RequestError(
             f"{handler!r:.60} is a generator function: calling it would not handle the event; use "
             "a function without `yield`."
@@ -44,7 +44,7 @@ def check_run(handler: object, workers: object) -> int:
     return workers
 
 
-def is_any(handler: object, *kinds: Callable[[Any], bool]) -> bool:
+def is_handler_kind(handler: object, *kinds: Callable[[Any], bool]) -> bool:
     """Return True if the handler, or its `__call__` method, satisfies one of the predicates."""
     call_method = getattr(type(handler), "__call__", None)  # noqa: B004  (the method itself is needed)
     return any(predicate(handler) or predicate(call_method) for predicate in kinds)
@@ -53,7 +53,7 @@ def is_any(handler: object, *kinds: Callable[[Any], bool]) -> bool:
 def run(consumer: "Consumer", handler: Handler, workers: int) -> None:
     """Handle events until the consumer is stopped."""
     count = check_run(handler, workers)
-    if is_any(handler, inspect.iscoroutinefunction):
+    if is_handler_kind(handler, inspect.iscoroutinefunction):
         raise _awaitable_error(handler)
     try:
         if count == 1:

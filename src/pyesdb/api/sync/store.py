@@ -139,7 +139,7 @@ class StoreCalls:
             store.ask(q.Progress()), at_least, store.store_id, store.incarnation
         ):
             if time.monotonic() >= end:
-                raise requests.not_reached(at_least)
+                raise requests.not_reached_error(at_least)
             time.sleep(requests.CHECK_S)
 
 

@@ -55,7 +55,7 @@ class Expected(ParamType):
         )
 
 
-def _stdin_events(event_of: Callable[[bytes, str], pyesdb.NewEvent]) -> list[pyesdb.NewEvent]:
+def _read_stdin_events(event_of: Callable[[bytes, str], pyesdb.NewEvent]) -> list[pyesdb.NewEvent]:
     """Decode one event from each line that is not blank. An error names the line."""
     from pyesdb.transfer.reading import Lines
 
@@ -76,7 +76,7 @@ def _is_json(content_type: str | None) -> bool:
     return content_type is None or is_json(str(content_type))
 
 
-def _event_of_json(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.NewEvent:
+def _decode_event(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.NewEvent:
     """Decode an event in the format that `pyesdb read --json` prints."""
     from pyesdb.transfer.times import parse_time
 
@@ -114,20 +114,20 @@ def _event_of_json(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.New
     )
 
 
-def _events(
+def _parse_events(
     event_type: str, data: str | None, event_id: UUID | None, shared: dict[str, Any]
 ) -> list[pyesdb.NewEvent]:
     """Return the events of one call, all decoded before the database is opened."""
     if event_type == STDIN:
         if data is not None or event_id is not None:
             raise click.UsageError("With TYPE -, each line of stdin has the type, data and id.")
-        return _stdin_events(lambda line, what: _event_of_json(line, what, shared))
+        return _read_stdin_events(lambda line, what: _decode_event(line, what, shared))
     if data == STDIN:
         if event_id is not None:
             raise click.UsageError(
                 "--id applies to one event, but stdin has several. Put an id in each line."
             )
-        return _stdin_events(
+        return _read_stdin_events(
             lambda line, what: pyesdb.NewEvent(event_type, json_text(line, what), **shared)
         )
     value = None if data is None else json_text(data, "DATA")
@@ -164,7 +164,7 @@ def append(
     Many events are one append: all or nothing.
     """  # noqa: D301
     shared = {"metadata": json_fields(metadata, "--metadata"), "tags": list(tags), "time": time}
-    events = _events(event_type, payload, event_id, shared)
+    events = _parse_events(event_type, payload, event_id, shared)
     pyesdb.Append(stream, events)  # raises on invalid input before a database is created
     settings = current()
     with database(create=settings.store is None) as db:

@@ -95,11 +95,11 @@ def status() -> int:
 
     with database(read_only=True) as db:
         state = operations.backup_status(db)
-    show.print_result(_describe(state), BackupState.of(state))
+    show.print_result(_describe_status(state), BackupState.of(state))
     return exits.FAILED if state.error else exits.OK
 
 
-def _describe(state: "BackupStatus") -> str:
+def _describe_status(state: "BackupStatus") -> str:
     if not state.url:
         return "Continuous backup is off."
     lag = f"is up to {state.lag:,.0f} s behind" if state.lag else "is up to date"
@@ -165,12 +165,12 @@ def verify(
             on_progress=bar.at,
         )
     for store in report.stores:
-        words = f"{store.store_id} can be restored{reached_text(store)}"
+        words = f"{store.store_id} can be restored{as_of_suffix(store)}"
         show.print_result(words, BackupTested(store=store.store_id, reached=store.reached))
     return report_problems(report)
 
 
-def reached_text(store: "RestoredStore") -> str:
+def as_of_suffix(store: "RestoredStore") -> str:
     """Return the suffix ", as of TIME" for a restored store, or "" if the time is unknown."""
     return f", as of {store.reached.isoformat(timespec='seconds')}" if store.reached else ""
 
@@ -219,4 +219,4 @@ def stop() -> None:
     with database() as db:
         operations.stop_shipping(db)
         state = operations.backup_status(db)
-    show.print_result(_describe(state), BackupState.of(state))
+    show.print_result(_describe_status(state), BackupState.of(state))

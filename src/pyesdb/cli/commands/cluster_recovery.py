@@ -33,29 +33,29 @@ def recover(yes: bool) -> int:
             and sys.stdin.isatty()
             and sys.stdout.isatty()
         ):
-            _explain(recovery)
+            _print_plan(recovery)
             show.confirm("Make these logs?", yes=False)
             recovery, yes = recover_logs(db), True
     if current().json:
         for log in recovery.logs:
-            show.line(_document(log, made=yes))
+            show.line(_to_document(log, made=yes))
     elif yes or not recovery.logs:
-        _report(recovery)
+        _print_result(recovery)
     else:
-        _explain(recovery)
+        _print_plan(recovery)
         click.echo("nothing was changed: give --yes to make these logs")
     unreadable = [log for log in recovery.logs if not log.node]
     return exits.FAILED if unreadable or (recovery.logs and not yes) else exits.OK
 
 
-def _document(log: NewLog, *, made: bool) -> LostLog:
+def _to_document(log: NewLog, *, made: bool) -> LostLog:
     return LostLog.of(
         log, store=log.store_id, late=dict(log.late), differing=list(log.differing),
         made=made and bool(log.node),
     )  # fmt: skip
 
 
-def _explain(plan: LogRecovery) -> None:
+def _print_plan(plan: LogRecovery) -> None:
     """Print the recovery plan, and the events that it would lose."""
     click.echo(f"{text.plural(len(plan.logs), 'store')} without a log:\n")
     show.table(
@@ -95,7 +95,7 @@ def _describe_other_nodes(log: NewLog) -> str:
     return "; ".join(parts)
 
 
-def _report(recovery: LogRecovery) -> None:
+def _print_result(recovery: LogRecovery) -> None:
     if not recovery.logs:
         click.echo("no log is lost")
         return

@@ -26,7 +26,7 @@ STORES_SHOWN_MAX = 20
 """Without a pattern, at most this many stores are shown. Stores with a problem come first."""
 
 
-def _pattern(value: str | None) -> str:
+def _check_pattern(value: str | None) -> str:
     if value == "":
         raise click.UsageError("--store is empty: specify a pattern, or omit the option.")
     return value or "*"
@@ -52,17 +52,17 @@ def status(pattern: str | None) -> int:
     """
     from pyesdb.operations.cluster import describe
 
-    store_pattern = _pattern(pattern)
+    store_pattern = _check_pattern(pattern)
     with database(read_only=True) as db:
-        report = _document(describe(db, store_pattern))
+        report = _to_document(describe(db, store_pattern))
     if current().json:
         show.line(report)
     else:
-        _print(report, STORES_SHOWN_MAX if pattern is None else len(report.stores))
+        _print_status(report, STORES_SHOWN_MAX if pattern is None else len(report.stores))
     return exits.OK if report.ok else exits.FAILED
 
 
-def _document(state: ClusterState) -> ClusterStatus:
+def _to_document(state: ClusterState) -> ClusterStatus:
     nodes = [
         ClusterNode.of(node, node=node.name, running=node.silent_since is None)
         for node in state.nodes
@@ -90,7 +90,7 @@ def _document(state: ClusterState) -> ClusterStatus:
     )
 
 
-def _print(report: ClusterStatus, limit: int) -> None:
+def _print_status(report: ClusterStatus, limit: int) -> None:
     nodes, stores = report.nodes, report.stores
     awake = "" if report.awake is None else f"; {text.plural(report.awake, 'store')} awake"
     sharing = f", {report.sharing:,} in shared Raft groups" if report.sharing else ""
@@ -101,7 +101,7 @@ def _print(report: ClusterStatus, limit: int) -> None:
     columns = 5 if any(node.zone for node in nodes) else 4
     show.table(
         ("node", "address", "status", "version", "zone")[:columns],
-        ((n.node, n.address, _status(n), n.version, n.zone)[:columns] for n in nodes),
+        ((n.node, n.address, _format_status(n), n.version, n.zone)[:columns] for n in nodes),
     )
     click.echo()
     names = [node.node for node in nodes]
@@ -120,12 +120,12 @@ def _print(report: ClusterStatus, limit: int) -> None:
             f"{f'{broken:,} of them' if broken else 'none'} with a problem: --store PATTERN"
         )
     click.echo()
-    for line in (*_upgrade_notes(report), *_notes(report), *_problems(report, limit)):
+    for line in (*_upgrade_notes(report), *_replica_notes(report), *_problem_lines(report, limit)):
         click.echo(text.printable(line))
-    click.echo(_verdict(report))
+    click.echo(_summarize_health(report))
 
 
-def _status(node: ClusterNode) -> str:
+def _format_status(node: ClusterNode) -> str:
     if node.silent_since is not None:
         return f"silent since {text.when(node.silent_since)}"
     if node.left is not None:
@@ -169,7 +169,7 @@ def _upgrade_notes(report: ClusterStatus) -> Iterable[str]:
         )
 
 
-def _problems(report: ClusterStatus, limit: int) -> Iterable[str]:
+def _problem_lines(report: ClusterStatus, limit: int) -> Iterable[str]:
     for warning in report.warnings:
         yield f"warning: {warning}"
     if report.problem:
@@ -192,14 +192,14 @@ def _remedy(store_id: str, copy: ClusterCopy) -> str:
     return copy.remedy or (replacement_advice(store_id, copy.node) if copy.equal is False else "")
 
 
-def _notes(report: ClusterStatus) -> Iterable[str]:
+def _replica_notes(report: ClusterStatus) -> Iterable[str]:
     """Warn of stores with one replica, which are unavailable if their node is stopped."""
     if single := sum(len(store.hosts) == 1 for store in report.stores):
         stores = text.plural(single, "store")
         yield f"note: {stores} with one copy. Such a store is unavailable while its node is down"
 
 
-def _verdict(report: ClusterStatus) -> str:
+def _summarize_health(report: ClusterStatus) -> str:
     if report.ok:
         return "all is well"
     silent = sum(not node.running for node in report.nodes)
@@ -222,9 +222,9 @@ def verify(pattern: str | None) -> int:
     """
     from pyesdb.operations.cluster import describe, verify_copy
 
-    store_pattern, all_ok, failures = _pattern(pattern), True, Failures()
+    store_pattern, all_ok, failures = _check_pattern(pattern), True, Failures()
     with database(read_only=True) as db:
-        report = _document(describe(db, store_pattern))
+        report = _to_document(describe(db, store_pattern))
         for store in report.stores:
             for copy in store.copies:
                 try:

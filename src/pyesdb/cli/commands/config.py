@@ -47,10 +47,10 @@ def show() -> None:
             "encryption": loaded.encryption is not None,
             "unknown_variables": unknown_variables(os.environ),
         }
-    _print(head, rows)
+    _print_settings(head, rows)
 
 
-def _print(head: dict[str, Any], rows: dict[str, tuple[Any, ...]]) -> None:
+def _print_settings(head: dict[str, Any], rows: dict[str, tuple[Any, ...]]) -> None:
     if current().json:
         settings = {
             name: Setting(value=value, origin=origin) for name, (value, origin) in rows.items()

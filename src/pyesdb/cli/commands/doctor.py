@@ -36,13 +36,13 @@ def doctor(directory: str | None, *, rebuild: bool) -> int:
     if directory is not None and current().data is not None:
         raise click.UsageError("Use DIR or --data, not both.")
     if rebuild:
-        return _show(_rebuild(local_directory(directory)))
+        return _report_findings(_rebuild_catalog(local_directory(directory)))
     with progress("checking") as bar:
         diagnosis = examine(local_directory(directory), config=current().config, on_progress=bar.at)
-    return _show(diagnosis.findings)
+    return _report_findings(diagnosis.findings)
 
 
-def _show(findings: "Sequence[Finding]") -> int:
+def _report_findings(findings: "Sequence[Finding]") -> int:
     for finding in findings:
         if current().json:
             show.line(finding)
@@ -53,7 +53,7 @@ def _show(findings: "Sequence[Finding]") -> int:
     return exits.FAILED if any(f.level == "problem" for f in findings) else exits.OK
 
 
-def _rebuild(directory: str | None) -> "list[Finding]":
+def _rebuild_catalog(directory: str | None) -> "list[Finding]":
     """Rebuild the catalog. A good catalog is never replaced, and a damaged one is kept."""
     from pyesdb.operations import Finding, rebuild_catalog
 

@@ -80,10 +80,10 @@ def read(
             )
         else:
             events = store.read(name, from_version=first, to_version=last, **common)
-        _print(events, as_json=settings.json)
+        _print_events(events, as_json=settings.json)
 
 
-def _print(events: pyesdb.Events, *, as_json: bool) -> None:
+def _print_events(events: pyesdb.Events, *, as_json: bool) -> None:
     if as_json:
         for event in events:
             show.event(event)

@@ -83,11 +83,11 @@ def redact(
             keep_snapshots=keep_snapshots,
         )
         if not dry_run and show.asks(yes=yes) and (preview := run(dry_run=True)).events:
-            _print(store.id, preview, dry_run=True)
+            _print_result(store.id, preview, dry_run=True)
             show.confirm("Replace these values permanently?", yes=yes)
         with progress(f"redacting {store.id}") as bar:
             result = run(dry_run=dry_run, on_progress=bar.at)
-    _print(store.id, result, dry_run=dry_run)
+    _print_result(store.id, result, dry_run=dry_run)
 
 
 def _parse_pairs(pairs: Sequence[str]) -> dict[str, object]:
@@ -101,7 +101,7 @@ def _parse_pairs(pairs: Sequence[str]) -> dict[str, object]:
     return values
 
 
-def _print(store_id: str, result: pyesdb.RedactionResult, *, dry_run: bool) -> None:
+def _print_result(store_id: str, result: pyesdb.RedactionResult, *, dry_run: bool) -> None:
     if current().json:
         show.line(Redacted.of(result, store=store_id, dry_run=dry_run))
         return

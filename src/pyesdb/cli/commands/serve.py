@@ -122,7 +122,7 @@ def serve(
     cluster = cluster_from_options(tls_cert, tls_key)
     host, port = _listen_address(cluster, host, port)
     on_loopback = is_loopback(host)
-    certificate = _certificate(cluster, host, tls_cert, tls_key, insecure)
+    certificate = _load_certificate(cluster, host, tls_cert, tls_key, insecure)
     with ExitStack() as stack:
         stack.enter_context(logging_to_stderr(form))
         clients_max = raise_descriptors()
@@ -137,7 +137,7 @@ def serve(
             _check_kurrent_without_tls(unguarded=unguarded, insecure=insecure)
         listener = stack.enter_context(listen(host, port))
         address, port = listener.getsockname()[:2]
-        local = _local_token(stack, address, port) if on_loopback and not insecure else ""
+        local = _create_local_token(stack, address, port) if on_loopback and not insecure else ""
         access: Access = {
             "local": local,
             "open_to_all": insecure and unguarded,
@@ -146,10 +146,10 @@ def serve(
         }
         schedule = _backup_schedule(db, settings, backup_to)
         # Start shipping before the server, so that it stops later and includes the last call.
-        stack.enter_context(_shipping(db, settings, backup_to, joined))
+        stack.enter_context(_continuous_backup(db, settings, backup_to, joined))
         link = LoginLink() if local and _may_print_link(form) else None
         options = ServiceOptions(
-            access=access | _access_of(cluster, insecure=insecure),
+            access=access | _cluster_credentials(cluster, insecure=insecure),
             connections_max=clients_max,
             max_transfer_bytes=settings.process("max_transfer_bytes"),
             keep_free_bytes=settings.process("keep_free_bytes"),
@@ -242,7 +242,7 @@ def _may_print_link(form: "Form") -> bool:
     return is_interactive and all(map(find_spec, ("starlette", "jinja2")))
 
 
-def _local_token(stack: ExitStack, address: str, port: int) -> str:
+def _create_local_token(stack: ExitStack, address: str, port: int) -> str:
     """Keep a local token until the stack closes. Returns "" if its file cannot be written."""
     try:
         return stack.enter_context(local_token(address, port))
@@ -251,7 +251,7 @@ def _local_token(stack: ExitStack, address: str, port: int) -> str:
         return ""
 
 
-def _certificate(
+def _load_certificate(
     cluster: "Cluster | None", host: str, tls_cert: str | None, tls_key: str | None, insecure: bool
 ) -> "Certificate | None":
     """Return the server's certificate. It is optional only on loopback or with --insecure."""
@@ -297,7 +297,7 @@ def _allowed_hosts(names: tuple[str, ...], cluster: "Cluster | None") -> frozens
     return frozenset(map(str.lower, (*names, *own)))
 
 
-def _access_of(cluster: "Cluster | None", *, insecure: bool) -> "Access":
+def _cluster_credentials(cluster: "Cluster | None", *, insecure: bool) -> "Access":
     """Return the credentials for the other nodes, and for operators who have no token yet."""
     if cluster is None:
         return {}
@@ -363,7 +363,7 @@ def _check_target(backup_to: str) -> str:
 
 
 @contextmanager
-def _shipping(
+def _continuous_backup(
     db: pyesdb.Database, settings: LoadedConfig, url: str | None, joined: "JoinedNode | None"
 ) -> Generator[None]:
     """Back up continuously for the duration of a block, if `url` names a bucket."""

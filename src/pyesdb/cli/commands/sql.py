@@ -37,7 +37,7 @@ def sql(statement: str, pairs: tuple[str, ...], as_csv: bool) -> None:
     settings = current()
     if as_csv and settings.json:
         raise click.UsageError("Use --csv or --json, not both.")
-    parameters = dict(map(_parameter, pairs))
+    parameters = dict(map(_parse_parameter, pairs))
     if statement == "-":
         raw = sys.stdin.buffer.read(SQL_TEXT_BYTES_MAX + 1)
         statement = raw.decode("utf-8-sig", "surrogateescape")
@@ -50,7 +50,7 @@ def sql(statement: str, pairs: tuple[str, ...], as_csv: bool) -> None:
         _print_csv(result)
     else:
         headers = [text.printable(name) for name in result.columns]
-        show.table(headers, ([_cell(value) for value in row] for row in result.rows))
+        show.table(headers, ([_format_cell(value) for value in row] for row in result.rows))
     if result.truncated:
         warnings.warn(
             f"Only the first {text.plural(len(result.rows), 'row')} fit in a result: aggregate, "
@@ -60,7 +60,7 @@ def sql(statement: str, pairs: tuple[str, ...], as_csv: bool) -> None:
         )
 
 
-def _parameter(pair: str) -> tuple[str, Any]:
+def _parse_parameter(pair: str) -> tuple[str, Any]:
     name, equals, value = pair.partition("=")
     if not equals or not name:
         raise click.UsageError(f"--param {pair!r} is not NAME=VALUE, like type=OrderPlaced")
@@ -71,7 +71,7 @@ def _parameter(pair: str) -> tuple[str, Any]:
     return name, value if isinstance(parsed, (list, dict)) else parsed
 
 
-def _cell(value: object) -> object:
+def _format_cell(value: object) -> object:
     return f"<{text.plural(len(value), 'byte')}>" if isinstance(value, bytes) else value
 
 

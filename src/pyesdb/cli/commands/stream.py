@@ -23,7 +23,7 @@ def stream() -> None:
     """Inspect a stream, delete it, limit what it keeps."""
 
 
-def _print(info: pyesdb.StreamInfo) -> None:
+def _print_info(info: pyesdb.StreamInfo) -> None:
     age = None if info.max_age is None else info.max_age.total_seconds()
     document = StreamInfo.of(info, max_age=age, custom=show.format_metadata(stored_metadata(info)))
     if current().json:
@@ -41,7 +41,7 @@ def _print(info: pyesdb.StreamInfo) -> None:
 def info(name: str) -> None:
     """Print everything about STREAM except its events."""
     with database(read_only=True) as db:
-        _print(db.store(current().store).stream_info(name))
+        _print_info(db.store(current().store).stream_info(name))
 
 
 @stream.command(cls=show.JsonCommand, prints=StreamInfo)
@@ -51,7 +51,7 @@ def info(name: str) -> None:
 def delete(name: str, expected: pyesdb.ExpectedVersion) -> None:
     """Hide all events of STREAM. An append revives it, and its versions continue."""
     with database() as db:
-        _print(db.store(current().store).delete_stream(name, expected=expected))
+        _print_info(db.store(current().store).delete_stream(name, expected=expected))
 
 
 @stream.command(cls=show.JsonCommand, prints=StreamInfo)
@@ -65,7 +65,7 @@ def tombstone(name: str, expected: pyesdb.ExpectedVersion, missing_ok: bool, yes
     show.confirm(f"Delete stream {name} permanently?", yes=yes)
     with database() as db:
         store = db.store(current().store)
-        _print(store.tombstone_stream(name, expected=expected, missing_ok=missing_ok))
+        _print_info(store.tombstone_stream(name, expected=expected, missing_ok=missing_ok))
 
 
 @stream.command(cls=show.JsonCommand, prints=StreamInfo)
@@ -81,7 +81,7 @@ def tombstone(name: str, expected: pyesdb.ExpectedVersion, missing_ok: bool, yes
 def truncate(name: str, before: int) -> None:
     """Hide the events of STREAM below a version."""
     with database() as db:
-        _print(db.store(current().store).truncate_stream(name, before_version=before))
+        _print_info(db.store(current().store).truncate_stream(name, before_version=before))
 
 
 @stream.command(cls=show.JsonCommand, prints=StreamInfo)
@@ -111,4 +111,4 @@ def metadata(
     if not changes:
         raise click.UsageError("Specify --max-age, --max-count or --custom.")
     with database() as db:
-        _print(db.store(current().store).set_stream_metadata(name, **changes, **guards))
+        _print_info(db.store(current().store).set_stream_metadata(name, **changes, **guards))

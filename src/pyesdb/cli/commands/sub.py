@@ -156,7 +156,7 @@ def list_subscriptions() -> None:
     with database(read_only=True) as db:
         infos = db.store(current().store).subscriptions()
     show.documents(
-        map(_document, infos),
+        map(_to_document, infos),
         "subscription", "position", "lag", "in_flight", "parked", "consumers", "deferred",
     )  # fmt: skip
 
@@ -168,7 +168,7 @@ def status(name: str) -> None:
     """Print the settings and the position of a subscription."""
     with database(read_only=True) as db:
         info = db.store(current().store).subscription_info(name)
-    document = _document(info)
+    document = _to_document(info)
     if current().json:
         show.line(document)
     else:
@@ -200,7 +200,7 @@ def watch(name: str, every: float, limit: int | None) -> None:
 
 def _print_progress(info: pyesdb.SubscriptionInfo, last: pyesdb.SubscriptionInfo | None) -> None:
     if current().json:
-        show.line(_document(info))
+        show.line(_to_document(info))
         return
     delta = "" if last is None else f" ({info.position - last.position:+,})"
     oldest = "" if info.oldest_unacked is None else f", oldest {formats.when(info.oldest_unacked)}"
@@ -331,10 +331,10 @@ def _selected_positions(positions: Sequence[int], everything: bool) -> list[int]
     return None if everything else list(positions)
 
 
-def _document(info: pyesdb.SubscriptionInfo) -> Subscription:
+def _to_document(info: pyesdb.SubscriptionInfo) -> Subscription:
     return Subscription.of(info, subscription=info.name)
 
 
 def _print_summary(info: pyesdb.SubscriptionInfo) -> None:
     text = f"{info.name} is at {info.position}, lag {info.lag}"
-    show.print_result(text, _document(info))
+    show.print_result(text, _to_document(info))

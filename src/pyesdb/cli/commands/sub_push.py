@@ -65,7 +65,7 @@ def push(
     from pyesdb.operations.pushing import Pusher
     from pyesdb.operations.webhooks import Endpoint, parse_secrets
 
-    endpoint = Endpoint(endpoint_url, parse_secrets(*_secret(secret_file)), timeout)
+    endpoint = Endpoint(endpoint_url, parse_secrets(*_read_secret(secret_file)), timeout)
     with closing(endpoint), database() as db:
         store = db.store(current().store)
         pusher = Pusher(store, name, endpoint, hidden=not no_hidden, stop_on_gone=stop_on_gone)
@@ -77,7 +77,7 @@ def push(
             pusher.run(workers)
 
 
-def _secret(path: str | None) -> tuple[str, str]:
+def _read_secret(path: str | None) -> tuple[str, str]:
     """Return the secret's text, and where it comes from."""
     if path is None:
         if SECRET not in os.environ:

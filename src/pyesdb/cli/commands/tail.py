@@ -52,7 +52,7 @@ def tail(name: str | None, lines: int | None, after: int | None, limit: int | No
         if name is not None and not settings.json:
             _warn_if_no_stream(store, name)
         with store.follow(selector, after=start) as follower:
-            _print(stored, follower, limit, as_json=settings.json)
+            _print_events(stored, follower, limit, as_json=settings.json)
 
 
 def _warn_if_no_stream(store: pyesdb.Store, name: str) -> None:
@@ -63,7 +63,7 @@ def _warn_if_no_stream(store: pyesdb.Store, name: str) -> None:
         click.echo(text.printable(f"stream {name!r} has no events yet; waiting for one"), err=True)
 
 
-def _print(
+def _print_events(
     stored: list[pyesdb.RecordedEvent],
     follower: pyesdb.Follower,
     limit: int | None,

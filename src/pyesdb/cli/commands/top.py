@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 
 _EVERY_S = 2.0
 _ORDERS: dict[str, Callable[[StoreActivity], Any]] = {
-    "rate": lambda store: (-(store.events_per_second or 0), -_lag(store), store.store),
-    "lag": lambda store: (-_lag(store), store.store),
+    "rate": lambda store: (-(store.events_per_second or 0), -_max_lag(store), store.store),
+    "lag": lambda store: (-_max_lag(store), store.store),
     "events": lambda store: (-store.events, store.store),
     "size": lambda store: (-store.file_bytes, store.store),
     "store": lambda store: store.store,
@@ -48,17 +48,17 @@ def top(every: float, once: bool, sort: str) -> None:
     from pyesdb.operations.activity import sample
 
     live = sys.stdout.isatty() and not (once or current().json)
-    with database(read_only=True) as db, _screen(live) as draw:
+    with database(read_only=True) as db, _open_screen(live) as draw:
         # warm up: the first sample reads every store, so it is too slow to start an interval
         sample(db)
         previous = sample(db)
         if live:
-            draw(_document(previous, None, sort))
+            draw(_to_document(previous, None, sort))
         try:
             while True:
                 time.sleep(every)
                 latest = sample(db)
-                draw(_document(latest, previous, sort))
+                draw(_to_document(latest, previous, sort))
                 if once:
                     return
                 previous = latest
@@ -66,11 +66,11 @@ def top(every: float, once: bool, sort: str) -> None:
             return  # Ctrl-C is the normal way to stop
 
 
-def _lag(store: StoreActivity) -> int:
+def _max_lag(store: StoreActivity) -> int:
     return max((subscription.lag for subscription in store.subscriptions), default=0)
 
 
-def _document(latest: "Sample", previous: "Sample | None", sort: str) -> Activity:
+def _to_document(latest: "Sample", previous: "Sample | None", sort: str) -> Activity:
     rates, calls = latest.rates(previous), latest.calls(previous)
     stores = [
         StoreActivity.of(
@@ -93,10 +93,10 @@ def _document(latest: "Sample", previous: "Sample | None", sort: str) -> Activit
 
 
 @contextmanager
-def _screen(live: bool) -> Generator[Callable[[Activity], None]]:
+def _open_screen(live: bool) -> Generator[Callable[[Activity], None]]:
     """Yield a function that prints a document. With `live`, it redraws the alternate screen."""
     if not live:
-        yield _print
+        yield _print_activity
         return
     click.echo("\x1b[?1049h\x1b[?25l", nl=False)  # switch to the alternate screen, hide the cursor
     try:
@@ -105,7 +105,7 @@ def _screen(live: bool) -> Generator[Callable[[Activity], None]]:
         click.echo("\x1b[?25h\x1b[?1049l", nl=False)
 
 
-def _print(activity: Activity) -> None:
+def _print_activity(activity: Activity) -> None:
     if current().json:
         show.line(activity)
         return
@@ -141,7 +141,7 @@ def _print(activity: Activity) -> None:
                 store.events,
                 _round_rate(store.events_per_second),
                 store.file_bytes >> 10,
-                _lag(store),
+                _max_lag(store),
                 sum(subscription.in_flight for subscription in store.subscriptions),
                 sum(subscription.parked for subscription in store.subscriptions),
             )
@@ -158,6 +158,6 @@ def _redraw(activity: Activity) -> None:
     """Redraw the screen, truncating the text that does not fit."""
     width, height = shutil.get_terminal_size()
     with redirect_stdout(io.StringIO()) as output:
-        _print(activity)
+        _print_activity(activity)
     lines = [line[:width] for line in output.getvalue().splitlines()[: height - 1]]
     click.echo("\x1b[H" + "".join(f"{line}\x1b[K\n" for line in lines) + "\x1b[J", nl=False)

@@ -34,7 +34,7 @@ NUMBER = click.IntRange(min=0)
 
 
 @contextmanager
-def _file_errors(file: str) -> Generator[None]:
+def _translate_file_errors(file: str) -> Generator[None]:
     """Convert a failure to open or write the file into a usage error."""
     try:
         yield
@@ -78,7 +78,7 @@ def export(
     selector = selection()
     target: Any = sys.stdout.buffer if file == STD else file
     settings = current()
-    with database(read_only=True) as db, _file_errors(file), progress("exporting") as bar:
+    with database(read_only=True) as db, _translate_file_errors(file), progress("exporting") as bar:
         result = export_events(
             db.store(settings.store),
             target,
@@ -154,9 +154,9 @@ def import_(
     if create:
         check_store_id(settings.store or "default")
         if file != STD and Path(file).is_file():
-            with _file_errors(file):
+            with _translate_file_errors(file):
                 check_format(file, encoding)
-    with database(create=create) as db, _file_errors(file), progress("importing") as bar:
+    with database(create=create) as db, _translate_file_errors(file), progress("importing") as bar:
         if create and settings.store is not None:
             db.create_store(settings.store, exist_ok=True)
         result = import_events(

@@ -12,7 +12,7 @@ from msgspec import UNSET
 
 import pyesdb
 from pyesdb.cli import exits
-from pyesdb.cli.commands.backup import at_option, database_id_option, reached_text, report_problems
+from pyesdb.cli.commands.backup import as_of_suffix, at_option, database_id_option, report_problems
 from pyesdb.cli.failures import Failures, report_warning
 from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.selection import selection, selection_options
@@ -306,7 +306,7 @@ def _print_restored(store: pyesdb.Store, rebuilt: RestoredStore | None = None) -
     info, stats = store.info(), store.stats()
     show.print_result(
         f"{info.store_id} is {info.status}: {formats.plural(stats.events, 'event')} up to position "
-        f"{stats.position:,}{reached_text(rebuilt) if rebuilt else ''}",
+        f"{stats.position:,}{as_of_suffix(rebuilt) if rebuilt else ''}",
         Restored.of(
             stats,
             store=info.store_id,

@@ -223,11 +223,11 @@ def _print_cleaned(rows: Sequence["Row"]) -> None:
         return
     show.table(
         ("store", "last written", "action", "done"),
-        ((row.store_id, row.written, row.action, _outcome(row)) for row in rows),
+        ((row.store_id, row.written, row.action, _format_outcome(row)) for row in rows),
     )
 
 
-def _outcome(row: "Row") -> str:
+def _format_outcome(row: "Row") -> str:
     return row.error or ("yes" if row.done else "no (dry run)")
 
 

@@ -37,7 +37,7 @@ def verify(
     def check(store_id: str) -> None:
         with progress(f"verifying {store_id}") as bar:
             result = _verify(db, store_id, bar.at)
-        _show(store_id, result)
+        _print_result(store_id, result)
         verdicts.append(result.ok)
 
     with database(read_only=True) as db:
@@ -58,7 +58,7 @@ def _verify(
     return result
 
 
-def _show(store_id: str, result: pyesdb.VerifyResult) -> None:
+def _print_result(store_id: str, result: pyesdb.VerifyResult) -> None:
     if current().json:
         show.line(Verified.of(result, store=store_id))
         return
