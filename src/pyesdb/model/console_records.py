@@ -6,14 +6,14 @@ cluster, whose nodes all accept the same cookies.
 
 ACTION_PREFIX, SESSION_PREFIX = "$action-", "$session-"
 RECORDS_SINCE = 4
-"""The machine version from which the catalog gets these streams."""
+"""The first machine version whose catalog has the console's streams."""
 LOGGED_OUT = "LoggedOut"
 LOGOUTS_MAX = 1000
 """Caps a token's unexpired logouts, so that a reader cannot fill the memory or the disk."""
 
 
 class Logouts:
-    """The sessions that ended before their cookies expire. One thread adds, and any may read."""
+    """Sessions that logged out before their cookies expire. One thread writes; any may read."""
 
     def __init__(self) -> None:
         self._expiries: dict[str, dict[str, int]] = {}
@@ -23,7 +23,7 @@ class Logouts:
         self._expiries[token] = self._unexpired(token, now) | {session: until}
 
     def refuses(self, token: str, session: str, now: int) -> bool:
-        """True if a session has ended, or if its token is at the limit and could not end it."""
+        """True if the session has logged out, or its token has reached `LOGOUTS_MAX`."""
         sessions = self._unexpired(token, now)
         return session in sessions or len(sessions) >= LOGOUTS_MAX
 

@@ -10,7 +10,7 @@ from pyesdb.model.errors import InvalidConfig
 
 ROUND_S, WINDOW_S = 10.0, 7 * 86_400.0
 _LATE_S = 300.0
-"""A shorter lag is normal in a cluster, and while a base is uploaded."""
+"""Warn only above this lag. Less is normal in a cluster, and during the upload of a base."""
 _OPTIONS = {"s3": ("endpoint", "region"), "az": ("endpoint", "account_name"), "gs": (), "file": ()}
 
 
@@ -79,13 +79,13 @@ class BucketAddress(msgspec.Struct, frozen=True):
 
 
 def is_bucket_url(text: str) -> bool:
-    """Whether a text has the scheme of a bucket."""
+    """True if the text begins with a bucket URL scheme."""
     scheme, separator, _ = text.partition("://")
     return bool(separator) and scheme in _OPTIONS
 
 
 def parse_bucket_url(url: object) -> BucketAddress:
-    """Raises InvalidConfig. No message quotes the URL, because it may contain a secret."""
+    """Parse a bucket URL. Raises InvalidConfig without quoting it: it may contain a secret."""
     if not isinstance(url, str) or not is_bucket_url(url):
         raise InvalidConfig("The URL of a bucket must begin with s3://, gs://, az:// or file://.")
     try:

@@ -18,7 +18,7 @@ LAST_US = (datetime(9999, 12, 31, 23, 59, 59, 999_999, tzinfo=UTC) - _EPOCH) // 
 
 
 def to_us(moment: object, what: str = "time") -> int:
-    """Microseconds since 1970 UTC of an aware datetime. Raises RequestError.
+    """Convert an aware datetime to microseconds since the epoch. Raises RequestError.
 
     Also raises it if the year in UTC is outside the range of datetime: it could not be read again.
     """
@@ -36,7 +36,7 @@ def to_us(moment: object, what: str = "time") -> int:
 
 
 def time_us(value: object, what: str, now_us: int) -> int:
-    """Microseconds since 1970 of an aware datetime, or of a timedelta from now; at least 0."""
+    """Convert an aware datetime, or a timedelta from now, to epoch microseconds (at least 0)."""
     if isinstance(value, timedelta):
         return max(0, min(LAST_US, now_us + value // _US))
     if not isinstance(value, datetime):
@@ -50,12 +50,12 @@ def next_second(moment: datetime) -> datetime:
 
 
 def to_datetime(us: int) -> datetime:
-    """The UTC datetime of microseconds since 1970."""
+    """Convert microseconds since the epoch to a UTC datetime."""
     return _EPOCH + timedelta(microseconds=us)
 
 
 def seconds(value: object, what: str) -> float:
-    """A duration in seconds, more than 0; raises InvalidConfig."""
+    """Convert a positive duration to seconds. Raises InvalidConfig."""
     if isinstance(value, timedelta):
         value = value.total_seconds()
     if isinstance(value, bool) or not isinstance(value, (int, float)):
@@ -67,7 +67,7 @@ def seconds(value: object, what: str) -> float:
 
 
 def timeout_s(value: object) -> float:
-    """A deadline in seconds, at most 120; raises InvalidConfig."""
+    """Convert a timeout to seconds (at most 120). Raises InvalidConfig."""
     timeout = seconds(value, "timeout")
     if timeout > limits.TIMEOUT_MAX_S:
         raise InvalidConfig(
@@ -78,7 +78,7 @@ def timeout_s(value: object) -> float:
 
 
 def delay_us(value: object) -> int:
-    """The delay of a retry in microseconds, at most a year. None and 0: no delay."""
+    """Convert a retry delay (at most a year) to microseconds. None and 0 mean no delay."""
     if value is None:
         return 0
     delay = value.total_seconds() if isinstance(value, timedelta) else value

@@ -57,7 +57,7 @@ def _check_numbers(value: Any) -> None:
 
 
 def _round_trips(value: object, encoded: bytes) -> bool:
-    """Whether decoding returns an equal value. That is faster than the checks of `encode`."""
+    """True if decoding returns an equal value. A fast path around the checks in `encode`."""
     try:
         return _decoder.decode(encoded) == value
     except Exception:  # noqa: BLE001  (the `__eq__` of a user's class may raise anything)
@@ -192,7 +192,7 @@ def _check_decodable(metadata: bytes, what: str) -> bytes:
 
 
 def is_json(content_type: str) -> bool:
-    """Whether data of this content type is JSON (RFC 6839: a type with suffix +json, too)."""
+    """True for a JSON content type, including one with the suffix +json (RFC 6839)."""
     base = content_type.partition(";")[0].strip().lower()
     return base == JSON or base.endswith("+json") or base == "text/json"
 
@@ -211,7 +211,7 @@ def decode_json(data: bytes, what: str, of: object = None) -> Any:
 
 
 def decode_exactly(data: bytes, what: str) -> Any:
-    """Like `decode_json`, for a value that is encoded again: it keeps the digits of its numbers.
+    """Like `decode_json`, but preserve every digit, for values that will be re-encoded.
 
     Numbers that are not integers are `msgspec.Raw` instead of floats.
     """
@@ -252,7 +252,7 @@ def encode_tags(tags: tuple[str, ...]) -> bytes:
 
 
 def payload_key(value: Any) -> str | None:
-    """A canonical text of a JSON scalar, equal for equal values; None for arrays and objects.
+    """Return a JSON scalar's canonical text, for comparisons; None for arrays and objects.
 
     Numbers compare by value (1 == 1.0), booleans and null only with themselves.
     """
@@ -272,7 +272,7 @@ def payload_key(value: Any) -> str | None:
 
 
 def scalar_of_key(key: str) -> Any:
-    """The inverse of `payload_key`. JSON has no infinity, so that stays a text."""
+    """The inverse of `payload_key`. Infinity stays a string, because JSON cannot express it."""
     kind, _, text = key.partition(":")
     if kind == "s" or text.endswith("inf"):
         return text
@@ -299,7 +299,7 @@ _MISSING = object()
 
 
 def payload_value(document: Any, path: str) -> str | None:
-    """The canonical text of the scalar at a dotted path of a JSON document, or None."""
+    """Look up a dotted path in a JSON document. Return the scalar's `payload_key`, or None."""
     if isinstance(document, dict) and path in document:
         return payload_key(document[path])
     for part in path.split("."):

@@ -1,4 +1,4 @@
-"""The text of an error, with marks for its advice, its named values and its private values.
+"""Error messages with markup for advice, named values and private values.
 
     StreamNotFound(f"no stream {stream!r}" + advice(": pass missing_ok=True", "missing_ok"))
 
@@ -25,11 +25,11 @@ class Part(msgspec.Struct, frozen=True, omit_defaults=True):
     public: str | None = None
     """For a private value: the text that replaces it."""
     store: str = ""
-    """A client that sees this store may know the private value. If "", only administrators may."""
+    """Clients with access to this store may see the private value; if "", only administrators."""
 
 
 class Message(str):
-    """A whole message that knows its parts. Apply `str` before you encode it."""
+    """An error message with its marked parts. Convert it with `str` before encoding it."""
 
     __slots__ = ("parts",)
     parts: tuple[Part, ...]
@@ -66,7 +66,7 @@ class Message(str):
         )
 
     def split_advice(self) -> tuple[str, str]:
-        """Return what happened, and what to do."""
+        """Split the message into the problem and the advice."""
         what = "".join(part.text for part in self.parts if not part.is_advice)
         return what, "".join(part.text for part in self.parts if part.is_advice).lstrip(":;,. ")
 
@@ -103,7 +103,7 @@ def private(text: str, public: str = "", *, store: str = "") -> Message:
 
 
 def process(pid: int, command: str) -> str:
-    """Name a process. Its command line is private."""
+    """Describe a process for an error message, marking its command line as private."""
     return str(pid) + private(f" ({command})")
 
 

@@ -16,7 +16,7 @@ KINDS = "a dataclass, an attrs class, a msgspec.Struct or a pydantic model"
 
 
 def kind_of(cls: object) -> Kind | None:
-    """The kind of a class; None if its objects cannot be events. Our own classes have no kind."""
+    """Classify an event class. Returns None for unsupported classes and PyESDB's own."""
     if not isinstance(cls, type) or cls.__module__.startswith("pyesdb."):
         return None
     if issubclass(cls, msgspec.Struct):
@@ -40,7 +40,7 @@ def name_of(cls: type) -> str:
 
 
 def to_event_list(events: object) -> list[Any]:
-    """The events of one call as a list: one object, or an iterable of them. Raises InvalidEvent.
+    """Normalize one event, or an iterable of events, to a list. Raises InvalidEvent.
 
     Members are not checked. A pydantic model is iterable but counts as one event.
     """
@@ -60,14 +60,14 @@ def to_event_list(events: object) -> list[Any]:
 
 
 def to_events(answer: object, *one: type) -> list[Any]:
-    """Like `to_event_list`, but None is no event; an instance of a class in `one` is one event."""
+    """Like `to_event_list`, but None yields []. Instances of `one` count as single events."""
     if answer is None:
         return []
     return [answer] if isinstance(answer, one) else list(to_event_list(answer))
 
 
 def not_an_event(value: object) -> InvalidEvent:
-    """The error for an object that is not a NewEvent, without registered types."""
+    """Build the error for appending a non-NewEvent when no types are registered."""
     name = type(value).__name__
     if kind_of(type(value)) is None:
         return InvalidEvent(f"append takes NewEvent objects, not {name}.")

@@ -35,7 +35,7 @@ os.register_at_fork(after_in_child=_after_fork)
 def assign_ids(
     events: list[Any], records: list[Record], place: Place, *, same: bool
 ) -> list[Record]:
-    """The records of an append, each with the id of its event in this append.
+    """Return an append's records, giving new ids to events that are being reused.
 
     `records` and `events` are parallel lists; an event that occurs twice has one id. `place` must
     be a new object for each call. `same`: the call identifies repetitions itself, so its events
@@ -78,7 +78,7 @@ def derive_ids(
 
 
 def _append_targets(event: NewEvent) -> dict[Place, list[bytes]]:
-    """The streams of an event's appends, with the ids of failed appends."""
+    """Return the streams that an event was appended to, with the ids of failed appends."""
     reuse = event._reuse
     if isinstance(reuse, dict):
         return reuse
@@ -88,7 +88,7 @@ def _append_targets(event: NewEvent) -> dict[Place, list[bytes]]:
 
 
 def _next_id(event: NewEvent, place: Place, *, same: bool) -> bytes | None:
-    """The id for an event's next append; None: its own id."""
+    """Return the id for an event's next append, or None to use its original id."""
     if isinstance(event._reuse, UUID):
         return None
     places = _append_targets(event)
@@ -121,7 +121,7 @@ def is_id_used(event: NewEvent, place: Place) -> bool:
 
 
 def record_failure(events: list[Any], records: list[Record], place: Place) -> None:
-    """Record a failed or uncertain append. A repetition then uses the same ids."""
+    """Record a failed or uncertain append, so that a retry uses the same ids."""
     with _lock:
         attempts = {
             id(event): (event, record[1]) for event, record in zip(events, records, strict=False)

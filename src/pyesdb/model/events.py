@@ -29,11 +29,11 @@ data, metadata (JSON or b""), tags."""
 
 _NO_OBJECTS = frozenset({type(None), dict, list, str, bytes, bytearray, memoryview})
 LARGE_BYTES = limits.EVENT_BYTES_MAX - 100_000
-"""Below this size, no type, id and tags can make the event too large."""
+"""Below this size, an event fits the limit whatever its type, id and tags are."""
 
 
 def record_bytes(record: Record) -> int:
-    """The size of an event for the limits: its data, metadata and names."""
+    """Return the bytes that count towards the size limits: data, metadata and names."""
     return len(record[4]) + len(record[5]) + len(record[0]) + sum(map(len, record[6])) + 32
 
 
@@ -51,10 +51,10 @@ def _check_time(value: object) -> int:
 
 
 Store = tuple[str, str]
-"""The ids of a database and of one of its stores."""
+"""Identifies a store by database id and store id."""
 
 Place = tuple[Store, str]
-"""A stream of a store."""
+"""Identifies a stream within a specific store."""
 
 Reuse = UUID | None | Place | dict[Place, list[bytes]]
 """Determines the id of a new event's next append: the given `id=`; None if it was never appended;
@@ -77,7 +77,7 @@ class NewEvent:
     _made_of: Any
     """The data as given, if it is an object; for registered types."""
     _reuse: "Reuse"
-    """The history of its appends; for `model.event_ids`."""
+    """Where this event has been appended. Maintained by `model.event_ids`."""
 
     def __init__(
         self,
@@ -188,7 +188,7 @@ class NewEvent:
         return self._record[3] or JSON
 
     def caused_by(self, event: "RecordedEvent") -> "NewEvent":
-        """This event with `causation_id` and `correlation_id` set from the event that caused it."""
+        """Return a copy whose `causation_id` and `correlation_id` come from the causing event."""
         if not isinstance(event, RecordedEvent):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise RequestError(f"caused_by takes a RecordedEvent, not {type(event).__name__}.")
         correlation = _exact_metadata(event).get("correlation_id") or str(event.id)
@@ -198,7 +198,7 @@ class NewEvent:
 
     @classmethod
     def from_cloudevent(cls, source: Mapping[str, Any] | bytes) -> "NewEvent":
-        """The event of a CloudEvent 1.0 (a mapping, or its JSON); raises InvalidEvent."""
+        """Create an event from a CloudEvent 1.0 (a mapping or JSON). Raises InvalidEvent."""
         arguments = cloudevents.parse(source)
         if cloudevents.METADATA_KEY not in arguments["metadata"]:  # exported by this package
             return cls._as_stored(arguments.pop("type"), **arguments)
@@ -240,7 +240,7 @@ def _exact_metadata(event: "RecordedEvent | NewEvent") -> dict[str, Any]:
 
 
 class Bodies(Protocol):
-    """The registered types of a handle, which create the bodies of events."""
+    """Decodes event bodies with a handle's registered types."""
 
     def body(self, event: "RecordedEvent") -> Any:
         """The event as an object of the registered class; None if its type is not registered."""
@@ -302,12 +302,12 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
 
     @property
     def created(self) -> datetime:
-        """When it was recorded: UTC, microseconds, never decreasing in a store."""
+        """When the event was recorded (UTC, microseconds). Never decreases within a store."""
         return to_datetime(self._created)
 
     @property
     def time(self) -> datetime:
-        """When it happened: as given, otherwise when it was recorded."""
+        """When the event happened, if the writer said so; otherwise `created`."""
         return to_datetime(self._created if self._time is None else self._time)
 
     @property
@@ -359,7 +359,7 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
         return encoding.decode_as(self.data, type, "The data", self)
 
     def effect_id(self, name: str) -> UUID:
-        """A command id for the reaction to this event that is called `name`.
+        """Derive a command id for one reaction to this event. `name` identifies the reaction.
 
         The id is the same in every process and at every delivery, so a command that is repeated
         with it within the `dedup_window` stores nothing. Give each command its own name.
@@ -406,7 +406,7 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
 
 
 def body_or_event(event: RecordedEvent) -> Any:
-    """The argument of a fold: the body of an event of a registered type, else the event itself."""
+    """Return the event's body if its type is registered, else the event. Folds receive this."""
     types = event._origin.types  # pyright: ignore[reportPrivateUsage]
     return event if types is None else types.view(event)
 
@@ -431,7 +431,7 @@ def count_fitting(events: Sequence[RecordedEvent]) -> int:
 
 
 def with_types(event: RecordedEvent, types: Bodies) -> RecordedEvent:
-    """The same event as a handle with these types reads it."""
+    """Return the event bound to these registered types."""
     origin = event._origin  # pyright: ignore[reportPrivateUsage]
     return replace(event, _origin=Origin(origin.store, origin.incarnation, types))
 
@@ -444,7 +444,7 @@ def raw_metadata(event: RecordedEvent | NewEvent) -> bytes:
 
 
 def exact_cloudevent(event: RecordedEvent) -> dict[str, Any]:
-    """The CloudEvent of an event with all digits of its numbers. Only msgspec can encode it."""
+    """Convert an event to a CloudEvent without losing digits. Only msgspec can encode it."""
     return event._cloudevent(exact=True)  # pyright: ignore[reportPrivateUsage]
 
 
@@ -454,12 +454,12 @@ def source_object(event: NewEvent) -> Any:
 
 
 def with_metadata(event: NewEvent, metadata: bytes) -> NewEvent:
-    """The same new event with other metadata, as encoded."""
+    """Copy a NewEvent, replacing its encoded metadata."""
     return event._with_metadata(metadata)  # pyright: ignore[reportPrivateUsage]
 
 
 def with_id(event: NewEvent, id_: bytes) -> NewEvent:
-    """The same new event with another id."""
+    """Copy a NewEvent, replacing its id."""
     record = event._record  # pyright: ignore[reportPrivateUsage]
     return event._with_record((record[0], id_, *record[2:]))  # pyright: ignore[reportPrivateUsage]
 
@@ -475,7 +475,7 @@ def to_recorded(
 
 
 def new_events(events: object) -> list[Record]:
-    """The records of one NewEvent or an iterable of them. Raises InvalidEvent."""
+    """Convert one NewEvent, or an iterable of them, to records. Raises InvalidEvent."""
     if isinstance(events, NewEvent):
         return [events._record]  # pyright: ignore[reportPrivateUsage]
     items = to_event_list(events)

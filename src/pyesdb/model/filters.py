@@ -1,4 +1,4 @@
-"""Converts a filter, as a command line or a URL spells it, into a selector."""
+"""Converts filters from command-line options or URL parameters into selectors."""
 
 import json
 from collections.abc import Callable, Mapping, Sequence
@@ -7,7 +7,7 @@ from functools import reduce
 from pyesdb.model.selectors import Query, Selector, any_stream, select
 
 Invalid = Callable[[str], Exception]
-"""Makes the error for a text that begins with the name of the option or parameter."""
+"""Builds an exception from a message that begins with the option's or parameter's name."""
 
 
 def filter_selector(given: Mapping[str, Sequence[str]], invalid: Invalid) -> Selector | None:

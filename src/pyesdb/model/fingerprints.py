@@ -40,7 +40,7 @@ _DISPATCHING_METHOD: type[Any] = type(singledispatchmethod(repr).__get__(None))
 
 
 def digest(*texts: str) -> str:
-    """A short name for a list of texts."""
+    """Hash a list of descriptions into a short identifier."""
     hasher = blake2b(digest_size=8)
     for text in texts:
         hasher.update(text.encode("utf-8", "surrogatepass") + b"\x00")
@@ -56,7 +56,7 @@ def of_value(value: object, *, code: bool) -> str:
 
 
 class _Describer:
-    """Describes a value and everything that it refers to; each function once."""
+    """Describes a value recursively, visiting each function only once."""
 
     def __init__(self, *, code: bool) -> None:
         self._code = code
@@ -141,7 +141,7 @@ class _Describer:
         return self._join([text, *inputs, *self._describe_globals(function, names)])
 
     def _describe_globals(self, function: FunctionType, names: Iterable[str]) -> Iterator[str]:
-        """Functions and constants of its module that a function uses."""
+        """Describe the module-level functions and constants that a function uses."""
         for name in sorted(set(names)):
             value = function.__globals__.get(name)
             is_local = isinstance(value, FunctionType) and value.__module__ == function.__module__
@@ -151,16 +151,16 @@ class _Describer:
 
 
 def _cells(function: FunctionType) -> dict[str, Any]:
-    """The enclosed values of a function, by name."""
+    """Return a function's closure variables by name."""
     values: dict[str, Any] = {}
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
-        with suppress(ValueError):  # it is empty
+        with suppress(ValueError):  # the cell is empty
             values[name] = cell.cell_contents
     return values
 
 
 def _dispatch_registry(function: Any) -> Mapping[Any, Any] | None:
-    """The functions of a singledispatch. Its other enclosed values change while it is used."""
+    """Return a singledispatch's implementations. The rest of its closure changes at run time."""
     method: Any = getattr(getattr(function, "register", None), "__self__", None)
     if isinstance(method, singledispatchmethod):
         return cast("Any", method).dispatcher.registry
@@ -169,7 +169,7 @@ def _dispatch_registry(function: Any) -> Mapping[Any, Any] | None:
 
 
 def _bound_objects(method: object) -> list[object]:
-    """The object of a singledispatchmethod, if it has one.
+    """Return the instance that a singledispatchmethod is bound to, if any.
 
     The method has no `__self__`. It holds the object together with the object's class.
     """
@@ -246,7 +246,7 @@ def _is_code_of(code: CodeType, node: Any) -> bool:
 
 
 def _format_tree(node: object) -> str:
-    """Format a syntax tree without its empty parts."""
+    """Format an AST, omitting empty fields."""
     if isinstance(node, ast.JoinedStr):  # some versions of Python split its text
         texts = [p.value if isinstance(p, ast.Constant) else _format_tree(p) for p in node.values]
         return f"f{''.join(map(str, texts))!r}"
@@ -351,7 +351,7 @@ def _hints(cls: type) -> dict[str, Any]:
 
 
 def _annotations(cls: type) -> dict[str, Any]:
-    """The annotations of a class; as text if one has a name that only type checkers know."""
+    """Return a class's annotations, as strings if one uses a TYPE_CHECKING-only name."""
     try:
         return dict(getattr(cls, "__annotations__", None) or {})
     except (NameError, TypeError, AttributeError):
@@ -363,7 +363,7 @@ def _annotations(cls: type) -> dict[str, Any]:
 
 
 def _fields(cls: Any) -> list[tuple[str, str, str]] | None:
-    """Name, name in JSON and default of each field; None for a class without fields."""
+    """Return (name, JSON name, default) for each field; None for a class without fields."""
     match kind_of(cls):
         case "struct":
             config = cls.__struct_config__
@@ -385,6 +385,6 @@ def _fields(cls: Any) -> list[tuple[str, str, str]] | None:
 
 
 def _default(value: object) -> str:
-    """The default for old data without the field, if it is a plain value."""
+    """Describe a field's default if it is a plain value. Old data without the field gets it."""
     is_plain = value is None or isinstance(value, (*_SCALARS, *_CONTAINERS, Enum))
     return f" = {of_value(cast('object', value), code=False)}" if is_plain else ""

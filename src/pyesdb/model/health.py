@@ -11,13 +11,13 @@ class NodeHealth(msgspec.Struct, frozen=True, kw_only=True):
     unreachable: int = 0
     """The number of nodes whose heartbeats do not arrive."""
     is_cut_off: bool = False
-    """True if the node has reached no majority for several seconds."""
+    """True if the node has been unable to reach a majority for several seconds."""
     is_disk_slow: bool = False
     """True while a sync takes seconds. This only keeps other nodes from relying on this one."""
     is_disk_stalled: bool = False
     """True if a sync hangs, and the other nodes can continue without this one."""
     lacks_replicas: bool = False
-    """True until a node that has started has the replicas that other nodes can provide."""
+    """True after startup, until the node has copied the replicas that other nodes can provide."""
     is_clock_wrong: bool = False
     is_log_disabled: bool = False
     """True while a full disk has disabled the log server, and while the server catches up."""
@@ -43,5 +43,5 @@ class NodeHealth(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def penalty(self) -> int:
-        """Native clients move to a node with a lower number."""
+        """The node's rank for native clients, which move to a node with a lower penalty."""
         return self.unreachable + self.is_impaired

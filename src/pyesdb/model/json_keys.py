@@ -1,4 +1,4 @@
-"""Finds keys of a mapping that have the same text in JSON, like 1 and "1".
+"""Detects mapping keys that collide in JSON, such as 1 and "1".
 
 A reader keeps only one of their values. This runs for every event, and nearly all have only strings
 as keys, so that case is recognised without a loop in Python.
@@ -44,6 +44,6 @@ def _unmerged_hook(value: object) -> object:
 
 
 _encode_with_string_keys = msgspec.msgpack.Encoder(enc_hook=_members, order="deterministic").encode
-"""Raises TypeError for a key that is not a string, because it sorts them. Faster than JSON."""
+"""Sorts keys, and so raises TypeError for a non-string key. Faster than encoding JSON."""
 _encode_unmerged = msgspec.json.Encoder(enc_hook=_unmerged_hook).encode
 """Writes every pair of a mapping, even where pydantic's `model_dump` keeps only the last."""

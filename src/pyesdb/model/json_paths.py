@@ -18,7 +18,7 @@ _SEPARATOR = re.compile(rb"\s*+([,\]}])\s*+")
 
 
 class Span(NamedTuple):
-    """The bytes of a value, and the path that selects it."""
+    """A JSON value's byte range, and the path that selects it."""
 
     start: int
     end: int
@@ -39,7 +39,7 @@ def find_values(text: bytes, paths: Sequence[str]) -> list[Span]:
 
 
 class _Matcher:
-    """Matches all paths at once, so that their number does not multiply the time of a scan.
+    """Matches all paths in one pass, so the text is not scanned once per path.
 
     Each key of a path has a bit, and so has its end. A set bit means that the earlier keys match.
     """

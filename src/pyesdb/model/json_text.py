@@ -1,4 +1,4 @@
-"""JSON as other programs write and read it: why it is malformed, and how it fits on one line."""
+"""Explains malformed JSON, and escapes Unicode line separators."""
 
 import codecs
 import re
@@ -9,7 +9,7 @@ _CONTROL = re.compile(rb"[\x00-\x1f]")
 _SURROGATE_PAIR = re.compile(rb"\\ud[89ab]..\\ud[c-f]..", re.IGNORECASE)
 _SURROGATE = re.compile(rb"\\ud[89a-f][0-9a-f]{2}", re.IGNORECASE)
 _SEARCHED_BYTES = 1 << 20
-"""Limits the time for which the search for a surrogate blocks other threads."""
+"""Search at most this many bytes for a surrogate, because the search blocks other threads."""
 _BEGINNINGS = {
     (codecs.BOM_UTF8,): "it begins with a byte order mark (BOM)",
     (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE): "it is encoded in UTF-32 instead of UTF-8",

@@ -72,5 +72,5 @@ def original_metadata(stored: bytes) -> bytes:
 
 
 def original_content_type(stored: str) -> str:
-    """Return the content type that a client of KurrentDB reads. It knows only two."""
+    """Return the content type for a KurrentDB client, which supports only two types."""
     return JSON if stored == DECLARED_JSON or encoding.is_json(stored) else OCTETS

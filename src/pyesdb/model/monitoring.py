@@ -16,7 +16,7 @@ Period = Literal["15m", "1h", "24h"]
 
 
 class Curve(msgspec.Struct, frozen=True):
-    """A figure over a period: 60 steps of 15 s or of a minute, or 96 steps of 15 minutes."""
+    """A time series: 60 steps of 15 s or one minute, or 96 steps of 15 minutes."""
 
     start: datetime
     """When the first step begins. The last step is still in progress."""
@@ -60,7 +60,7 @@ class StoreRow(msgspec.Struct, frozen=True):
     template: str | None
     created: datetime
     sampled: bool
-    """False if the store has not been read yet. The numbers below are then 0, not real."""
+    """False if the store has not been sampled yet. The numbers below are then 0 as placeholders."""
     events: int
     streams: int
     bytes: int
@@ -150,7 +150,7 @@ class Totals(msgspec.Struct, frozen=True):
 
 
 class SumUpStores(Request[Totals], frozen=True):
-    """The totals of all stores; with curves if there is a period."""
+    """Request the totals of all stores, with time series if a period is given."""
 
     CHANGES = False
     RIGHT = None
@@ -218,7 +218,7 @@ class ListSubscriptionRows(Request[SubscriptionList], frozen=True):
 
 
 class OperationFigures(msgspec.Struct, frozen=True):
-    """The calls of one kind since the server started."""
+    """Statistics for one kind of call since the server started."""
 
     operation: str
     calls: int
@@ -229,7 +229,7 @@ class OperationFigures(msgspec.Struct, frozen=True):
 
 
 class BackupFigures(msgspec.Struct, frozen=True):
-    """The last scheduled backup of each store, in summary."""
+    """A summary of the stores' latest scheduled backups."""
 
     newest: datetime | None
     oldest: datetime | None
@@ -253,7 +253,7 @@ class ServerFigures(msgspec.Struct, frozen=True):
     failed: Curve
     """Calls, and failed calls, per minute."""
     latency_s: Curve
-    """The mean duration of a call; a gap where there was none."""
+    """The mean call duration. Steps without calls are gaps."""
     disk_free_curve: Curve
 
 
@@ -278,7 +278,7 @@ class SubscriptionSample(msgspec.Struct, frozen=True, gc=False):
 
 
 class StoreSample(msgspec.Struct, frozen=True):
-    """What a node has read of one store."""
+    """One store's statistics, as sampled by a node."""
 
     incarnation: int
     figures: StoreFigures
@@ -293,7 +293,7 @@ class StoreSample(msgspec.Struct, frozen=True):
 
 
 class ListSamples(Request[list[StoreSample]], frozen=True):
-    """Sample the stores that a node has a replica of. The other nodes ask for this."""
+    """A request from a peer to sample the stores that this node hosts."""
 
     CHANGES = False
 

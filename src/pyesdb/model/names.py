@@ -136,7 +136,7 @@ def check_template_name(name: object) -> str:
 
 
 def nearest_store_id(text: str) -> str:
-    """The nearest legal store id to `text`."""
+    """Return the valid store id that is most similar to `text`."""
     text = re.sub(r"[^a-z0-9_-]+", "-", text[:200].lower()).strip("-_")
     if not text or not text[0].isalpha():
         text = f"s-{text}".rstrip("-")

@@ -37,7 +37,7 @@ class Refused(msgspec.Struct, frozen=True, array_like=True, tag="n"):
 
 
 class _WithText(msgspec.Struct, frozen=True, array_like=True, tag="r"):
-    """A refusal as the first release recorded it. Its text is not used."""
+    """A refusal in the first release's format. `message` is ignored."""
 
     code: str
     message: str
@@ -59,11 +59,11 @@ def decode_outcome(encoded: bytes) -> Outcome:
 
 
 def error_of(refused: Refused) -> PyesdbError:
-    """Convert a refusal into an exception, once, at the edge."""
+    """Convert a refusal into the exception that the API raises."""
     text, fields = text_of(refused.code, refused.fields), dict(refused.fields)
     fields.pop("expires", None)  # only for deduplication
     fields.pop("event_id", None)  # only for the text
-    fields.pop("only", None)  # likewise
+    fields.pop("only", None)  # only for the text
     if "expected" in fields:
         fields["expected"] = expected_of(fields["expected"])
     if "actual" in fields:

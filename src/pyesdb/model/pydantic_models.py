@@ -1,7 +1,7 @@
 """pydantic models to JSON and back, without importing pydantic.
 
-Models are stored by field names, and read by names and aliases. Invariant: a field never gets the
-value of another field because its alias equals the name of that one.
+Models are stored by field names, and read by names and aliases. Invariant: values are never mixed
+up when one field's alias equals another field's name.
 """
 
 import inspect
@@ -56,7 +56,7 @@ def reads_names(cls: Any) -> bool:
 
 @lru_cache(maxsize=1024)
 def reader(cls: Any) -> Callable[[bytes], Any]:
-    """A function that creates a model from JSON. It raises what pydantic raises."""
+    """Return a function that decodes JSON into the model. pydantic's errors propagate."""
     validate = cls.model_validate_json
     if not reads_names(cls):
         return validate
@@ -73,7 +73,7 @@ def reader(cls: Any) -> Callable[[bytes], Any]:
 
 @lru_cache(maxsize=1024)
 def _dump_options(cls: Any) -> dict[str, Any]:
-    """How to dump models of a class: by names if pydantic could not read its own aliases."""
+    """Choose a model's dump options. Use field names if pydantic cannot read its aliases back."""
     options: dict[str, Any] = {"mode": "json"}
     parameters = inspect.signature(cls.model_dump).parameters
     if "by_alias" in parameters and (_names_and_aliases(cls)[2] or any(_write_only_aliases(cls))):
@@ -142,7 +142,7 @@ def _fields(cls: Any) -> Iterator[Mapping[str, Any]]:
 
 
 def _nodes(cls: Any) -> Iterator[Mapping[str, Any]]:
-    """All nodes of a model's core schema in pydantic."""
+    """Yield every node in a model's pydantic core schema."""
     stack: list[Any] = [getattr(cls, "__pydantic_core_schema__", None)]
     while stack:
         node = stack.pop()

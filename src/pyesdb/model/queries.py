@@ -1,4 +1,4 @@
-"""Queries: the reads of a store as data, as commands are its writes.
+"""Queries describe a store's reads as data, just as commands describe its writes.
 
 The public classes check the arguments and make a query; `store.reading.answers` answers it on one
 read connection. A query's base class declares what `ask(query)` returns. It holds plain values
@@ -77,16 +77,16 @@ class ReadState(msgspec.Struct, frozen=True, array_like=True):
     last: int
     """The position of the last event that was returned."""
     page: int
-    """How many rows the next page has."""
+    """The size of the next page, in rows."""
     version: int = -1
     stream: int = 0
-    """The number of the stream in its store."""
+    """The stream's numeric id within its store."""
     hide: bool = False
     """Whether events of system streams are left out."""
 
 
 class Page(msgspec.Struct, frozen=True):
-    """Some events of a read; a page may be empty although the read is not over."""
+    """One page of a read. An empty page does not mean that the read is finished."""
 
     events: list[RecordedEvent]
     version: StreamVersion
@@ -107,9 +107,9 @@ class ReadStream(Query[Page], frozen=True):
     backwards: bool = False
     missing_ok: bool = False
     until: int | None = None
-    """The stream as it was at this position."""
+    """Read the stream as it was at this position."""
     until_time: int | None = None
-    """The stream as it was at this moment (microseconds, by `created`)."""
+    """Read the stream as it was at this time (microseconds, compared with `created`)."""
 
 
 class ReadAll(Query[Page], frozen=True):
@@ -138,7 +138,7 @@ class ContinueRead(Query[Page], frozen=True):
 
 
 class Examined(msgspec.Struct, frozen=True):
-    """A part of the store that a follower has examined."""
+    """The result of one scan by a follower."""
 
     events: list[RecordedEvent]
     scanned: int
@@ -146,7 +146,7 @@ class Examined(msgspec.Struct, frozen=True):
     position: int
     """The position of the newest event of the store."""
     page: int
-    """How many rows the next part has."""
+    """The size of the next scan, in rows."""
     scanned_id: bytes = b""
     """The id of the event at `scanned`, if a selector has left it out."""
 
@@ -172,7 +172,7 @@ class Columns(msgspec.Struct, frozen=True):
     """
 
     stream_names: dict[int, str]
-    """The names for the numbers in `streams`."""
+    """Maps the numeric ids in `streams` to stream names."""
     type_names: dict[int, str]
     positions: bytes
     streams: bytes
@@ -187,9 +187,9 @@ class Columns(msgspec.Struct, frozen=True):
     tags: bytes
     tags_sizes: bytes
     times: bytes
-    """A JSON object by position, for the events that have a time of their own."""
+    """A JSON object that maps positions to times, for events with an explicit time."""
     content_types: bytes
-    """A JSON object by position, for the events whose data is not JSON."""
+    """A JSON object that maps positions to content types, for non-JSON events."""
 
 
 class ColumnPage(msgspec.Struct, frozen=True, array_like=True):
@@ -202,7 +202,7 @@ class ColumnPage(msgspec.Struct, frozen=True, array_like=True):
 
 
 class EventsAt(Query[list[RecordedEvent]], frozen=True):
-    """The events at these positions, in order, without those that were removed.
+    """Read the events at these positions, in order, skipping removed events.
 
     The answer may end earlier if they are large. Then ask for the positions after its last event.
     """
@@ -248,7 +248,7 @@ class Recorded(NamedTuple):
     streams: list[str]
     """Names of the streams that it appended to."""
     applied: int
-    """The number of the last entry that the answer has seen."""
+    """The last log entry that was applied when the query ran."""
 
 
 class CommandOutcome(Query[Recorded], frozen=True):
@@ -258,7 +258,7 @@ class CommandOutcome(Query[Recorded], frozen=True):
 
 
 class Snapshots(Query[list[Snapshot]], frozen=True):
-    """All snapshots of a source and a stream (None: of all), by stream, source and version."""
+    """List snapshots by stream, source and version. A source or stream of None matches all."""
 
     source: str | None
     stream: str | None
@@ -324,7 +324,7 @@ class Sql(Query[SqlResult], frozen=True):
 
 
 class SubscriptionRow(NamedTuple):
-    """A persistent subscription as its consumers need it."""
+    """The fields of a persistent subscription that consumers need."""
 
     number: int
     select: Selector
@@ -333,7 +333,7 @@ class SubscriptionRow(NamedTuple):
 
 
 class SubscriptionToConsume(Query[SubscriptionRow], frozen=True):
-    """The subscription that a consumer starts with; raises SubscriptionNotFound."""
+    """Look up a subscription when a consumer starts. Raises SubscriptionNotFound."""
 
     name: str
 

@@ -81,7 +81,7 @@ def _is_inside(path: str, outer: str) -> bool:
 
 
 def redacted_paths(metadata: bytes) -> tuple[str, ...]:
-    """The paths that the mark of an event lists."""
+    """Return the paths that an event's metadata lists as redacted."""
     marks = _find_marks(metadata)
     if not marks:
         return ()

@@ -1,4 +1,4 @@
-"""The texts of refusals: made from code and fields when the error is raised, never recorded.
+"""Error messages for refusals. They are built from the code and fields, and never stored.
 
 A recorded text would depend on the interpreter and on the release that wrote it, and so would the
 chain of the log (`repr` follows the Unicode tables of the interpreter).
@@ -166,7 +166,7 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
 
 
 def over_limit(setting: str, limit: int, value: int) -> LimitExceeded:
-    """The error of a call that is larger than a limit."""
+    """Build the error for a call that exceeds a limit."""
     fields: dict[str, Any] = {"limit": limit, "value": value, "setting": setting}
     return LimitExceeded(text_of(LimitExceeded.code, fields), **fields)
 

@@ -236,15 +236,15 @@ class CopyState(msgspec.Struct, frozen=True):
     store_id: str
     incarnation: int
     entry: int
-    """The number of the last entry of the store's log that is applied."""
+    """The number of the last applied log entry."""
     chain: str
-    """Equal on all nodes that have applied the same entries."""
+    """A running checksum, equal on all nodes that have applied the same entries."""
     problem: str = ""
-    """Why it cannot be used."""
+    """Why the replica cannot be used."""
     marks: Mapping[int, bytes] = {}
-    """If asked for: the chain after some of the last entries, by their numbers."""
+    """Recent values of `chain` by entry number. Filled only on request."""
     kept: bool = True
-    """Whether it is assigned to this node. If not, it is deleted once all hosts have the store."""
+    """Whether this node is assigned the replica. If not, it is deleted once all hosts have one."""
     cause: str = ""
     """The kind of the problem: the code of its error, MISFIT or AHEAD."""
     closed: int = 0
@@ -259,18 +259,18 @@ class CopyState(msgspec.Struct, frozen=True):
 
 
 class NewLog(msgspec.Struct, frozen=True):
-    """A store whose log is lost, and where a new one begins."""
+    """The plan for replacing one store's lost log."""
 
     store_id: str
     incarnation: int
     node: str
     """The node whose replica all others follow. "" if no replica can be read."""
     entry: int
-    """The last entry of that replica. The new log begins after it."""
+    """The last entry in the replica on `node`. The new log begins after that entry."""
     late: Mapping[str, int] = {}
-    """The nodes that lack some of these entries, and how many. They copy the store."""
+    """The lagging nodes, and how many entries each lacks. They will copy the store."""
     differing: tuple[str, ...] = ()
-    """The nodes with a different history. They move it to their trash, and copy the store."""
+    """The nodes whose replica has diverged. They move it to the trash and copy the store."""
     lost: int = 0
     """How many entries after `entry` the catalog knows of. Further entries may be lost, too."""
 
@@ -298,7 +298,7 @@ class CertificateState(msgspec.Struct, frozen=True):
     """The certificate that a server uses."""
 
     expires: datetime
-    """When it expires, or an authority in its chain if that is earlier."""
+    """The earliest expiry of the certificate and the authorities in its chain."""
     refused: str = ""
     """Why the last reload failed; "" if it did not."""
 
@@ -309,11 +309,11 @@ class ServerState(msgspec.Struct, frozen=True):
     version: str
     time: datetime
     machine: int = 2
-    """The newest machine version that it knows. Releases that omit this field know version 2."""
+    """The server's newest supported machine version. Releases that omit this field support 2."""
     certificate: CertificateState | None = None
     """None without TLS, and from releases that do not report it."""
     raft_group: str = ""
-    """A node's default for that setting; "" outside a cluster, and from earlier releases."""
+    """The node's default `raft_group` setting; "" outside a cluster, and from earlier releases."""
 
 
 class NodeState(msgspec.Struct, frozen=True):
@@ -324,17 +324,17 @@ class NodeState(msgspec.Struct, frozen=True):
     silent_since: datetime | None
     """When the node last answered, or when polling began. None if it is reachable."""
     version: str
-    """"" if it has not answered yet."""
+    """The node's PyESDB version; "" if the node has not answered yet."""
     clock_offset: float
     """A lower bound on how many seconds its clock is ahead; 0.0 if no offset is measurable."""
     problem: str
-    """What is wrong with it, and what to do; "" for nothing."""
+    """The node's problem and its remedy; "" if the node is healthy."""
     left: int | None = None
     """How many stores a drained node has yet to hand over; None: it is not drained."""
     zone: str = ""
     """The node's zone, or ""."""
     machine: int | None = None
-    """The newest machine version that it knows; None if it has not reported one."""
+    """The node's newest supported machine version; None if it has not reported one."""
 
 
 class NodeCopy(msgspec.Struct, frozen=True):
@@ -342,13 +342,13 @@ class NodeCopy(msgspec.Struct, frozen=True):
 
     node: str
     entry: int
-    """The last entry of the store's log that it has."""
+    """The last log entry in this replica."""
     lag: int
     """The number of entries that the replica still lacked a second after they were logged."""
     equal: bool | None
     """Whether its history matches the other replicas; None if there is nothing to compare."""
     problem: str
-    """What is wrong with it; "" for nothing."""
+    """The replica's problem; "" if it is healthy."""
     remedy: str = ""
     """What an operator can do about the problem; "" if it resolves itself."""
 
@@ -366,11 +366,11 @@ class ReplicatedStore(msgspec.Struct, frozen=True):
     log_bytes: int
     copies: tuple[NodeCopy, ...]
     problem: str
-    """What is wrong with its log; "" for nothing."""
+    """The log's problem; "" if it is healthy."""
     hosts: tuple[str, ...] = ()
     """The nodes that are assigned a replica."""
     asleep: bool = False
-    """Whether it needs no leader until its next write, which wakes it."""
+    """True if the store needs no leader until the next write wakes it."""
     shared_stream: str = ""
     """The stream that it shares with other stores; "" if it has its own Raft group, or sleeps."""
 
@@ -382,13 +382,13 @@ class ClusterState(msgspec.Struct, frozen=True):
     nodes: tuple[NodeState, ...]
     stores: tuple[ReplicatedStore, ...]
     problem: str
-    """What is wrong with all logs; "" for nothing."""
+    """A problem that affects all logs; "" if there is none."""
     warnings: tuple[str, ...] = ()
-    """About zones, missing replicas, certificates and shared streams."""
+    """Warnings about zones, missing replicas, certificates and shared NATS streams."""
     machine: int = 2
     """The machine version that the cluster follows."""
     awake: int | None = None
-    """How many of all stores are awake, without the catalog; None from earlier releases."""
+    """The number of awake stores, excluding the catalog; None from earlier releases."""
     sharing: int = 0
     """How many of the awake stores share their Raft group."""
 

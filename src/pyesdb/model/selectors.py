@@ -77,7 +77,7 @@ def _intersect(
 
 @lru_cache(maxsize=1024)
 def glob(pattern: str) -> re.Pattern[str]:
-    """The regular expression of a pattern, in which * matches any run of characters."""
+    """Convert a glob pattern to a regular expression. * matches any run of characters."""
     first, *rest = map(re.escape, pattern.split("*"))
     if not rest:
         return re.compile(first + r"\Z")
@@ -223,7 +223,7 @@ class select:  # noqa: N801  (binding name: a namespace)
 
 
 def any_stream(names: Collection[str]) -> Selector:
-    """The events of any of these streams, as one alternative. No names: no events."""
+    """Select events from any of these streams, in one clause. An empty list matches nothing."""
     if "$all" in names:
         return select.everything
     return _selector([Clause(streams=_check_names(names, check_stream, "stream") if names else ())])

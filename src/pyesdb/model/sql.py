@@ -1,4 +1,4 @@
-"""SQL that users write: checks of a statement and its parameters, and its result as JSON or CSV."""
+"""Validates users' SQL statements and parameters, and formats results as JSON or CSV."""
 
 import math
 import re
@@ -13,7 +13,7 @@ from pyesdb.model.errors import InvalidSql
 
 SqlValue = int | float | str | bytes | None
 Parameters = list[Any] | dict[str, Any]
-"""Values for `?` or for `:name`. Each is a SqlValue, a union that msgspec cannot decode."""
+"""Values for `?` or `:name`. Typed `Any` because msgspec cannot decode the SqlValue union."""
 
 VIEWS = {
     "events": (
@@ -25,7 +25,7 @@ VIEWS = {
 """The views that a statement may read, with their columns."""
 
 _FORMULA = re.compile(r"[\t\r\n]|[\s\x00-\x1f\ufeff]*[=+\-@\uff1d\uff0b\uff0d\uff20]")
-"""The start of a cell that a spreadsheet may evaluate. Some also accept the full-width signs."""
+"""Prefixes that spreadsheets treat as formulas. Some also accept the full-width signs."""
 
 
 class SqlResult(msgspec.Struct, frozen=True):

@@ -18,7 +18,7 @@ from pyesdb.model.names import check_label
 from pyesdb.model.selectors import Selector
 
 GENERATION = 1 << 40
-"""Consumers know a subscription by a number: its row's id, plus this for each replacement."""
+"""Consumers identify a subscription by row id + GENERATION * number of replacements."""
 REPLACES_MAX = 16
 """One call can retire at most this many names, because every reader of the store loads them."""
 
@@ -46,7 +46,7 @@ _Window = Annotated[int, msgspec.Meta(ge=1, le=limits.SUBSCRIPTION_WINDOW_MAX)]
 
 
 class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Settings of a subscription; times in us. `on_poison` "": the default of the order."""
+    """A subscription's settings, in microseconds. If `on_poison` is "", `order` determines it."""
 
     max_retries: _Retries = 10
     ack_timeout: _Timeout = 30_000_000
@@ -72,7 +72,7 @@ class Kept(Rules, frozen=True):
     custom: bytes | msgspec.UnsetType = msgspec.UNSET
     """The user's JSON object. Consumers do not get it, because older ones would refuse it."""
     generation: int | msgspec.UnsetType = msgspec.UNSET
-    """How often the subscription was replaced. Consumers do not get this field either."""
+    """How many times the subscription was replaced. Not sent to consumers."""
 
     def number(self, row_id: int) -> int:
         """The number that consumers of the current name and selector use."""
@@ -229,5 +229,5 @@ def check_replaces(name: object, replaces: object) -> tuple[str, ...]:
 
 
 def check_share(window: object) -> int | None:
-    """Check a consumer's own share of the window, or None."""
+    """Validate a consumer's share of the window. None is allowed."""
     return None if window is None else _check_window(window)

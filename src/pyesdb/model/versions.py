@@ -32,7 +32,7 @@ def expected_of(code: int) -> ExpectedVersion:
 
 
 def version_of(version: int) -> StreamVersion:
-    """The user's form of a stream's last version (-1: the stream does not exist)."""
+    """Convert a stored last version to its API form. -1 means that the stream does not exist."""
     return StreamState.NO_STREAM if version < 0 else version
 
 

@@ -52,12 +52,12 @@ def ids_in(directory: str | PathLike[str]) -> list[str]:
 
 
 def new_name(store_id: str) -> str:
-    """The name of a backup that begins now."""
+    """Return the file name for a backup that starts now."""
     return f"{store_id}.{to_datetime(now_us()).strftime(_TIME)}{SUFFIX}"
 
 
 def time_of(path: Path) -> float:
-    """When a backup was begun, as its name says (seconds since 1970)."""
+    """Parse a backup's start time from its file name, in seconds since the epoch."""
     stamp = path.name.removesuffix(SUFFIX).rpartition(".")[2]
     return datetime.strptime(stamp, _TIME).replace(tzinfo=UTC).timestamp()
 

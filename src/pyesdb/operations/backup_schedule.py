@@ -31,11 +31,11 @@ _STOP_S = 10.0
 
 
 class _ShutdownError(Exception):
-    """The server is shutting down during a backup. No file is left."""
+    """Aborts a backup because the server is shutting down. No partial file remains."""
 
 
 class BackupSchedule:
-    """Backs up the stores of a database that are due, one after the other."""
+    """Backs up each store when it is due, one store at a time."""
 
     def __init__(
         self, db: pyesdb.Database, directory: str | Path, *, every_s: float, keep: int
@@ -48,7 +48,7 @@ class BackupSchedule:
         self._due: dict[int, float] = {}
         """When each store is due (seconds since 1970), by incarnation."""
         self.newest: dict[str, float] = {}
-        """When the newest current backup of each store was begun; 0: it has none."""
+        """The start time of each store's newest non-stale backup; 0 if there is none."""
         self._stop = threading.Event()
         self._record_lock = threading.Lock()
         """Keeps one thread from writing an older summary over a newer one."""

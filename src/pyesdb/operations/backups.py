@@ -110,7 +110,7 @@ def back_up(
 def _back_up_database(
     db: pyesdb.Database, directory: Path, keep: int, on_progress: Callable[[int, int], None] | None
 ) -> list[BackedUp]:
-    """Back up all stores, and record the catalog unless the node may have an outdated one."""
+    """Back up all stores. Also record the catalog, unless this node's may be outdated."""
     problem = _confirm_catalog(db)
     ids = list(db.list_stores())
     with suppress(pyesdb.PyesdbError, OSError):  # in case this round is killed; repeated below
@@ -161,7 +161,7 @@ def record_catalog(db: pyesdb.Database, directory: Path, *, always: bool = True)
 
 
 def rotate_erased(directory: Path, keep: int, in_use: set[str], round_s: float = 0.0) -> None:
-    """Count a round for all marked backups. `in_use`: the ids of the existing stores."""
+    """Age erased stores' backups by one round. `in_use` has the ids of existing stores."""
     for store_id in ids_in(directory) if directory.is_dir() else ():
         folder = directory / store_id
         erased_backups.rotate(folder, keep, in_use=store_id in in_use, round_s=round_s)
@@ -197,7 +197,7 @@ def _back_up_stores(
 
 
 def check_backup(path: str | PathLike[str], as_: str | None = None) -> None:
-    """Raise what restore_backup would for a path that is not a backup, or an invalid id."""
+    """Validate a backup's path and a store id, raising the same errors as `restore_backup`."""
     check_store_id(read_manifest(Path(path)).store_id if as_ is None else as_)
 
 

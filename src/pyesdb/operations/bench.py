@@ -31,13 +31,13 @@ SPACE_LEFT, SPACE_PER_S = 64 << 20, 400 << 20
 
 SYNC, ALONE, MANY = "disk: write and sync 4 KiB", "append, 1 caller", "append, 64 threads"
 BUSY = 0.5
-"""Above this share of one CPU, the CPU is the limit: a faster disk would gain nothing."""
+"""A case that uses this fraction of one CPU is CPU-bound: a faster disk would not help."""
 
 SYNCING = 0.3
-"""Below this share of an append, a sync does not explain the waiting time."""
+"""The disk counts as the bottleneck if a sync takes at least this fraction of an append."""
 
 ROUGH = 0.1
-"""Above this share of the cores, other programs influence the results."""
+"""Results are unreliable if other programs use more than this fraction of the cores."""
 
 PREFIX = ".pyesdb-bench-"
 """A database tolerates names with the prefix .pyesdb in its directory."""
@@ -112,7 +112,7 @@ def measure(
 
 
 def verdict(cases: Sequence[Case], others: float | None, cores: int) -> str:
-    """What limits one caller, and many; and whether other programs disturbed the measurement."""
+    """Name the bottleneck for one caller and for many, and any interference by other programs."""
     sync, alone, many = (next(c for c in cases if c.case == name) for name in (SYNC, ALONE, MANY))
 
     def limit(case: Case) -> str:
@@ -143,7 +143,7 @@ class Step(NamedTuple):
 
 
 def _steps(stack: ExitStack, folder: Path) -> list[Step]:
-    """Open what is measured. Each case has its own store."""
+    """Set up the benchmark cases, each with its own store."""
     db = stack.enter_context(pyesdb.open(folder / "data", config={"durability": "fsync"}))
     file = stack.enter_context((folder / "file").open("wb", buffering=0))
     names = (f"store-{number}" for number in count())
@@ -182,7 +182,7 @@ def _take_turns(
     seconds: float,
     on_progress: Callable[[int, int], None] | None,
 ) -> list[Case]:
-    """Measure in rounds, so that a busy moment affects all cases. The first one warms up."""
+    """Interleave the cases, so that a load spike affects them all. Round one is a warm-up."""
     samples: dict[str, list[tuple[float, float]]] = {step.case: [] for step in steps}
     for done in range(total := len(steps) * (ROUNDS + 1)):
         number, turn = divmod(done, len(steps))

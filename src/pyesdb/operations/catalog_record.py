@@ -1,4 +1,4 @@
-"""The record of a round of backups: the templates and token digests, which no store's backup has.
+"""Saves templates and token digests with each backup round, because store backups lack them.
 
 Each database has a file of its own. A new server that backs up into the same directory before the
 restore must not overwrite the record that the restore needs.
@@ -40,7 +40,7 @@ class CatalogRecord(msgspec.Struct, frozen=True):
 class _File(msgspec.Struct, frozen=True):
     version: int
     sha256: str
-    """The checksum of `record`, as its bytes are in the file."""
+    """The checksum of the raw bytes of `record`."""
     record: msgspec.Raw
 
 
@@ -58,12 +58,12 @@ def summarize(db: pyesdb.Database) -> CatalogSummary | None:
 
 
 def path_of(directory: Path, database: str) -> Path:
-    """Where the record of a database is."""
+    """Return the path of a database's catalog record."""
     return directory / f"catalog.{quote(database, safe='')}.json"
 
 
 def write(directory: Path, database: str, summary: CatalogSummary, *, always: bool = True) -> None:
-    """Replace the record of a database, durably. Without `always`: only if it differs."""
+    """Durably replace a database's record. Skip an unchanged record unless `always` is set."""
     try:
         previous = read(directory, database)
     except pyesdb.Corrupt:

@@ -62,13 +62,13 @@ class Cleaned:
     action: Literal["remove", "freeze"]
     created: datetime
     written: datetime
-    """When its last event was written; `created` if it has none."""
+    """When the store's last event was written; `created` for an empty store."""
     done: bool
     error: str = ""
 
 
 def written_at(db: pyesdb.Database, info: pyesdb.StoreInfo) -> datetime:
-    """When the last event of a store was written; its creation if it never had one.
+    """Return when a store's last event was written, or its creation time if it never had one.
 
     If that event was removed since, it is the time at which a stream was last truncated, deleted or
     scavenged. That is never earlier.

@@ -291,7 +291,7 @@ def _share(on_progress: OnProgress | None, number: int, count: int) -> OnProgres
 
 
 def _check_free(db: pyesdb.Database, store_id: str) -> None:
-    """Refuse before the download. Only the restore knows whether the default store is unused."""
+    """Refuse an id in use before downloading. The default store may be unused, so it passes."""
     if store_id != backend_of(db).default and store_id in db.list_stores(prefix=store_id):
         raise pyesdb.StoreAlreadyExists(
             f"Store {store_id!r} exists. Nothing was changed. Restore it under another id."

@@ -1,4 +1,4 @@
-"""`doctor`: problems of a database and of the system below it, and what to do about them.
+"""`doctor` diagnoses a database and its host system, and suggests remedies.
 
 It only reads: no file is created or changed. It works on a database in use, on a broken one, and
 without one. Invariant: a problem is reported as a finding, never as an exception.
@@ -35,7 +35,7 @@ def doctor(
     environ: Mapping[str, str] | None = None,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> Diagnosis:
-    """Check a database and the system below it. Progress is (done, total) stores.
+    """Check a database and its host system. Progress is (done, total) stores.
 
     `directory` defaults to PYESDB_URL, then to PYESDB_DATA_DIR. If there is none, or if it is the
     address of a server, only the system is checked. `config` is passed to `open`, for the keys of
@@ -193,7 +193,7 @@ def _check_directories(
 
 
 def _check_spellings(stores: Iterable[str]) -> Iterator[Finding]:
-    """Ids that people and other systems may confuse."""
+    """Report store ids that are easy to confuse."""
     by_spelling: dict[str, list[str]] = defaultdict(list)
     for store_id in stores:
         by_spelling[store_id.replace("_", "-")].append(store_id)
@@ -237,7 +237,7 @@ def _store(db: pyesdb.Database, info: pyesdb.StoreInfo) -> Iterator[Finding]:
 
 
 def _open_failure(store_id: str, reason: Message) -> Finding:
-    """A store that cannot be opened. A missing key may be intended, so it is only a hint."""
+    """Report a store that cannot be opened. A missing key may be intended, so it is a hint."""
     if reason.get("give_key"):
         what = f"{store_id} is encrypted and was not checked: no key was given for it"
         return Finding(

@@ -38,7 +38,7 @@ PLACES = (
 
 
 def environment(environ: Mapping[str, str]) -> Iterator[Finding]:
-    """The interpreter, SQLite, the limit of open files, variables."""
+    """Check the interpreter, SQLite, the open-file limit and the environment variables."""
     version = ".".join(map(str, sys.version_info[:3]))
     yield Finding("environment", "ok", f"Python {version}, pyesdb {pyesdb.__version__}")
     yield _sqlite()
@@ -92,7 +92,7 @@ def _variables(environ: Mapping[str, str]) -> Iterator[Finding]:
 
 
 def disk(base: Path) -> Iterator[Finding]:
-    """Free space, the type of the file system, the duration of an fsync."""
+    """Check free space, the file system type and fsync latency."""
     space = shutil.disk_usage(base)
     free = f"{space.free / (1 << 30):,.1f} GiB are free on the disk ({kind_of_file_system(base)})"
     if space.free < FREE_BYTES_MIN:
@@ -111,7 +111,7 @@ def kind_of_file_system(base: Path) -> str:
 
 
 def _fsync(base: Path) -> Iterator[Finding]:
-    """The median of a few fsyncs, on a file without a name if the system supports that."""
+    """Report the median fsync latency, using an anonymous file where the system supports it."""
     tmpfile = getattr(os, "O_TMPFILE", None)
     try:
         if tmpfile is None:

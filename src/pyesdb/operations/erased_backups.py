@@ -29,7 +29,7 @@ class _Mark(msgspec.Struct, frozen=True):
 
 
 def is_erased(backup: Path) -> bool:
-    """True if this backup is marked, or a later one of its store id is or was.
+    """True if this backup is marked, or a later backup with the same store id ever was.
 
     An older backup may be from the database that the store was restored from. It has no mark, but
     it would bring the erased data back.
@@ -86,7 +86,7 @@ def rotate(folder: Path, keep: int, *, in_use: bool, round_s: float = 0.0) -> No
 
 
 def _count_round(path: Path, round_s: float) -> int:
-    """Count a round in a mark, unless the last one is too recent; returns the count."""
+    """Increment and return a mark's round count. Do not increment if the last round is recent."""
     try:
         counter = msgspec.json.decode(path.read_bytes(), type=_Mark)
     except (msgspec.MsgspecError, UnicodeDecodeError, FileNotFoundError):  # a write was interrupted

@@ -8,7 +8,7 @@ from pyesdb.operations.diagnosis import Finding, name_list
 
 
 def check_keys(db: pyesdb.Database, store_ids: Iterable[str]) -> Iterator[Finding]:
-    """The warnings of `open` and `create_store`, for users who did not see them."""
+    """Repeat the key warnings of `open` and `create_store`, for users who missed them."""
     node = node_of(db)
     for fault in node.keys.faults():
         yield Finding(

@@ -131,7 +131,7 @@ class CatalogRestore:
             )
 
     def _send_tokens(self, batch: tuple[TokenDigest, ...]) -> None:
-        """Raises Unauthenticated if these are the server's first tokens, so it now requires one."""
+        """Send the tokens. Raises Unauthenticated if adding them has turned on authentication."""
         try:
             self._backend.administer(RestoreCatalog(tokens=batch, guarded=True))
         except pyesdb.OutcomeUnknown:  # such a server may end the connection before it answers
@@ -240,7 +240,7 @@ def _has_same_effect(actual: dict[str, Any], recorded: dict[str, Any]) -> bool:
 
 
 def _reset_inherited(manifest: Manifest) -> dict[str, Any]:
-    """The change that resets the settings which a restored store got from its template."""
+    """Build a settings update that clears the values inherited from a store's template."""
     names = set(manifest.template_settings) - set(manifest.settings)
     for name in CLUSTER_SINCE:
         layers = getattr(manifest, name)

@@ -75,7 +75,7 @@ class ScavengeSchedule:
         return int(now_us() / 1e6 // self._every_s)
 
     def _scavenge(self, store_id: str, *, has_failed: bool) -> bool:
-        """After a failure the file may be clean, while a cluster's log still has the events."""
+        """Scavenge a store. After a failure, a cluster's log may keep events the file lacks."""
         self._check_running()
         node = node_of(self._db)
         runtime = node.runtime(store_id)

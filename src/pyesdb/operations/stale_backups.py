@@ -28,7 +28,7 @@ def compare_with_newest(staged: Path) -> int:
 
 
 def mark(backup: Path) -> None:
-    """Mark a backup as stale, before it gets its name."""
+    """Mark a backup as stale. Call this before the file gets its final name."""
     _mark_of(backup).touch()
 
 

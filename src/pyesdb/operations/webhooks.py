@@ -25,9 +25,9 @@ from pyesdb.runtime.telemetry.spans import post_span
 from pyesdb.runtime.telemetry.tracing import traceparent
 
 SECRET_BYTES_MIN = 24
-"""The scheme's lower bound."""
+"""The shortest secret that Standard Webhooks allows."""
 PAUSE_MAX_S = 86_400.0
-"""The longest `Retry-After` that is obeyed, so that a wrong value cannot end all deliveries."""
+"""`Retry-After` is capped at this, so that a wrong value cannot stop deliveries forever."""
 _BACKOFF_FIRST_S, _BACKOFF_MAX_S = 1.0, 30.0
 _QUOTED_BYTES = 200
 """At most this much of an error response's body is quoted in the event's reason."""
@@ -44,7 +44,7 @@ class EventRefused(Exception):
 
 
 class EndpointBusy(EndpointDown):
-    """The endpoint wants no request for `pause_s` seconds."""
+    """The endpoint has asked for a pause of `pause_s` seconds."""
 
     def __init__(self, message: str, pause_s: float) -> None:
         super().__init__(message)

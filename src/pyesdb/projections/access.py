@@ -1,4 +1,4 @@
-"""A projection's steps in a read model that need no store: hooks, reading, and `forget`."""
+"""Read model operations that need no store: running hooks, reading checkpoints, and `forget`."""
 
 import inspect
 import os
@@ -59,7 +59,7 @@ class ModelAccess:
         self.stopped = True
 
     async def close(self) -> None:
-        """Close the read model. It can be called again after an interrupt."""
+        """Close the read model. Safe to call again after an interrupt."""
         await self._do(self._shield(self._model.close()))
 
     async def _shield(self, step: Coroutine[Any, Any, T]) -> T | None:
@@ -135,7 +135,7 @@ class ModelAccess:
             await self._shield(self._model.rollback())
 
     async def _owner(self) -> str:
-        """The current owner, if readable: without WAL, a rebuild in SQLite locks readers out."""
+        """Return the owner, or "" if unreadable: without WAL, a SQLite rebuild blocks readers."""
         with suppress(Exception):
             row = await self._select_checkpoint()
             return row.owner if row else ""

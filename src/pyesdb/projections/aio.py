@@ -65,7 +65,7 @@ class _ShieldedSteps:
         return asyncio.ensure_future(step)
 
     async def __call__(self, step: Coroutine[Any, Any, T]) -> T:
-        """Run a step to its end."""
+        """Run a step to completion."""
         future = self.start(step)
         try:
             return await asyncio.shield(future)

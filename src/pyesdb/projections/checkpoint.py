@@ -75,7 +75,7 @@ class Release:
 
 @dataclass(frozen=True)
 class CheckpointRow:
-    """The contents of the row."""
+    """A checkpoint as stored in the read model."""
 
     history: History
     position: int
@@ -84,7 +84,7 @@ class CheckpointRow:
 
 
 class Checkpoint:
-    """The row of one projection of one store, for one owner."""
+    """Reads and writes the checkpoint row for one projection and store, on behalf of one owner."""
 
     def __init__(self, model: ReadModel, name: str, store: str, owner: str) -> None:
         self._model = model
@@ -99,7 +99,7 @@ class Checkpoint:
         return row is not None
 
     async def read(self, *, lock: bool = False) -> CheckpointRow | None:
-        """The row, or None. With `lock`, it cannot change until the transaction ends."""
+        """Return the row, or None. `lock` locks the row until the transaction ends."""
         if not await self._has_table():
             return None
         query = _READ.format(release="version, selections" if self.records_releases else "0, NULL")

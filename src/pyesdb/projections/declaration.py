@@ -148,13 +148,13 @@ class BaseProjection:
     # -- used by projectors and workers
 
     def in_turn(self, turn: WorkerTurn) -> Self:
-        """A copy for one turn of a worker."""
+        """Copy this projection for one turn of a worker."""
         clone = copy.copy(self)
         clone.turn = turn
         return clone
 
     def resuming(self) -> Self:
-        """A copy for a worker's later turns in a store, which does not repeat `setup`.
+        """Return a copy that skips `setup`, for a worker's later turns in a store.
 
         In PostgreSQL, even CREATE INDEX IF NOT EXISTS waits for the transactions of all stores.
         """
@@ -163,7 +163,7 @@ class BaseProjection:
         return clone
 
     def selector(self) -> pyesdb.Selector:
-        """The given selector, else one for all types with a handler. Raises RequestError."""
+        """Return the explicit selector, or one for all handled types. Raises RequestError."""
         if not self._handlers and self._default_handler is None:
             raise pyesdb.RequestError(
                 f"Projection {self.name!r} has no handler: register one with `on`."
@@ -202,7 +202,7 @@ class BaseProjection:
 
 
 def _is_any(function: Callable[..., Any], *kinds: Callable[[object], bool]) -> bool:
-    """Whether a function, or a callable object, is of one of the kinds."""
+    """True if any predicate in `kinds` accepts the function or its `__call__` method."""
     return any(
         kind(candidate) for kind in kinds for candidate in (function, type(function).__call__)
     )

@@ -58,7 +58,7 @@ def _file_id(path: str) -> tuple[int, int]:
 
 
 def in_child(function: Callable[[], None]) -> None:
-    """Call `function` in every child, before it uses a read model."""
+    """Register `function` to run in each forked child before the child uses a read model."""
     _hooks.append(function)
 
 

@@ -62,7 +62,7 @@ class FileLock:
             return False
 
     def _open_lock_file(self) -> int:
-        """Open the lock file. It gets the mode of the database, so that its writers can lock."""
+        """Open the lock file with the database's permissions, so that all writers can lock it."""
         descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         with suppress(OSError):  # no database yet, or a file of another user
             os.fchmod(descriptor, os.stat(self._database).st_mode & 0o666)
@@ -94,7 +94,7 @@ def _try_lock(descriptor: int, key: int) -> bool:
 
 
 def _forget() -> None:
-    """Runs in a forked child: the locks belong to its parent."""
+    """Close the inherited lock files in a forked child. The locks belong to the parent."""
     global _mutex
     _mutex = new_lock()
     for file in _open.values():

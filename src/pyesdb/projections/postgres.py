@@ -257,7 +257,7 @@ class PostgresModel:
         return await resolve(cursor.fetchone())
 
     def check_file(self) -> None:
-        """See `ReadModel.check_file`: a connection to a server always leads to its database."""
+        """Do nothing: PostgreSQL has no file to check. See `ReadModel.check_file`."""
 
     def connection_error(self, error: BaseException | None) -> BaseException | None:
         """See `ReadModel.connection_error`."""

@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 class _Feed:
-    """A follower whose `get` blocks."""
+    """Adapts a blocking follower to `Feed`."""
 
     def __init__(self, follower: pyesdb.Follower) -> None:
         self._follower = follower
@@ -37,7 +37,7 @@ class _Feed:
 
 
 class _Origin:
-    """A store whose calls block."""
+    """Adapts a blocking `Store` to `Origin`."""
 
     def __init__(self, store: pyesdb.Store) -> None:
         self.id = store.id

@@ -36,11 +36,11 @@ REBUILD_PREFIX = "rebuild by "
 IDLE_S = 5.0
 """How long a run waits for a selected event before it writes the examined position."""
 IDLE_MAX_S = 60.0
-"""The limit to which that wait grows without events, so that an idle store costs little."""
+"""Without events, the wait grows from `IDLE_S` up to this, so that an idle store costs little."""
 POLL_S = 0.002, 0.05
-"""The first and the longest pause of `wait_for` between two reads of the checkpoint."""
+"""The initial and maximum intervals at which `wait_for` polls the checkpoint."""
 TRIES = 5
-"""The number of attempts for a batch that is rolled back by a deadlock or a conflict."""
+"""A batch that is rolled back by a deadlock or a conflict is tried at most this many times."""
 BATCH_BYTES = 4 << 20
 """A batch also ends at this many bytes of event data, because it is held in memory."""
 
@@ -379,7 +379,7 @@ class Work(ModelAccess):
             )
 
     async def _check_head(self, history: History, position: int) -> int:
-        """The last position of the store. Raises HistoryChanged if the checkpoint is past it."""
+        """Return the store's head. Raises HistoryChanged if the checkpoint is past the head."""
         head = await self._origin.head()
         if position <= head:
             return head
@@ -396,7 +396,7 @@ class Work(ModelAccess):
     # -- other releases of the projection
 
     async def _take_over_release(self) -> None:
-        """If another release has run last, check that it has left no gap, and record this one."""
+        """If another release ran last, check that it skipped no events, then record our release."""
         previous = self._previous_release
         if previous is None:
             return
@@ -626,7 +626,7 @@ def _wait_limit(position: object, timeout: object) -> float:
 
 
 def _is_unreachable(error: pyesdb.PyesdbError) -> bool:
-    """Whether the store's server did not answer, as opposed to answering with this error."""
+    """True if the error means that the server did not answer, not that it refused the call."""
     return isinstance(error, pyesdb.ConnectionLost) or getattr(error, "unanswered", False)
 
 
