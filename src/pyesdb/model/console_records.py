@@ -20,12 +20,12 @@ class Logouts:
 
     def add(self, token: str, session: str, until: int, now: int) -> None:
         """Remember a logout until a time in microseconds. `token` is the token's name."""
-        self._expiries[token] = self._unexpired(token, now) | {session: until}
+        self._expiries[token] = self._unexpired_logouts(token, now) | {session: until}
 
     def refuses(self, token: str, session: str, now: int) -> bool:
         """True if the session has logged out, or its token has reached `LOGOUTS_MAX`."""
-        sessions = self._unexpired(token, now)
+        sessions = self._unexpired_logouts(token, now)
         return session in sessions or len(sessions) >= LOGOUTS_MAX
 
-    def _unexpired(self, token: str, now: int) -> dict[str, int]:
+    def _unexpired_logouts(self, token: str, now: int) -> dict[str, int]:
         return {id_: until for id_, until in self._expiries.get(token, {}).items() if until > now}

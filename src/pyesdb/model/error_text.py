@@ -45,10 +45,10 @@ class Message(str):
         return Message, (self.parts,)
 
     def __add__(self, other: str) -> Message:  # pyright: ignore[reportIncompatibleMethodOverride]
-        return Message(self.parts + _parts(other))
+        return Message(self.parts + _to_parts(other))
 
     def __radd__(self, other: str) -> Message:
-        return Message(_parts(other) + self.parts)
+        return Message(_to_parts(other) + self.parts)
 
     def get(self, name: str) -> str:
         """Return the text of a named value or of an advice code; "" if there is none."""
@@ -71,7 +71,7 @@ class Message(str):
         return what, "".join(part.text for part in self.parts if part.is_advice).lstrip(":;,. ")
 
 
-def _parts(text: str) -> tuple[Part, ...]:
+def _to_parts(text: str) -> tuple[Part, ...]:
     return text.parts if isinstance(text, Message) else (Part(text),)
 
 

@@ -21,7 +21,7 @@ from uuid import UUID
 from pyesdb.model.states import ExpectedVersion, StreamVersion
 
 
-def _snake(name: str) -> str:
+def _to_snake_case(name: str) -> str:
     return re.sub(r"(?<!^)(?=[A-Z])", "_", name).lower()
 
 
@@ -35,7 +35,7 @@ class PyesdbError(Exception):
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
-        cls.code = _snake(cls.__name__)
+        cls.code = _to_snake_case(cls.__name__)
         if cls.__module__.partition(".")[0] == "pyesdb":  # a user's class must not replace ours
             PyesdbError.by_code[cls.code] = cls
 

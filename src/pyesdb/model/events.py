@@ -191,9 +191,9 @@ class NewEvent:
         """Return a copy whose `causation_id` and `correlation_id` come from the causing event."""
         if not isinstance(event, RecordedEvent):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise RequestError(f"caused_by takes a RecordedEvent, not {type(event).__name__}.")
-        correlation = _exact_metadata(event).get("correlation_id") or str(event.id)
+        correlation = _decode_exact_metadata(event).get("correlation_id") or str(event.id)
         cause = {"causation_id": str(event.id), "correlation_id": correlation}
-        metadata = _exact_metadata(self) | cause
+        metadata = _decode_exact_metadata(self) | cause
         return self._with_metadata(encoding.encode_metadata(metadata))
 
     @classmethod
@@ -234,7 +234,7 @@ def _metadata(encoded: bytes) -> dict[str, Any]:
     return encoding.decode_json(encoded, "metadata") if encoded else {}
 
 
-def _exact_metadata(event: "RecordedEvent | NewEvent") -> dict[str, Any]:
+def _decode_exact_metadata(event: "RecordedEvent | NewEvent") -> dict[str, Any]:
     encoded = raw_metadata(event)
     return encoding.decode_exactly(encoded, "metadata") if encoded else {}
 
@@ -385,7 +385,7 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
             created=self.created,
             content_type=self.content_type,
             data=self.data,
-            metadata=_exact_metadata(self),
+            metadata=_decode_exact_metadata(self),
             tags=self.tags,
             exact=exact,
         )

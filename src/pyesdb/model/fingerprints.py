@@ -130,14 +130,14 @@ class _Describer:
         if id(function) in self._seen_functions:
             return function.__qualname__
         self._seen_functions.add(id(function))
-        cells = _cells(function)
+        cells = _closure_values(function)
         if registry := _dispatch_registry(function):
             owners = [cell for name, cell in cells.items() if name == "obj" and cell is not None]
             return self._join([self.of(registry), *map(self._describe_object, owners)])
         inputs = [self.of(function.__defaults__), self.of(function.__kwdefaults__), self.of(cells)]
         if not self._code:
             return self._join([function.__qualname__, *inputs])
-        text, names = _source(function.__code__)
+        text, names = _normalize_source(function.__code__)
         return self._join([text, *inputs, *self._describe_globals(function, names)])
 
     def _describe_globals(self, function: FunctionType, names: Iterable[str]) -> Iterator[str]:
@@ -150,7 +150,7 @@ class _Describer:
                 yield f"{name}: {self.of(value)}"
 
 
-def _cells(function: FunctionType) -> dict[str, Any]:
+def _closure_values(function: FunctionType) -> dict[str, Any]:
     """Return a function's closure variables by name."""
     values: dict[str, Any] = {}
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
@@ -180,14 +180,14 @@ def _bound_objects(method: object) -> list[object]:
 # --- code of functions
 
 
-def _source(code: CodeType) -> tuple[str, list[str]]:
+def _normalize_source(code: CodeType) -> tuple[str, list[str]]:
     """The normalised source of a function, and the names in it.
 
     Without a file that compiles to it (interactive code, bytecode only) it is the bytecode, which
     differs between versions of Python.
     """
     lines = "".join(linecache.getlines(code.co_filename))
-    node = _nodes(code.co_filename, lines).get(code) if lines else None
+    node = _map_code_to_ast(code.co_filename, lines).get(code) if lines else None
     if node is None:
         text = b"\x00".join(bytecode(code)).hex()
         return text, [*code.co_names]
@@ -195,14 +195,14 @@ def _source(code: CodeType) -> tuple[str, list[str]]:
     if isinstance(body[0], ast.Expr) and isinstance(body[0].value, ast.Constant):
         body = body[1:]  # its docstring
     names = [child.id for child in ast.walk(node) if isinstance(child, ast.Name)]
-    return f"{_format_tree(node.args)} {_format_tree(body)}", names
+    return f"{_format_ast(node.args)} {_format_ast(body)}", names
 
 
 _Node = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
 
 
 @lru_cache(maxsize=64)
-def _nodes(filename: str, lines: str) -> dict[CodeType, _Node]:
+def _map_code_to_ast(filename: str, lines: str) -> dict[CodeType, _Node]:
     """Map the code object of each function in a file to its AST node."""
     try:
         tree = ast.parse(lines, filename)
@@ -217,7 +217,7 @@ def _nodes(filename: str, lines: str) -> dict[CodeType, _Node]:
             first = min([node.lineno, *(outer.lineno for outer in node.decorator_list)])
             starts.setdefault((node.name, first), []).append(node)
     nodes_by_code: dict[CodeType, _Node] = {}
-    for code in _codes(module):
+    for code in _walk_code_objects(module):
         nodes = starts.get((code.co_name, code.co_firstlineno), [])
         candidates = nodes if len(nodes) == 1 else [n for n in nodes if _is_code_of(code, n)]
         if candidates:
@@ -225,11 +225,11 @@ def _nodes(filename: str, lines: str) -> dict[CodeType, _Node]:
     return nodes_by_code
 
 
-def _codes(code: CodeType) -> Iterator[CodeType]:
+def _walk_code_objects(code: CodeType) -> Iterator[CodeType]:
     for const in code.co_consts:
         if isinstance(const, CodeType):
             yield const
-            yield from _codes(const)
+            yield from _walk_code_objects(const)
 
 
 def _is_code_of(code: CodeType, node: Any) -> bool:
@@ -245,10 +245,10 @@ def _is_code_of(code: CodeType, node: Any) -> bool:
     return bool(spans) and all(begin <= first and last <= end for first, last in spans)
 
 
-def _format_tree(node: object) -> str:
+def _format_ast(node: object) -> str:
     """Format an AST, omitting empty fields."""
     if isinstance(node, ast.JoinedStr):  # some versions of Python split its text
-        texts = [p.value if isinstance(p, ast.Constant) else _format_tree(p) for p in node.values]
+        texts = [p.value if isinstance(p, ast.Constant) else _format_ast(p) for p in node.values]
         return f"f{''.join(map(str, texts))!r}"
     if isinstance(node, ast.AST):
         parts = [
@@ -256,10 +256,10 @@ def _format_tree(node: object) -> str:
             for name in node._fields
             if name not in _IGNORED_FIELDS
         ]
-        fields = [f"{name}={_format_tree(part)}" for name, part in parts if part not in (None, [])]
+        fields = [f"{name}={_format_ast(part)}" for name, part in parts if part not in (None, [])]
         return f"{type(node).__name__}({', '.join(fields)})"
     if isinstance(node, list):
-        return f"[{', '.join(map(_format_tree, cast('list[object]', node)))}]"
+        return f"[{', '.join(map(_format_ast, cast('list[object]', node)))}]"
     return repr(node)
 
 
@@ -304,17 +304,17 @@ def of_shape(hint: Any, within: tuple[Any, ...] = (), *, code: bool = False) -> 
     fields = _fields(cls)
     if fields is None:
         return cls.__qualname__
-    hints = _hints(cls)
+    hints = _resolve_hints(cls)
     descriptions = [
         f"{json_name}: {of_shape(hints.get(name, name), (*within, cls), code=code)}{default}"
         for name, json_name, default in fields
     ]
     if code:
-        descriptions += [of_value(function, code=True) for function in _constructors(cls)]
+        descriptions += [of_value(function, code=True) for function in _find_init_hooks(cls)]
     return f"{cls.__qualname__}{{{', '.join(descriptions)}}}"
 
 
-def _constructors(cls: Any) -> Iterator[object]:
+def _find_init_hooks(cls: Any) -> Iterator[object]:
     """Functions in a class's own module that set or change values of a new object."""
     functions = [getattr(cls, name, None) for name in _POST_INIT]
     match kind_of(cls):
@@ -343,14 +343,14 @@ def _constructors(cls: Any) -> Iterator[object]:
             yield unbound
 
 
-def _hints(cls: type) -> dict[str, Any]:
+def _resolve_hints(cls: type) -> dict[str, Any]:
     try:
         return get_type_hints(cls)
     except (NameError, TypeError, AttributeError):
-        return _annotations(cls)
+        return _raw_annotations(cls)
 
 
-def _annotations(cls: type) -> dict[str, Any]:
+def _raw_annotations(cls: type) -> dict[str, Any]:
     """Return a class's annotations, as strings if one uses a TYPE_CHECKING-only name."""
     try:
         return dict(getattr(cls, "__annotations__", None) or {})
@@ -367,24 +367,24 @@ def _fields(cls: Any) -> list[tuple[str, str, str]] | None:
     match kind_of(cls):
         case "struct":
             config = cls.__struct_config__
-            tag = [("", f"{config.tag_field}", _default(config.tag))] if config.tag else []
+            tag = [("", f"{config.tag_field}", _default_text(config.tag))] if config.tag else []
             fields = msgspec.structs.fields(cls)
-            return tag + [(f.name, f.encode_name, _default(f.default)) for f in fields]
+            return tag + [(f.name, f.encode_name, _default_text(f.default)) for f in fields]
         case "attrs":
-            return [(f.name, f.name, _default(f.default)) for f in cls.__attrs_attrs__]
+            return [(f.name, f.name, _default_text(f.default)) for f in cls.__attrs_attrs__]
         case "dataclass":
             fields = cls.__dataclass_fields__.values()
-            return [(f.name, f.name, _default(f.default)) for f in fields]
+            return [(f.name, f.name, _default_text(f.default)) for f in fields]
         case "pydantic":
             fields = cls.model_fields.items()
-            return [(name, f"{name}/{f.alias}", _default(f.default)) for name, f in fields]
+            return [(name, f"{name}/{f.alias}", _default_text(f.default)) for name, f in fields]
         case None:
             typed = hasattr(cls, "__total__") or hasattr(cls, "_fields")  # TypedDict, NamedTuple
-            names = _annotations(cls) if typed else None
+            names = _raw_annotations(cls) if typed else None
             return [(name, name, "") for name in names] if names else None
 
 
-def _default(value: object) -> str:
+def _default_text(value: object) -> str:
     """Describe a field's default if it is a plain value. Old data without the field gets it."""
     is_plain = value is None or isinstance(value, (*_SCALARS, *_CONTAINERS, Enum))
     return f" = {of_value(cast('object', value), code=False)}" if is_plain else ""

@@ -63,7 +63,7 @@ class _Matcher:
         if not bits or not text.startswith((b"{", b"["), offset):
             return
         by_wildcard = (bits & self._bits_by_key.get("*", 0)) << 1
-        for key, start, end in _members(text, offset):
+        for key, start, end in _iter_members(text, offset):
             matched = bits
             for part in key.split("."):
                 matched = (matched & self._bits_by_key.get(part, 0)) << 1
@@ -74,35 +74,35 @@ class _Matcher:
                 yield from self.find(text, start, matched)
 
 
-def _members(text: bytes, offset: int) -> Iterator[tuple[str, int, int]]:
+def _iter_members(text: bytes, offset: int) -> Iterator[tuple[str, int, int]]:
     """Yield the key or index, the start and the end of each value in an object or array."""
     is_object = text.startswith(b"{", offset)
-    offset = _match(_SPACE, text, offset + 1).end()
+    offset = _require_match(_SPACE, text, offset + 1).end()
     has_more, index = not text.startswith((b"}", b"]"), offset), 0
     while has_more:
         if is_object:
-            quoted = _match(_KEY, text, offset)
+            quoted = _require_match(_KEY, text, offset)
             key, offset = quoted[1].decode(), quoted.end()
             key = json.loads(key) if "\\" in key else key[1:-1]
         else:
             key, index = str(index), index + 1
         end = _end_of_value(text, offset)
         yield key, offset, end
-        separator = _match(_SEPARATOR, text, end)
+        separator = _require_match(_SEPARATOR, text, end)
         has_more, offset = separator[1] == b",", separator.end()
 
 
 def _end_of_value(text: bytes, offset: int) -> int:
     if not text.startswith((b"{", b"["), offset):
-        return _match(_SCALAR, text, offset).end()
+        return _require_match(_SCALAR, text, offset).end()
     depth, offset = 1, offset + 1
     while depth:
-        offset = _match(_TO_BRACKET, text, offset).end()
+        offset = _require_match(_TO_BRACKET, text, offset).end()
         depth += 1 if text[offset - 1] in b"{[" else -1
     return offset
 
 
-def _match(pattern: re.Pattern[bytes], text: bytes, offset: int) -> re.Match[bytes]:
+def _require_match(pattern: re.Pattern[bytes], text: bytes, offset: int) -> re.Match[bytes]:
     match = pattern.match(text, offset)
     if match is None:
         raise ValueError(offset)

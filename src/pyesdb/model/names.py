@@ -28,7 +28,7 @@ _DEVICES = frozenset(
 )
 
 
-def _problem(name: object, bytes_max: int) -> str | None:
+def _name_problem(name: object, bytes_max: int) -> str | None:
     if not isinstance(name, str):
         return f"must be a str, not {type(name).__name__}"
     if not name:
@@ -43,7 +43,7 @@ def _problem(name: object, bytes_max: int) -> str | None:
 @lru_cache(maxsize=65536)
 def valid_stream(name: str) -> str:
     """Like `check_stream`, for a plain str. Valid names are cached."""
-    if problem := _problem(name, limits.STREAM_NAME_BYTES_MAX):
+    if problem := _name_problem(name, limits.STREAM_NAME_BYTES_MAX):
         raise InvalidStreamName(f"Stream name {name!r:.80} {problem}")
     return name
 
@@ -69,7 +69,7 @@ def check_target(name: object) -> str:
 
 @lru_cache(maxsize=8192)
 def _check_type(name: str) -> str:
-    if problem := _problem(name, limits.TYPE_BYTES_MAX):
+    if problem := _name_problem(name, limits.TYPE_BYTES_MAX):
         raise InvalidEvent(f"Event type {name!r:.80} {problem}")
     return str.__str__(name)  # a subclass, such as numpy's, cannot be encoded
 
@@ -83,7 +83,7 @@ def check_type(name: object) -> str:
 
 @lru_cache(maxsize=65536)
 def _check_tag(name: str) -> str:
-    if problem := _problem(name, limits.TAG_BYTES_MAX):
+    if problem := _name_problem(name, limits.TAG_BYTES_MAX):
         raise InvalidEvent(f"Tag {name!r:.80} {problem}")
     return str.__str__(name)
 
@@ -108,7 +108,7 @@ def check_tags(tags: object) -> tuple[str, ...]:
 
 def check_label(name: object, what: str) -> str:
     """Check a source or other label of 1-512 bytes; raises RequestError."""
-    if problem := _problem(name, limits.SOURCE_BYTES_MAX):
+    if problem := _name_problem(name, limits.SOURCE_BYTES_MAX):
         raise RequestError(f"{what} {name!r:.80} {problem}")
     return str(name)
 

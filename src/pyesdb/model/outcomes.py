@@ -36,7 +36,7 @@ class Refused(msgspec.Struct, frozen=True, array_like=True, tag="n"):
     fields: dict[str, Any] = {}
 
 
-class _WithText(msgspec.Struct, frozen=True, array_like=True, tag="r"):
+class _LegacyRefusal(msgspec.Struct, frozen=True, array_like=True, tag="r"):
     """A refusal in the first release's format. `message` is ignored."""
 
     code: str
@@ -47,15 +47,15 @@ class _WithText(msgspec.Struct, frozen=True, array_like=True, tag="r"):
 Outcome = Appended | Done | Refused
 
 encode_outcome = msgspec.msgpack.Encoder().encode
-_decoder: msgspec.msgpack.Decoder[Outcome | _WithText] = msgspec.msgpack.Decoder(
-    Outcome | _WithText
+_decoder: msgspec.msgpack.Decoder[Outcome | _LegacyRefusal] = msgspec.msgpack.Decoder(
+    Outcome | _LegacyRefusal
 )
 
 
 def decode_outcome(encoded: bytes) -> Outcome:
     """Decode a recorded outcome. Raises msgspec.MsgspecError."""
     outcome = _decoder.decode(encoded)
-    return Refused(outcome.code, outcome.fields) if isinstance(outcome, _WithText) else outcome
+    return Refused(outcome.code, outcome.fields) if isinstance(outcome, _LegacyRefusal) else outcome
 
 
 def error_of(refused: Refused) -> PyesdbError:

@@ -13,7 +13,7 @@ _WIPE_ON_FORK = 18
 """MADV_WIPEONFORK of Linux, for which Python has no constant."""
 
 
-class _Pid:
+class _PidForkMark:
     """The fallback for `fork_mark`, which compares process ids."""
 
     def __init__(self) -> None:
@@ -26,9 +26,9 @@ class _Pid:
         self._pid = os.getpid()
 
 
-def fork_mark() -> mmap.mmap | _Pid:
+def fork_mark() -> mmap.mmap | _PidForkMark:
     """A mark that a fork clears: `mark[0]` is 0 in a child, until the child sets it to 1."""
-    mark: mmap.mmap | _Pid = _Pid()
+    mark: mmap.mmap | _PidForkMark = _PidForkMark()
     with suppress(AttributeError, OSError, ValueError):
         page = mmap.mmap(-1, mmap.PAGESIZE, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
         page.madvise(_WIPE_ON_FORK)

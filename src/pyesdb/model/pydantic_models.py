@@ -86,10 +86,10 @@ def _names_and_aliases(cls: Any) -> tuple[set[str], set[str], bool]:
     names: set[str] = set()
     aliases: set[str] = set()
     has_clash = False
-    for fields in _fields(cls):
+    for fields in _iter_fields(cls):
         names |= set(fields)
         for name, field in fields.items():
-            field_aliases = _read_aliases(field)
+            field_aliases = _validation_keys(field)
             aliases |= field_aliases
             has_clash = has_clash or bool((field_aliases - {name}) & set(fields))
     return names, aliases, has_clash
@@ -97,14 +97,14 @@ def _names_and_aliases(cls: Any) -> tuple[set[str], set[str], bool]:
 
 def _write_only_aliases(cls: Any) -> Iterator[str]:
     """Aliases that are used for writing but not for reading."""
-    for fields in _fields(cls):
+    for fields in _iter_fields(cls):
         for name, field in fields.items():
             alias = field.get("serialization_alias")
-            if alias and alias not in {name, *_read_aliases(field)}:
+            if alias and alias not in {name, *_validation_keys(field)}:
                 yield alias
 
 
-def _read_aliases(field: Mapping[str, Any]) -> set[str]:
+def _validation_keys(field: Mapping[str, Any]) -> set[str]:
     """The top-level keys of a field's validation alias, which is a key, a path or several paths."""
     alias: Any = field.get("validation_alias")
     if isinstance(alias, str):
@@ -118,7 +118,7 @@ def _read_aliases(field: Mapping[str, Any]) -> set[str]:
 @lru_cache(maxsize=1024)
 def shows_classes(cls: Any) -> bool:
     """False if a field accepts several models without a discriminator, so JSON is ambiguous."""
-    for node in _nodes(cls):
+    for node in _walk_schema(cls):
         if node.get("type") == "union":
             choices: list[Any] = node["choices"]  # each may have a label
             kinds: list[str] = [
@@ -133,15 +133,15 @@ def shows_classes(cls: Any) -> bool:
 @lru_cache(maxsize=1024)
 def has_dataclasses(cls: Any) -> bool:
     """Whether a model, or a model inside it, has fields for dataclasses."""
-    return any(node.get("type") == "dataclass" for node in _nodes(cls))
+    return any(node.get("type") == "dataclass" for node in _walk_schema(cls))
 
 
-def _fields(cls: Any) -> Iterator[Mapping[str, Any]]:
+def _iter_fields(cls: Any) -> Iterator[Mapping[str, Any]]:
     """The fields of a model and of its nested models."""
-    return (node["fields"] for node in _nodes(cls) if node.get("type") == "model-fields")
+    return (node["fields"] for node in _walk_schema(cls) if node.get("type") == "model-fields")
 
 
-def _nodes(cls: Any) -> Iterator[Mapping[str, Any]]:
+def _walk_schema(cls: Any) -> Iterator[Mapping[str, Any]]:
     """Yield every node in a model's pydantic core schema."""
     stack: list[Any] = [getattr(cls, "__pydantic_core_schema__", None)]
     while stack:

@@ -106,11 +106,11 @@ def is_original(stored_data: bytes, stored_metadata: bytes, data: bytes, metadat
 
 def _replace(data: bytes, metadata: bytes, replacements: Replacements) -> Redacted:
     is_whole = DATA in replacements
-    in_data = [Span(0, len(data), DATA)] if is_whole else _find(data, DATA, replacements)
+    in_data = [Span(0, len(data), DATA)] if is_whole else _find_spans(data, DATA, replacements)
     marks = _find_marks(metadata)[-1:]
     in_metadata = [
         span
-        for span in _find(metadata, METADATA, replacements)
+        for span in _find_spans(metadata, METADATA, replacements)
         if not any(mark.start <= span.start < mark.end for mark in marks)
     ]
     old_values = [
@@ -127,7 +127,7 @@ def _replace(data: bytes, metadata: bytes, replacements: Replacements) -> Redact
     return Redacted(new_data, _splice(metadata, in_metadata, replacements), old_values)
 
 
-def _find(text: bytes, part: str, replacements: Replacements) -> list[Span]:
+def _find_spans(text: bytes, part: str, replacements: Replacements) -> list[Span]:
     prefix = part + "."
     paths = [path.removeprefix(prefix) for path in replacements if path.startswith(prefix)]
     return [Span(start, end, prefix + path) for start, end, path in find_values(text, paths)]

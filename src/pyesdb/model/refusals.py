@@ -66,7 +66,7 @@ def _mismatch_text(f: Fields) -> str:
     )
 
 
-def _snapshot_conflict(f: Fields) -> str:
+def _snapshot_conflict_text(f: Fields) -> str:
     snapshot = f"snapshot of {f['stream']!r} by {f['source']!r} at version {f['version']}"
     if not f.get("only"):
         return f"There is another {snapshot}: delete it first"
@@ -77,7 +77,7 @@ def _snapshot_conflict(f: Fields) -> str:
     )
 
 
-def _snapshot_missing(f: Fields) -> str:
+def _snapshot_missing_text(f: Fields) -> str:
     at = "" if f["version"] is None else f" at version {f['version']}"
     return f"There is no snapshot of {f['stream']!r} by {f['source']!r}{at}"
 
@@ -91,7 +91,7 @@ def _request_error_text(f: Fields) -> str:
     )
 
 
-def _subscription_exists(f: Fields) -> str:
+def _subscription_exists_text(f: Fields) -> str:
     if "replaced_by" in f:
         return (
             f"Subscription {f['name']!r} was replaced by {f['replaced_by']!r}. Nothing was "
@@ -153,11 +153,11 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
         + advice(": it is read-only until you call thaw_store().", "thaw_store")
     ),
     "request_error": _request_error_text,
-    "snapshot_conflict": _snapshot_conflict,
-    "snapshot_not_found": _snapshot_missing,
+    "snapshot_conflict": _snapshot_conflict_text,
+    "snapshot_not_found": _snapshot_missing_text,
     "subscription_not_found": lambda f: f"There is no subscription {f['name']!r}.",
     "subscription_removed": lambda _: "The subscription was removed.",
-    "subscription_already_exists": _subscription_exists,
+    "subscription_already_exists": _subscription_exists_text,
     "invalid_config": lambda _: (
         'on_poison="park_stream" needs order="stream": without an order, later events cannot wait '
         "for a parked one."

@@ -34,10 +34,10 @@ class Clause(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
         return Clause(
             _intersect(self.streams, other.streams),
             _intersect(self.types, other.types),
-            _merge(self.tags, other.tags),
-            _merge(self.stream_patterns, other.stream_patterns),
-            _merge(self.type_patterns, other.type_patterns),
-            _merge(self.payload, other.payload),
+            _sorted_union(self.tags, other.tags),
+            _sorted_union(self.stream_patterns, other.stream_patterns),
+            _sorted_union(self.type_patterns, other.type_patterns),
+            _sorted_union(self.payload, other.payload),
         )
 
     @property
@@ -63,7 +63,7 @@ class Clause(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
         return all(payload_value(document, path) == value for path, value in self.payload)
 
 
-def _merge(left: tuple[Any, ...], right: tuple[Any, ...]) -> tuple[Any, ...]:
+def _sorted_union(left: tuple[Any, ...], right: tuple[Any, ...]) -> tuple[Any, ...]:
     return tuple(sorted({*left, *right})) if right else left
 
 

@@ -36,7 +36,7 @@ def version_of(version: int) -> StreamVersion:
     return StreamState.NO_STREAM if version < 0 else version
 
 
-def _parse(text: object, prefix: str, what: str) -> tuple[int, int]:
+def _parse_point(text: object, prefix: str, what: str) -> tuple[int, int]:
     parts = text.split(".") if isinstance(text, str) and len(text) < 64 else []
     if (
         len(parts) == 3
@@ -83,7 +83,7 @@ class Token(_Mark, frozen=True, gc=False):
     @classmethod
     def parse(cls, text: str) -> Self:
         """Parse the text that `str(token)` returned. Raises RequestError."""
-        return cls(*_parse(text, "t1", "token"))
+        return cls(*_parse_point(text, "t1", "token"))
 
 
 @total_ordering
@@ -101,4 +101,4 @@ class Cursor(_Mark, frozen=True, gc=False):
     @classmethod
     def parse(cls, text: str) -> Self:
         """Parse the text that `str(cursor)` returned. Raises RequestError."""
-        return cls(*_parse(text, "c1", "cursor"))
+        return cls(*_parse_point(text, "c1", "cursor"))

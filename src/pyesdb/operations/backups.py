@@ -206,9 +206,9 @@ def _older_backups(directory: Path, new: Path, store_id: str) -> list[Path]:
 
     Backups with a later date, from a wrong clock, do not count: they would displace the new one.
     """
-    database, incarnations = _history(new)
+    database, incarnations = _read_history(new)
     earlier = [path for path in backups_in(directory, store_id) if path.name < new.name]
-    histories = [(path, *_history(path)) for path in earlier]
+    histories = [(path, *_read_history(path)) for path in earlier]
     return [
         path
         for path, its_database, its_incarnations in histories
@@ -216,7 +216,7 @@ def _older_backups(directory: Path, new: Path, store_id: str) -> list[Path]:
     ]
 
 
-def _history(path: Path) -> tuple[str, set[int]]:
+def _read_history(path: Path) -> tuple[str, set[int]]:
     """Return a backup's database and incarnations (several after a restore; none if unreadable)."""
     manifest = manifest_of(path)
     if manifest is None:
@@ -237,7 +237,7 @@ def back_up_one(
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         linked = _link_if_unchanged(db, store_id, folder / name, on_progress)
-        info = linked or _write(db, store_id, folder / name, on_progress)
+        info = linked or _write_backup(db, store_id, folder / name, on_progress)
     except (pyesdb.PyesdbError, OSError) as error:
         is_disk_full = isinstance(error, pyesdb.DiskFull)
         retryable = isinstance(error, pyesdb.PyesdbError) and error.retryable and not is_disk_full
@@ -262,7 +262,7 @@ def back_up_one(
     return BackedUp(store_id, info, tuple(deleted), error_text, linked is not None), False
 
 
-def _write(
+def _write_backup(
     db: pyesdb.Database, store_id: str, target: Path, on_progress: Callable[[int, int], None] | None
 ) -> pyesdb.BackupInfo | None:
     """Write a full backup. Returns None for a stale backup that is not worth keeping."""

@@ -107,13 +107,13 @@ def clean_up(
             continue
         if policy.action == "freeze" and info.status == pyesdb.StoreStatus.FROZEN:
             continue
-        row = _examine(db, policy, info, moment, dry_run=dry_run)
+        row = _clean_up_store(db, policy, info, moment, dry_run=dry_run)
         if row is not None:
             rows.append(row)
     return rows
 
 
-def _examine(
+def _clean_up_store(
     db: pyesdb.Database, policy: CleanUp, info: pyesdb.StoreInfo, moment: datetime, *, dry_run: bool
 ) -> Cleaned | None:
     written = info.created

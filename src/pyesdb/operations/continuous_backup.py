@@ -158,7 +158,7 @@ def restore_store(
     if url is None:
         _check_no_database(database)
         return backend.administer(a.RestoreToTime(store_id, at, as_), on_progress)
-    _check_free(db, target)
+    _check_id_unused(db, target)
     database = replay.choose_database(url, database, backend.identity)
     with _open_for_restore(db, url, database, time) as (source, keys):
         keys_of = partial(keys.of, target)
@@ -193,15 +193,15 @@ def restore_database(
         work.begin()
         stores = source.existing()
         for number, store_id in enumerate(sorted(stores)):
-            progress = _share(on_progress, number, len(stores))
-            with _collecting(report, store_id):
-                _check_free(db, store_id)
+            progress = _scale_progress(on_progress, number, len(stores))
+            with _collect_error(report, store_id):
+                _check_id_unused(db, store_id)
                 with source.rebuilt(stores[store_id], keys.of, progress) as rebuilt:
                     work.restore_store(rebuilt.path, replay.second_half(progress))
                 report.stores.append(rebuilt.store)
                 if on_store is not None:
                     on_store(rebuilt.store)
-        with _collecting(report, SYSTEM):
+        with _collect_error(report, SYSTEM):
             work.finish()
     return report
 
@@ -228,16 +228,16 @@ def verify_restore(
         report, existing = _new_report(source), source.existing()
         ids = sorted(existing) if wanted is None else wanted
         for number, store_id in enumerate(ids):
-            with _collecting(report, store_id):
+            with _collect_error(report, store_id):
                 incarnation = existing.get(store_id) or source.find(store_id)
-                progress = _share(on_progress, number, len(ids))
+                progress = _scale_progress(on_progress, number, len(ids))
                 with source.rebuilt(incarnation, keys.of, progress) as rebuilt:
-                    _verify(rebuilt)
+                    _verify_rebuilt(rebuilt)
                 report.stores.append(rebuilt.store)
     return report
 
 
-def _verify(rebuilt: replay.Rebuilt) -> None:
+def _verify_rebuilt(rebuilt: replay.Rebuilt) -> None:
     path, manifest = rebuilt.path, archive.read_manifest(rebuilt.path)
     keys = [rebuilt.key] if rebuilt.key else []
     os.truncate(path, manifest.bytes)
@@ -267,7 +267,7 @@ def _load_keys(config: Config | None) -> Keyring:
 
 def _new_report(source: replay.Source) -> RestoreReport:
     report = RestoreReport(to_datetime(source.view.index.time))
-    with _collecting(report, SYSTEM):
+    with _collect_error(report, SYSTEM):
         source.check_complete()
     if not (report.errors or source.existing()):
         raise pyesdb.StoreNotFound(
@@ -279,18 +279,18 @@ def _new_report(source: replay.Source) -> RestoreReport:
 
 
 @contextmanager
-def _collecting(report: RestoreReport, store_id: str) -> Generator[None]:
+def _collect_error(report: RestoreReport, store_id: str) -> Generator[None]:
     try:
         yield
     except pyesdb.PyesdbError as error:
         report.errors[store_id] = error
 
 
-def _share(on_progress: OnProgress | None, number: int, count: int) -> OnProgress | None:
+def _scale_progress(on_progress: OnProgress | None, number: int, count: int) -> OnProgress | None:
     return on_progress and (lambda done, total: on_progress(number * total + done, count * total))
 
 
-def _check_free(db: pyesdb.Database, store_id: str) -> None:
+def _check_id_unused(db: pyesdb.Database, store_id: str) -> None:
     """Refuse an id in use before downloading. The default store may be unused, so it passes."""
     if store_id != backend_of(db).default and store_id in db.list_stores(prefix=store_id):
         raise pyesdb.StoreAlreadyExists(

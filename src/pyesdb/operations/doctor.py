@@ -44,10 +44,10 @@ def doctor(
     """
     environ = os.environ if environ is None else environ
     target = directory or environ.get("PYESDB_URL") or environ.get("PYESDB_DATA_DIR")
-    return Diagnosis(tuple(_findings(target, config, environ, on_progress)))
+    return Diagnosis(tuple(_run_checks(target, config, environ, on_progress)))
 
 
-def _findings(
+def _run_checks(
     target: str | os.PathLike[str] | None,
     config: Mapping[str, Any] | str | os.PathLike[str] | None,
     environ: Mapping[str, str],
@@ -74,7 +74,7 @@ def _findings(
         yield from _check_litestream(base)
     try:
         with pyesdb.open(target, create=False, read_only=True, config=config) as db:
-            yield from _database(db, base, on_progress)
+            yield from _check_database(db, base, on_progress)
     except pyesdb.DatabaseLocked as error:
         yield Finding(
             "database",
@@ -83,10 +83,10 @@ def _findings(
             "the stores were not checked: run doctor again when the database is free",
         )
     except pyesdb.PyesdbError as error:
-        yield _problem("database", "it cannot be opened: " + message_of(error))
+        yield _to_finding("database", "it cannot be opened: " + message_of(error))
 
 
-def _problem(area: str, message: str) -> Finding:
+def _to_finding(area: str, message: str) -> Finding:
     what, advice = message_of(message).split_advice()
     return Finding(area, "problem", what, advice or "correct this, then run doctor again")
 
@@ -122,7 +122,7 @@ def _names(folder: Path) -> list[str]:
         return []
 
 
-def _database(
+def _check_database(
     db: pyesdb.Database, base: Path, on_progress: Callable[[int, int], None] | None
 ) -> Iterator[Finding]:
     stores = db.list_stores(system=True)
@@ -136,8 +136,8 @@ def _database(
     yield from _check_backup(db)
     healthy_count = 0
     for done, (store_id, info) in enumerate(stores.items(), 1):
-        findings = list(_store(db, info)) if store_id[0] != "$" else []
-        findings += _log(base, store_id)
+        findings = list(_check_store(db, info)) if store_id[0] != "$" else []
+        findings += _check_wal_size(base, store_id)
         healthy_count += not findings
         yield from findings
         if on_progress is not None:
@@ -210,7 +210,7 @@ def _check_spellings(stores: Iterable[str]) -> Iterator[Finding]:
             )  # fmt: skip
 
 
-def _store(db: pyesdb.Database, info: pyesdb.StoreInfo) -> Iterator[Finding]:
+def _check_store(db: pyesdb.Database, info: pyesdb.StoreInfo) -> Iterator[Finding]:
     """Check whether one store can be opened, and how close it is to its limits."""
     store_id = info.store_id
     has_failed = info.status is pyesdb.StoreStatus.FAILED
@@ -220,10 +220,10 @@ def _store(db: pyesdb.Database, info: pyesdb.StoreInfo) -> Iterator[Finding]:
         except (pyesdb.Ended, pyesdb.NotFound):
             return  # removed meanwhile
         except pyesdb.PyesdbError as error:
-            yield _open_failure(store_id, message_of(error))
+            yield _report_open_failure(store_id, message_of(error))
             return
         if has_failed:  # in a part of the file that was not read now
-            yield _open_failure(store_id, message_of(info.reason))
+            yield _report_open_failure(store_id, message_of(info.reason))
         for setting, counter in _LIMITS.items():
             limit, value = getattr(info.config, setting), getattr(stats, counter)
             if limit is not None and value >= limit * NEARLY:
@@ -236,17 +236,17 @@ def _store(db: pyesdb.Database, info: pyesdb.StoreInfo) -> Iterator[Finding]:
         yield Finding("stores", "hint", f"{store_id} is {info.status}: {info.reason}", "run again")
 
 
-def _open_failure(store_id: str, reason: Message) -> Finding:
+def _report_open_failure(store_id: str, reason: Message) -> Finding:
     """Report a store that cannot be opened. A missing key may be intended, so it is a hint."""
     if reason.get("give_key"):
         what = f"{store_id} is encrypted and was not checked: no key was given for it"
         return Finding(
             "stores", "hint", what, "provide the keys with config=, --config or PYESDB_CONFIG"
         )
-    return _problem("stores", f"{store_id}: " + reason)
+    return _to_finding("stores", f"{store_id}: " + reason)
 
 
-def _log(base: Path, store_id: str) -> list[Finding]:
+def _check_wal_size(base: Path, store_id: str) -> list[Finding]:
     """Report a write-ahead log that grows because a reader keeps an old snapshot open."""
     try:
         size = (base / "stores" / store_id / "store.db-wal").stat().st_size

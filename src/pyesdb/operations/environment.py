@@ -41,12 +41,12 @@ def environment(environ: Mapping[str, str]) -> Iterator[Finding]:
     """Check the interpreter, SQLite, the open-file limit and the environment variables."""
     version = ".".join(map(str, sys.version_info[:3]))
     yield Finding("environment", "ok", f"Python {version}, pyesdb {pyesdb.__version__}")
-    yield _sqlite()
-    yield from _open_files()
-    yield from _variables(environ)
+    yield _check_sqlite_version()
+    yield from _check_open_file_limit()
+    yield from _check_variables(environ)
 
 
-def _sqlite() -> Finding:
+def _check_sqlite_version() -> Finding:
     for name in ("apsw-sqlite3mc", "apsw"):
         try:
             version = metadata.version(name)
@@ -67,7 +67,7 @@ def _sqlite() -> Finding:
     )  # fmt: skip
 
 
-def _open_files() -> Iterator[Finding]:
+def _check_open_file_limit() -> Iterator[Finding]:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft in (-1, resource.RLIM_INFINITY) or soft >= FILES_MIN:
         yield Finding("environment", "ok", f"a process may open {soft:,} files")
@@ -80,7 +80,7 @@ def _open_files() -> Iterator[Finding]:
     )  # fmt: skip
 
 
-def _variables(environ: Mapping[str, str]) -> Iterator[Finding]:
+def _check_variables(environ: Mapping[str, str]) -> Iterator[Finding]:
     settings = pyesdb.ServerSettings.__annotations__.keys()
     valid_names = [f"PYESDB_{name.upper()}" for name in (*PLACES, *settings)]
     for name in sorted(environ):
@@ -101,7 +101,7 @@ def disk(base: Path) -> Iterator[Finding]:
         yield Finding("disk", "hint", free, "less than 5 % is left: free some space soon")
     else:
         yield Finding("disk", "ok", free)
-    yield from _fsync(base)
+    yield from _check_fsync_latency(base)
 
 
 def kind_of_file_system(base: Path) -> str:
@@ -110,7 +110,7 @@ def kind_of_file_system(base: Path) -> str:
     return mount.kind if mount and mount.kind else "unknown file system"
 
 
-def _fsync(base: Path) -> Iterator[Finding]:
+def _check_fsync_latency(base: Path) -> Iterator[Finding]:
     """Report the median fsync latency, using an anonymous file where the system supports it."""
     tmpfile = getattr(os, "O_TMPFILE", None)
     try:
@@ -157,7 +157,7 @@ def permissions(base: Path) -> Iterator[Finding]:
     open_to_others: list[str] = []
     owned_by_others: list[str] = []
     unwritable: list[str] = []
-    for path in _own_paths(base):
+    for path in _database_paths(base):
         try:
             status = path.lstat()
         except OSError:
@@ -187,19 +187,19 @@ def permissions(base: Path) -> Iterator[Finding]:
         yield Finding("permissions", "ok", "only this user can read it")
 
 
-def _own_paths(base: Path) -> Iterator[Path]:
+def _database_paths(base: Path) -> Iterator[Path]:
     """The database's own files and directories. Other files are not checked."""
     yield base
     yield base / "pyesdb.json"
     for name in ("stores", "locks", "trash", "drafts"):
         yield base / name
-    yield from _entries(base / "locks")
-    for folder in _entries(base / "stores"):
+    yield from _list_folder(base / "locks")
+    for folder in _list_folder(base / "stores"):
         yield folder
-        yield from _entries(folder)
+        yield from _list_folder(folder)
 
 
-def _entries(folder: Path) -> list[Path]:
+def _list_folder(folder: Path) -> list[Path]:
     try:
         return sorted(path for path in folder.iterdir() if not is_system_entry(path.name))
     except OSError:
@@ -233,19 +233,19 @@ class ForeignCpuUsage:
 
     def __init__(self) -> None:
         self._start = time.monotonic()
-        self._busy = _busy_s()
-        self._own = _own_s()
+        self._busy = _total_cpu_s()
+        self._own = _own_cpu_s()
 
     def cores(self) -> float | None:
         """Average since this object was created, or None. Child processes must have ended."""
-        busy = _busy_s()
+        busy = _total_cpu_s()
         if busy is None or self._busy is None:
             return None
-        foreign = busy - self._busy - (_own_s() - self._own)
+        foreign = busy - self._busy - (_own_cpu_s() - self._own)
         return round(max(0.0, foreign / (time.monotonic() - self._start)), 2)
 
 
-def _busy_s() -> float | None:
+def _total_cpu_s() -> float | None:
     try:
         fields = Path("/proc/stat").read_text("utf-8").splitlines()[0].split()[1:9]
     except OSError:
@@ -255,5 +255,5 @@ def _busy_s() -> float | None:
     return ticks / os.sysconf("SC_CLK_TCK")
 
 
-def _own_s() -> float:
+def _own_cpu_s() -> float:
     return sum(os.times()[:4])  # this process and its children that have ended

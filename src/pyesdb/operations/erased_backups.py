@@ -34,7 +34,7 @@ def is_erased(backup: Path) -> bool:
     An older backup may be from the database that the store was restored from. It has no mark, but
     it would bring the erased data back.
     """
-    marks = _marks(backup.parent)
+    marks = _list_marks(backup.parent)
     return bool(marks) and _backup_of(marks[-1]).name >= backup.name
 
 
@@ -63,7 +63,7 @@ def rotate(folder: Path, keep: int, *, in_use: bool, round_s: float = 0.0) -> No
 
     `in_use`: a store has this id now. `round_s`: the minimum time between rounds. Raises OSError.
     """
-    marks = _marks(folder)
+    marks = _list_marks(folder)
     if not marks:
         return
     backups = backups_in(folder.parent, folder.name)
@@ -97,7 +97,7 @@ def _count_round(path: Path, round_s: float) -> int:
     return counter.rounds
 
 
-def _marks(folder: Path) -> list[Path]:
+def _list_marks(folder: Path) -> list[Path]:
     return files_of(folder, folder.name, SUFFIX + MARK)
 
 

@@ -99,7 +99,7 @@ class CatalogRestore:
             return
         before = set(self._target.tokens or ()) if self._target else set[TokenDigest]()
         missing = [token for token in summary.tokens or () if token not in before]
-        batches = list(_batches(missing))
+        batches = list(_batch_tokens(missing))
         try:
             for batch in batches:
                 self._send_tokens(batch)
@@ -249,7 +249,7 @@ def _reset_inherited(manifest: Manifest) -> dict[str, Any]:
     return dict.fromkeys(names)
 
 
-def _batches(tokens: list[TokenDigest]) -> Iterator[tuple[TokenDigest, ...]]:
+def _batch_tokens(tokens: list[TokenDigest]) -> Iterator[tuple[TokenDigest, ...]]:
     """Yield one batch of tokens for each request, at least one. Administrators come first."""
     batch: list[TokenDigest] = []
     size = 0

@@ -91,7 +91,7 @@ class _ShieldedSteps:
             future.exception()  # mark it as retrieved, so that asyncio does not log it
 
 
-class _Thread(_ShieldedSteps):
+class _ThreadedSteps(_ShieldedSteps):
     """Runs blocking steps on one thread, one after the other."""
 
     def __init__(self) -> None:
@@ -120,7 +120,7 @@ def _access_model(
         shield.work = work = create(model, run_step, shield)
         yield work
         return
-    thread = _Thread()
+    thread = _ThreadedSteps()
     try:
         thread.work = work = create(model, thread, run_inline)
         yield work

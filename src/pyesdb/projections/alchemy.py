@@ -67,15 +67,15 @@ class AlchemyModel:
             self._connection if self.blocking else self._connection.sync_connection
         )
         if not reading:
-            self._listen()
+            self._install_guards()
 
-    def _listen(self) -> None:
+    def _install_guards(self) -> None:
         from sqlalchemy import event
 
-        event.listen(self._sync_connection, "commit", self._refuse)
-        event.listen(self._sync_connection, "rollback", self._refuse)
+        event.listen(self._sync_connection, "commit", self._refuse_transaction_end)
+        event.listen(self._sync_connection, "rollback", self._refuse_transaction_end)
 
-    def _refuse(self, _: Any) -> None:
+    def _refuse_transaction_end(self, _: Any) -> None:
         if self._guarding:
             raise pyesdb.RequestError(HINT)
 
@@ -98,8 +98,8 @@ class AlchemyModel:
             if self._transaction is not None:  # an interrupt came between two steps
                 await self.rollback()
             for name in ("commit", "rollback"):
-                if event.contains(self._sync_connection, name, self._refuse):
-                    event.remove(self._sync_connection, name, self._refuse)
+                if event.contains(self._sync_connection, name, self._refuse_transaction_end):
+                    event.remove(self._sync_connection, name, self._refuse_transaction_end)
             usable = not (self._interrupted or connection.invalidated or connection.closed)
             if self._key is not None and usable:
                 in_callers_transaction = connection.in_transaction()

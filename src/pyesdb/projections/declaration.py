@@ -121,9 +121,9 @@ class BaseProjection:
     def _check(self, function: object, what: str) -> None:
         if not callable(function):
             raise pyesdb.RequestError(f"A {what} must be callable, not {function!r:.60}.")
-        if _is_any(function, inspect.isgeneratorfunction, inspect.isasyncgenfunction):
+        if _is_any_kind(function, inspect.isgeneratorfunction, inspect.isasyncgenfunction):
             raise pyesdb.RequestError(f"A {what} {NO_YIELD}")
-        if _is_any(function, inspect.iscoroutinefunction) and not self.is_async:
+        if _is_any_kind(function, inspect.iscoroutinefunction) and not self.is_async:
             raise pyesdb.RequestError(
                 f"An asynchronous {what} needs AsyncProjection, which has the same methods."
             )
@@ -201,7 +201,7 @@ class BaseProjection:
         return self._reset, _takes_store(self._reset)
 
 
-def _is_any(function: Callable[..., Any], *kinds: Callable[[object], bool]) -> bool:
+def _is_any_kind(function: Callable[..., Any], *kinds: Callable[[object], bool]) -> bool:
     """True if any predicate in `kinds` accepts the function or its `__call__` method."""
     return any(
         kind(candidate) for kind in kinds for candidate in (function, type(function).__call__)

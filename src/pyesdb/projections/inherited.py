@@ -80,7 +80,7 @@ def leak(inherited: object) -> None:
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
 
 
-def _forget() -> None:
+def _abandon_connections() -> None:
     for connection in list(_connections):
         if connection.file != (0, 0):
             _parent_files.add(connection.file)
@@ -88,7 +88,7 @@ def _forget() -> None:
     _connections.clear()
 
 
-in_child(_forget)
+in_child(_abandon_connections)
 os.register_at_fork(after_in_child=_run_hooks)
 # otherwise a child that projects nothing would close its parent's connections at exit
 atexit.register(detect_fork)

@@ -93,7 +93,7 @@ def _try_lock(descriptor: int, key: int) -> bool:
     return True
 
 
-def _forget() -> None:
+def _reset_after_fork() -> None:
     """Close the inherited lock files in a forked child. The locks belong to the parent."""
     global _mutex
     _mutex = new_lock()
@@ -102,4 +102,4 @@ def _forget() -> None:
     _open.clear()
 
 
-inherited.in_child(_forget)
+inherited.in_child(_reset_after_fork)

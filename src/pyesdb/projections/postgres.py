@@ -78,7 +78,7 @@ class PostgresModel:
         if isinstance(self._target, str):
             self._connection = await self._connect()
         elif self._is_pool:
-            await self._from_pool()
+            await self._connect_from_pool()
         elif self._target.info.transaction_status != psycopg.pq.TransactionStatus.IDLE:
             raise pyesdb.RequestError(IN_USE)
         else:
@@ -96,7 +96,7 @@ class PostgresModel:
             target, options = self._target.conninfo, dict(self._target.kwargs or {})
         return await resolve(kind.connect(target, **{**options, "autocommit": True}))
 
-    async def _from_pool(self) -> None:
+    async def _connect_from_pool(self) -> None:
         """Get a working connection. After a server restart, a pool may hold dead connections."""
         for retries_left in reversed(range(getattr(self._target, "max_size", None) or 1)):
             self._connection = await resolve(self._target.getconn())

@@ -17,7 +17,7 @@ from pyesdb.runtime.concurrency.blocking import finish, run_inline
 T = TypeVar("T")
 
 
-class _Feed:
+class _SyncFeed:
     """Adapts a blocking follower to `Feed`."""
 
     def __init__(self, follower: pyesdb.Follower) -> None:
@@ -56,7 +56,7 @@ class _Origin:
     @asynccontextmanager
     async def follow(self, selector: pyesdb.Selector, after: pyesdb.Cursor) -> AsyncGenerator[Feed]:
         with self._store.follow(selector, after=after) as follower:
-            yield _Feed(follower)
+            yield _SyncFeed(follower)
 
 
 class Projector:

@@ -207,7 +207,7 @@ class Work(ModelAccess):
                 await self._do(self._shield(self._model.rollback()))
                 raise
             if not committed:
-                raise self._rebuild_stopped()
+                raise self._rebuild_stopped_error()
             self._position = head
             log.info("Projection %r of %r was rebuilt to %d.", self._name, self._origin.id, head)
             try:
@@ -237,7 +237,7 @@ class Work(ModelAccess):
         notifications. Each poll opens and closes the read model, so that waiting callers do not
         exhaust a pool that the projector needs.
         """
-        limit = _wait_limit(position, timeout)
+        limit = _check_wait_arguments(position, timeout)
         if position is None:
             return
         end, pause = time.monotonic() + limit, POLL_S[0]
@@ -488,7 +488,7 @@ class Work(ModelAccess):
             while self._position < head and not self.stopped:
                 batch = await self._next_batch(feed, 0)
                 await self._store_batch(batch)
-                _report(on_progress, self._position, head)
+                _report_progress(on_progress, self._position, head)
                 if not batch.events and feed.caught_up:
                     break
         return self._status(head)
@@ -505,16 +505,16 @@ class Work(ModelAccess):
             examined = 0
             while examined < head:
                 if self.stopped:
-                    raise self._rebuild_stopped()
+                    raise self._rebuild_stopped_error()
                 batch = await self._next_batch(feed, 0)
                 events = [event for event in batch.events if event.position <= head]
                 await self._do(self._handle_replayed(events))
                 examined = batch.upto
-                _report(on_progress, min(examined, head), head)
+                _report_progress(on_progress, min(examined, head), head)
                 if not batch.events and feed.caught_up:
                     break
 
-    def _rebuild_stopped(self) -> pyesdb.Ended:
+    def _rebuild_stopped_error(self) -> pyesdb.Ended:
         return pyesdb.Ended(
             f"The rebuild of projection {self._name!r} was stopped: the read model is unchanged."
         )
@@ -556,7 +556,7 @@ class Work(ModelAccess):
     async def _begin_rebuild(self) -> None:
         model = self._model
         if self.stopped or not await self._shield(model.begin(lambda: self.stopped)):
-            raise self._rebuild_stopped()
+            raise self._rebuild_stopped_error()
         try:
             row = await self._checkpoint.read(lock=True)  # as the running projector has left it
             await self._checkpoint.take(self._history, row)
@@ -593,19 +593,19 @@ class Work(ModelAccess):
                 if not model.blocking or result is not None:
                     await self._await_result(result, "handler")
             except Exception as error:
-                self._check_process()
+                self._check_not_forked()
                 # this is not the handler's fault
                 if connection_error := model.connection_error(error):
                     raise connection_error from (None if connection_error is error else error)
                 raise handler_failed(self._name, event, error, model.refusal_hint()) from error
-            self._check_process()
+            self._check_not_forked()
             if problem := model.check():
                 if connection_error := model.connection_error(None):
                     raise connection_error
                 error = pyesdb.RequestError(problem)
                 raise handler_failed(self._name, event, error, "") from error
 
-    def _check_process(self) -> None:
+    def _check_not_forked(self) -> None:
         if os.getpid() != self._process:
             raise pyesdb.Forked(
                 f"This process was forked in a handler of projection {self._name!r}, which "
@@ -613,7 +613,7 @@ class Work(ModelAccess):
             )
 
 
-def _wait_limit(position: object, timeout: object) -> float:
+def _check_wait_arguments(position: object, timeout: object) -> float:
     """Check the arguments of `wait_for`, and return the timeout in seconds."""
     if position is not None and (type(position) is not int or position < 0):
         raise pyesdb.RequestError(
@@ -630,6 +630,6 @@ def _is_unreachable(error: pyesdb.PyesdbError) -> bool:
     return isinstance(error, pyesdb.ConnectionLost) or getattr(error, "unanswered", False)
 
 
-def _report(on_progress: OnProgress | None, done: int, total: int) -> None:
+def _report_progress(on_progress: OnProgress | None, done: int, total: int) -> None:
     if on_progress is not None:
         on_progress(min(done, total), total)
