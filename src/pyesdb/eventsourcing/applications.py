@@ -24,7 +24,7 @@ class PyesdbApplicationRecorder(PyesdbAggregateRecorder, ApplicationRecorder):
 
     @translate_errors
     def insert_events(self, stored_events: Sequence[StoredEvent], **kwargs: Any) -> Sequence[int]:
-        """Like an aggregate recorder, but returns the notification ids, in the given order."""
+        """Record events as the aggregate recorder does; return notification ids in input order."""
         return self.streams.insert(stored_events, kwargs.get("tracking"))
 
     @translate_errors
@@ -72,7 +72,7 @@ class PyesdbSubscription(Subscription[PyesdbApplicationRecorder]):
         self._follower = recorder.store.follow(_topic_selector(topics), after=max(0, gt or 0))
         self._stopped = False
         self._pending_event: RecordedEvent | None = None
-        """An event that the follower returned, but that could not become a notification."""
+        """An event from the follower that could not be converted to a notification."""
 
     def stop(self) -> None:
         """End the iteration, now or after the current notification."""

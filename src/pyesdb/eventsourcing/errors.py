@@ -1,7 +1,7 @@
 """Converts pyesdb errors to `eventsourcing` errors, so that retries and error handlers work.
 
 The original error, with its typed fields, is the `__cause__` of the raised error. Invariant: every
-conflict is an IntegrityError, and every IntegrityError is a conflict, because the library's users
+conflict is an IntegrityError, and every IntegrityError is a conflict, because `eventsourcing` users
 reload and retry after that error.
 """
 

@@ -39,7 +39,7 @@ _STORE_OF_ADDRESS = re.compile(r"pyesdb://(?:.*@)?+[^/?]*/([^/?]+)", re.IGNORECA
 class InOrder(EventStore[TAggregateID]):
     """An event store whose recordings are in the order of the notification log.
 
-    A store keeps the events of one aggregate in a row, even if a call alternates between several.
+    A store keeps the events of one aggregate together, even if a call alternates between several.
     The runners in `eventsourcing` treat recordings as a section of the notification log.
     """
 
@@ -85,7 +85,7 @@ class PyesdbFactory(
                 **options,
             )
         except ProgrammingError as error:
-            if isinstance(error.__cause__, RequestError):  # a setting, not the database
+            if isinstance(error.__cause__, RequestError):  # caused by an invalid setting
                 raise OSError(f"{str(error).rstrip('.')}. See {self._keys()}.") from error
             raise
 

@@ -72,7 +72,7 @@ class Streams:
     # -- names
 
     def stream(self, originator_id: UUID | str) -> str:
-        """Return the stream of an aggregate. Raises DataError."""
+        """Return the stream name for an aggregate id. Raises DataError."""
         if isinstance(originator_id, UUID) or self._has_text_ids:
             return str(originator_id)
         raise DataError(
@@ -81,7 +81,7 @@ class Streams:
         )
 
     def originator_id(self, stream: str) -> UUID | str:
-        """Return the aggregate of a stream. Raises DataError."""
+        """Return the aggregate id for a stream name. Raises DataError."""
         if self._has_text_ids:
             return stream
         try:
@@ -99,7 +99,7 @@ class Streams:
     ) -> list[int]:
         """Store events of any number of aggregates, and the tracking record, all or nothing.
 
-        Returns their positions, in the given order. The events of one aggregate are in a row.
+        Returns their positions, in the given order. The events of one aggregate are contiguous.
         """
         if not stored_events:
             if tracking is not None:

@@ -25,7 +25,7 @@ _INCLUDED: dict[Right, tuple[Right, ...]] = {"manage": RIGHTS[:3], "admin": RIGH
 """The rights that a right implies. "write" does not imply "read"."""
 
 _PREFIX = "pyesdb_"
-"""Lets secret scanners recognise a leaked token."""
+"""Tokens start with this prefix so that secret scanners can recognise a leak."""
 _TOKEN = re.compile(rf"{_PREFIX}[A-Za-z0-9_-]{{43}}(?![A-Za-z0-9_-])")
 _IN_ADDRESS = re.compile(
     r"((?:esdb|kurrentdb|kdb)(?:\+discover)?:/+)(?!USER:PASSWORD@|STORE:TOKEN@)\S*@", re.IGNORECASE
@@ -64,7 +64,7 @@ class AccessToken(msgspec.Struct, frozen=True):
 
 
 def new_secret() -> Secret:
-    """A new token: 256 random bits."""
+    """Generate a token from 256 random bits."""
     return Secret(_PREFIX + secrets.token_urlsafe(32))
 
 

@@ -63,13 +63,13 @@ class Request(msgspec.Struct, Generic[T], frozen=True, tag=True):
     """A request whose answer is a T."""
 
     LONG: ClassVar[bool] = False
-    """Whether it may take minutes, so that a small pool of threads must not run it."""
+    """Whether the request may take minutes, and so must not run in a small thread pool."""
 
     CHANGES: ClassVar[bool] = True
-    """Whether it changes stores or templates."""
+    """Whether the request changes stores or templates."""
 
     RIGHT: ClassVar[Right | None] = "admin"
-    """The right that it needs on `store_id`. With None, the server must limit the answer."""
+    """The right required on `store_id`. If None, the server must filter the answer instead."""
 
     ROUTE: ClassVar[Literal["any node", "this node", "catalog", "client"] | None] = None
     """Where it runs. By default, a change runs on any node, and another request on this node.
@@ -87,7 +87,7 @@ class Request(msgspec.Struct, Generic[T], frozen=True, tag=True):
         return [] if self.RIGHT is None else [(self.RIGHT, store_id)]
 
     def may_be_forwarded(self) -> bool:
-        """Whether another node may run it if this one cannot."""
+        """Whether another node may run the request if this node cannot."""
         return self.CHANGES if self.ROUTE is None else self.ROUTE == "any node"
 
     def needs_newest_catalog(self) -> bool:
@@ -106,7 +106,7 @@ class CreateStore(Request[None], frozen=True):
     template: TemplateName | None = None
 
     def needs_newest_catalog(self) -> bool:
-        """With `exist_ok`, it must find a store even without a majority."""
+        """Skip the catch-up with `exist_ok`, so that a store is found even without a majority."""
         return not self.exist_ok
 
 
@@ -128,7 +128,7 @@ class RecoverStore(Request[str], frozen=True):
     as_: StoreId | None
 
     def needs(self) -> list[Need]:
-        """It changes the old id and the new one."""
+        """Require `manage` on both the old and the new id, because recovery changes both."""
         return [("manage", self.store_id), ("manage", self.as_ or self.store_id)]
 
 
@@ -183,7 +183,7 @@ class DescribeStore(Request[StoreInfo], frozen=True):
 
 
 class UpdateStore(Request[StoreConfig], frozen=True):
-    """Change settings of a store; the answer is all of them."""
+    """Change settings of a store; the answer has all of the store's settings."""
 
     LONG = True  # it may index the stored events
     RIGHT = "manage"
@@ -293,12 +293,12 @@ class RestoreToTime(Request[RestoredStore], frozen=True):
     as_: StoreId | None
 
     def needs(self) -> list[Need]:
-        """It can bring back deleted events, so the right to read is not enough."""
+        """Require `manage` even on the source, because a restore can bring back deleted events."""
         return [("manage", self.store_id), ("manage", self.as_ or self.store_id)]
 
 
 class EraseBackups(Request[None], frozen=True):
-    """Record that the continuous backup must drop the past of all stores with an id."""
+    """Record that the continuous backup must drop the history of all stores with an id."""
 
     LONG = True  # it waits for the bucket
     RIGHT = "manage"
@@ -316,7 +316,7 @@ class FinishBackupErasure(Request[bool], frozen=True):
     store_id: StoreId
 
     def needs_newest_catalog(self) -> bool:
-        """The erasure may have come through another node."""
+        """Always catch up, because another node may have recorded the erasure."""
         return True
 
 
@@ -332,7 +332,7 @@ class CopyStore(Request[None], frozen=True):
     as_of: int | datetime | None
 
     def needs(self) -> list[Need]:
-        """It only reads the source."""
+        """Require `read` on the source and `manage` on the target."""
         return [("read", self.source), ("manage", self.target)]
 
 
@@ -477,7 +477,7 @@ class ListLogServers(Request[list[RemoteLogServer]], frozen=True):
 
 
 class PlanRecovery(Request[LogRecovery], frozen=True):
-    """What `RecoverLogs` would do."""
+    """Report what `RecoverLogs` would do, as a dry run."""
 
     CHANGES = False
     LONG = True
@@ -562,7 +562,7 @@ class Job(msgspec.Struct, Generic[T], frozen=True, tag=True):
     """Long work on one store, whose answer is a T. It reports its progress and can be cancelled."""
 
     CHANGES: ClassVar[bool] = False
-    """Whether it changes the store."""
+    """Whether the job changes the store."""
 
     RIGHT: ClassVar[Right] = "admin"
 

@@ -68,7 +68,7 @@ def _with_omitted_fields(value: Any) -> Any:
         return value
     if not isinstance(value, msgspec.Struct):
         return converted
-    clone = copy.copy(value)  # a Struct accepts any value and is encoded by its class
+    clone = copy.copy(value)  # keep the Struct: it takes any value, and sets the encoding
     for name, part in converted.items():
         msgspec.structs.force_setattr(clone, name, part)
     return clone

@@ -83,7 +83,7 @@ def _version_before(first_version: object) -> ExpectedVersion:
 
 
 def target_of(stream: object, expected: object) -> tuple[str, int]:
-    """The stream of an append and the code of its expected version."""
+    """Return an append's stream name and its encoded expected version."""
     code = expected_code(expected)
     if stream is not None:
         return check_target(stream), code
@@ -94,7 +94,7 @@ def target_of(stream: object, expected: object) -> tuple[str, int]:
 
 
 def part_of(stream: object, events: object, expected: object) -> c.StreamAppend:
-    """One stream's part of an append, within the limits of one call."""
+    """Build one stream's part of an append, and enforce the per-call limits."""
     name, code = target_of(stream, expected)
     records = new_events(events)
     if len(records) > limits.APPEND_EVENTS_MAX:
@@ -110,7 +110,7 @@ def part_of(stream: object, events: object, expected: object) -> c.StreamAppend:
 
 
 def limit_error(what: str, setting: str, limit: int, value: int) -> LimitExceeded:
-    """The error of a call that is too large."""
+    """Build the error for a call that exceeds a size limit."""
     return LimitExceeded(
         f"{what}: {value:,} is more than {setting} = {limit:,}; split "
         + THE_CALL

@@ -22,7 +22,7 @@ TIMES_MAX = 100
 PREVIEW_BYTES, PREVIEW_BYTES_MAX = 512, 64 << 10
 """The default and the largest `data_bytes`."""
 BLOCKED_MAX = 10_000
-"""Counts of blocked events stop here."""
+"""Counts of blocked events are capped at this value."""
 WORDS_MAX = 20
 """The maximum number of words in one `TextSearch`."""
 
@@ -214,7 +214,7 @@ class StreamSearch(Query[StreamPage], frozen=True):
 
 
 SnapshotKey = tuple[str, str, int]
-"""Stream, source and version."""
+"""Identifies a snapshot by stream, source and version."""
 
 
 class SnapshotRow(msgspec.Struct, frozen=True):

@@ -9,11 +9,11 @@ from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.versions import Cursor
 
 _PLACES = {"after", "before", "as_of", "at_least"}
-"""Arguments that take a position. Users pass a Cursor by mistake."""
+"""Arguments that take a position, for which users may pass a Cursor by mistake."""
 
 
 def check_int(value: object, what: str, *, least: int = 0, most: int | None = None) -> int:
-    """Check an int from `least` to `most` (a bool is not an int here)."""
+    """Check that a value is an int between `least` and `most`. A bool is rejected."""
     if most is not None and (type(value) is not int or not least <= value <= most):
         raise RequestError(
             f"{what} must be " + AN_INT + f" from {least} to {most:,}, not {value!r:.60}."
@@ -28,7 +28,7 @@ def check_int(value: object, what: str, *, least: int = 0, most: int | None = No
 
 
 def check_optional_int(value: object, what: str, *, least: int = 0) -> int | None:
-    """Check an int of at least `least`, or None."""
+    """Check that a value is None or an int >= `least`."""
     return None if value is None else check_int(value, what, least=least)
 
 
@@ -56,7 +56,7 @@ def check_one_of(value: object, what: str, allowed: tuple[str, ...]) -> Any:
 
 
 def check_progress(value: object) -> None:
-    """Check a function that gets (done, total), or None."""
+    """Check that a value is None or a progress callback, which receives (done, total)."""
     if value is not None and not callable(value):
         raise RequestError(
             f"on_progress must be callable, not {value!r:.60}: it is called with (done, total)."

@@ -37,7 +37,7 @@ Form = Literal["none", "json", "text", "base64"]
 
 
 def parse(source: Mapping[str, Any] | bytes) -> dict[str, Any]:
-    """The constructor arguments of NewEvent; raises InvalidEvent."""
+    """Convert a CloudEvent to constructor arguments for NewEvent; raises InvalidEvent."""
     document: Any = source
     raw_data = b""
     if isinstance(source, bytes):
@@ -117,7 +117,7 @@ def render(
     if event["datacontenttype"] is None:
         del event["datacontenttype"]
     form = event.pop("data", None)
-    if not _fits_form(form, data):  # a user's metadata may claim anything
+    if not _fits_form(form, data):  # `form` comes from untrusted metadata
         form = _default_form(data, content_type)
     if form == "json" and not exact:
         event["data"] = encoding.decode_json(data, "data")
@@ -170,7 +170,7 @@ def _pop_attributes(metadata: dict[str, Any], id_: UUID) -> dict[str, Any] | Non
 
 
 def _derive_id(source: str, name: str) -> UUID:
-    """Derive a UUID for an event whose id is not one. Source and id together are unique."""
+    """Derive a UUID for an event with a non-UUID id. Source and id together are unique."""
     return uuid5(NAMESPACE_URL, f"{source}\n{name}")
 
 
@@ -183,7 +183,7 @@ def _extract_data(event: dict[str, Any], raw_data: bytes) -> tuple[bytes, str, F
     declared = event.get("datacontenttype")
     if declared is not None and not isinstance(declared, str):
         raise InvalidEvent("datacontenttype must be a string.")
-    content_type = declared or encoding.JSON  # what the specification implies
+    content_type = declared or encoding.JSON  # the CloudEvents default
     if event.get("data_base64") is not None:
         if event.get("data") is not None:
             raise InvalidEvent("A CloudEvent has data or data_base64, not both.")

@@ -123,7 +123,7 @@ class SetStreamMetadata(Base, frozen=True, tag="set_stream_metadata"):
     revision: int | UnsetType = UNSET
     """The revision that the stream must have."""
     missing_ok: bool | UnsetType = UNSET
-    """Whether the stream may be deleted, or may never have existed."""
+    """Whether the command also accepts a deleted or nonexistent stream."""
 
 
 class RecordSnapshot(Base, frozen=True, tag="record_snapshot"):
@@ -275,7 +275,7 @@ class RemoveSubscription(Base, frozen=True, tag="remove_subscription"):
 
 
 class ResetSubscription(Base, frozen=True, tag="reset_subscription"):
-    """Start again after a position. In-flight, parked and deferred events are dropped."""
+    """Restart a subscription after a position, dropping in-flight, parked and deferred events."""
 
     name: str
     after: int
@@ -337,7 +337,7 @@ class Gone(Base, frozen=True, tag="gone"):
 
 
 class Tick(Base, frozen=True, tag="tick"):
-    """Make events due whose leases have expired by the log's clock. Their attempts count."""
+    """Requeue events whose leases have expired by the log's clock. Their attempts count."""
 
     subscription: int
 
@@ -480,7 +480,7 @@ _ADDED = {
 
 
 def stream_append(stream: str, expected: int, events: list[Record]) -> StreamAppend:
-    """Events of one stream with their digest and size as encoded."""
+    """Build a `StreamAppend`, computing the digest and encoded size of its events."""
     encoded = _encode(events)
     digest = blake2b(encoded, digest_size=16).digest()
     return StreamAppend(stream, expected, events, digest, len(encoded))
@@ -505,7 +505,7 @@ def append_events(
     many: bool = False,
     begins: tuple[str, ...] | UnsetType = UNSET,
 ) -> AppendEvents:
-    """An append command with its content digest."""
+    """Build an append command and compute its content digest."""
     appends = tuple(appends)
     content = [(a.stream, a.expected, a.digest) for a in appends]
     encoded = _encode((content, condition, tracking, many))
@@ -545,7 +545,7 @@ def _check_names(size: int, condition: Condition | None) -> None:
 
 
 def with_digest(kind: type[Any], id: bytes, *args: Any, **fields: Any) -> Any:  # noqa: A002
-    """A command of `kind` with its content digest."""
+    """Build a command of type `kind` and compute its content digest."""
     command = kind(b"", b"", 0, *args, **fields)
     encoded = _encode(command)
     if kind is SaveSubscription:
@@ -557,7 +557,7 @@ def with_digest(kind: type[Any], id: bytes, *args: Any, **fields: Any) -> Any:  
 
 
 def recompute_digest(command: Command) -> bytes:
-    """The digest of a command, computed from its content."""
+    """Compute a command's digest from its content."""
     if isinstance(command, AppendEvents):
         content = command.appends, command.condition, command.tracking
         return append_events(command.id, *content, many=command.many, begins=command.begins).digest
@@ -631,7 +631,7 @@ def _condition_weight(condition: Condition) -> int:
 
 
 def _claim_weight(command: Claim | Settle) -> tuple[int, int]:
-    """Count a delivery like an event: each is a row."""
+    """Weigh each delivery like an event, because each writes one row."""
     rows = len(command.acks) + len(command.nacks)
     if isinstance(command, Claim):
         rows += len(command.positions)

@@ -1,4 +1,4 @@
-"""Reports damage in a store's file to other processes, by a note beside the file.
+"""Reports damage in a store's file to other processes, through a note file next to it.
 
 Only a process that reads a damaged page notices the damage. The note has the inode of the file, so
 it does not apply to a file that replaces the damaged one. It is information for people: no call
@@ -38,6 +38,6 @@ def read_reason(path: Path) -> str:
 
 
 def clear(path: Path) -> None:
-    """Remove the note, because the file was verified."""
+    """Delete the damage note after the store's file has passed verification."""
     with suppress(OSError):
         (path.parent / NAME).unlink(missing_ok=True)

@@ -17,7 +17,7 @@ from pyesdb.model.limits import POSITION_MAX
 _NAMES = 1000
 _RECORDS = 2000
 _STREAMS = 1000
-"""`holders` examines at most this many streams: usually the same subscriptions hold all back."""
+"""`holders` samples at most this many streams, since the same subscriptions usually block all."""
 Key = tuple[bytes, bytes]
 Ids = tuple[int, int, int]
 """The ids of a stream, a type and a tag."""
@@ -36,7 +36,7 @@ def unused_names(reader: Reader, after: Ids) -> tuple[Forget | None, Ids]:
 
 
 def _resume_after(ids: tuple[int, ...]) -> int:
-    """Where to continue: after the last id, or past all ids if there are no more."""
+    """Return the cursor for the next page: the last id, or a value past all ids at the end."""
     return ids[-1] if len(ids) == _NAMES else POSITION_MAX
 
 
@@ -55,7 +55,7 @@ def next_redaction(
 
 
 def cleaned_count(reader: Reader) -> int:
-    """How much had been removed when the file was last rewritten after a scavenge."""
+    """Return the removal count as of the file's last rewrite after a scavenge."""
     return int(dict(reader.all("meta")).get(CLEAN, 0))
 
 
@@ -65,7 +65,7 @@ def cleaned_mark(path: Path) -> Path:
 
 
 def local_cleaned_count(path: Path) -> int:
-    """How much had been removed from a store when this node last rewrote its own replica."""
+    """Return the store's removal count as of this node's last rewrite of its replica."""
     try:
         return int(cleaned_mark(path).read_bytes() or 0)
     except (FileNotFoundError, ValueError):

@@ -101,7 +101,7 @@ class Reader:
 
 
 class NameCache:
-    """Names of streams and types by id. An id never gets another name."""
+    """Names of streams and types by id. An id is never reused for another name."""
 
     def __init__(self) -> None:
         self.streams: dict[int, str] = {}
@@ -115,7 +115,7 @@ class NameCache:
         return len(self.streams) + len(self.types)
 
     def load(self, reader: Reader, stream_ids: set[int], type_ids: set[int]) -> None:
-        """Load the names of these streams and types only, because a store may have very many.
+        """Cache only the requested stream and type names, because a store may have very many.
 
         The placeholder of an erased name is not cached, because an append restores the name.
         """

@@ -23,7 +23,7 @@ from pyesdb.model.refusals import over_limit
 from pyesdb.model.results import RedactionPreview, RedactionResult
 
 _PREVIEWS = 3
-"""Each event may have a megabyte, and a result is one message."""
+"""At most this many events are previewed: each may be a megabyte, and all go in one message."""
 
 
 class RedactionPlan:

@@ -101,9 +101,9 @@ class StoreRuntime:
         self.failure = ""
         """The last error of the file. See `current_failure` for whether it still applies."""
         self.damaged = False
-        """Whether the failure is damage of the file."""
+        """Whether the failure means that the file is damaged."""
         self.used = time.monotonic()
-        """When a caller last used it (monotonic seconds). Background work does not count."""
+        """When a caller last used the store (monotonic seconds). Background work does not count."""
         self._created_at = self.used
         self.written = -inf
         """When a replica last applied an entry other than the end of a period."""
@@ -111,26 +111,26 @@ class StoreRuntime:
         self.counted_in: set[StoreRuntime] = set()
         """The store adds itself to this set whenever `operations` grows."""
         self.on_failure: Callable[[StoreRuntime], None] = lambda _: None
-        """Called on any thread after an error of its file or its log."""
+        """Called on any thread after an error in the store's file or log."""
         self.sizes = LARGE
         self._must_close = False
         """Whether the store should be small, but holds resources that only a close frees."""
         self._last_collision = -_READER_KEPT_S
         """When a read last found the write connection in use (monotonic seconds)."""
         self.has_max_age: bool | None = None
-        """Whether it has streams with a max_age; None: not known yet."""
+        """Whether any stream has a `max_age`; None if that is not known yet."""
         self._max_age_checked = -1
         """The last entry before `has_max_age` was last read for expiry."""
         self.configured = False
-        """Whether its settings were compared with the catalog since its files were opened."""
+        """Whether the settings were checked against the catalog since the files were opened."""
         self.catalog_position = -1
-        """The position of the catalog with which its settings were last compared."""
+        """The catalog position at which the store's settings were last checked."""
         self._last_expiry = 0.0
         """When `expire_if_used` ran last (monotonic seconds)."""
         self._tidy_call: PostedCall | None = None
         """The `Tidy` command that is queued."""
         self._polled_entry = 0
-        """The last entry of which `poll` has notified waiters."""
+        """The last entry that `poll` has announced to waiters."""
         self._on_open = on_open
         self._on_commit = on_commit
         """Called with the store's id after each commit. The node may add to this list later."""
@@ -234,7 +234,7 @@ class StoreRuntime:
         self.queue.submit(self.queue.barrier(), self.config.timeout)
 
     def follow(self, *, blocking: bool = False) -> None:
-        """Apply what other nodes commit, from now on."""
+        """Start applying the entries that other nodes commit."""
         if isinstance(self.queue, Proposer):
             self.queue.follow(blocking=blocking)
 
@@ -261,7 +261,7 @@ class StoreRuntime:
 
     @property
     def log_state(self) -> State:
-        """The state of the shared log. The file of a local store is always open to entries."""
+        """The state of the shared log. A local store always reports an open log."""
         return self.queue.log_state
 
     @property
@@ -351,7 +351,7 @@ class StoreRuntime:
         self._set_failure(Corrupt(f"{self.path} is damaged: {why}"))
 
     def clear_failure(self) -> None:
-        """Forget an earlier error, because the file was verified."""
+        """Clear the recorded failure after the file has passed verification."""
         self.failure, self.damaged = "", False
         if not self.readers.read_only:
             damage.clear(self.path)
@@ -561,7 +561,7 @@ class StoreRuntime:
 
     @property
     def needs_expiry(self) -> bool:
-        """Whether it may have a max_age and was used since `expire_if_used` ran last."""
+        """Whether the store may have a max_age and was used since `expire_if_used` ran last."""
         return (
             self.has_max_age is not False
             and self.used > self._last_expiry
@@ -572,7 +572,7 @@ class StoreRuntime:
 
     @property
     def open(self) -> bool:
-        """Whether any of its files is open."""
+        """Whether the store has any file open."""
         return self.applier.open or self.readers.open > 0
 
     @property
@@ -593,7 +593,7 @@ class StoreRuntime:
 
     @property
     def operations(self) -> int:
-        """The number of its commits and of its callers' reads, in this process."""
+        """The number of commits and caller reads on this store in this process."""
         return self.applier.commits + self._reads
 
     def set_sizes(self, sizes: CacheSizes) -> None:
@@ -630,7 +630,7 @@ class StoreRuntime:
 
     @property
     def was_used(self) -> bool:
-        """Whether a caller has ever used it. Otherwise it has only followed its log."""
+        """Whether a caller has ever used the store. Following the log does not count."""
         return self.used > self._created_at
 
     @property

@@ -1,1 +1,1 @@
-"""Work on store files that no process has open."""
+"""Offline operations on store files that no process has open."""

@@ -40,18 +40,18 @@ def commit_into(
 
 
 def last_entry(path: Path, keys: Keys | None) -> int:
-    """The number of the last entry of a file that is not open."""
+    """Read the last entry number from a closed file."""
     return last_state(path, keys).seq
 
 
 def last_state(path: Path, keys: Keys | None) -> State:
-    """The state after the last entry of a file that is not open."""
+    """Read the latest machine state from a closed file."""
     with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
         return newest_state(reader.all)
 
 
 def last_end(path: Path) -> End:
-    """The last `Close` of a replica that is not open."""
+    """Read the last `Close` from a replica whose file is not open."""
     return end_in(_identity_of(path, None))
 
 
@@ -75,7 +75,6 @@ def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
 
 
 def _newest_with_events(path: Path, keys: Keys | None) -> State | None:
-    """The state after the last entry that has events."""
     with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
         rows = reader.all("recent_states", -1, 1)
         return decode_state(rows[0][0]) if rows else None
@@ -92,7 +91,7 @@ def _identity_of(path: Path, keys: Keys | None) -> dict[str, int | str]:
 
 
 def incarnation_of(path: Path, keys: Keys | None = None, database: str | None = None) -> int | None:
-    """The incarnation of a store file; None if it cannot be read, or is of another database."""
+    """The incarnation of a store file; None if it cannot be read, or is from another database."""
     try:
         identity = run_with_repair(path, lambda: _identity_of(path, keys))
     except PyesdbError:

@@ -51,7 +51,7 @@ def copy_selected(
     target: Path,
     keys: Keys | None = None,
 ) -> None:
-    """Make a file of the visible selected events, up to a position.
+    """Write the visible events that match the selector, up to a position, into a new file.
 
     Retention and custom metadata of their streams are copied. Snapshots, subscriptions and tracked
     positions are not, because they refer to the source's versions and positions.

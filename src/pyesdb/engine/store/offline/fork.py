@@ -71,7 +71,7 @@ def _cut(tx: Tx, position: int) -> None:
     if new_digest is not None:
         tx.run("cut_digest", new_digest, position)
         size -= array_bytes(len(split_events))
-    for end, stream, first, last, digest in split:  # the append that the cut divides, if any
+    for end, stream, first, last, digest in split:  # the append that the fork splits, if any
         last -= end - position
         tx.run("set_pruned", position, stream, first, last, new_digest or digest, new_digest)
         size += array_bytes(len(split_events)) if split_events else 0
@@ -125,14 +125,13 @@ def _to_record(row: Row) -> Record:
 
 
 def _digest(append: list[Row]) -> bytes:
-    """The digest of the part of an append that is left."""
     position, (created, stream, version) = append[0][0], append[0][9:]
     content = events_digest([_to_record(row) for row in append])
     return stored_digest(content, stream, version, position, created, len(append))
 
 
 def _truncate_streams(tx: Tx) -> int:
-    """Remove the streams that began after the cut, and return their number. Shorten the others."""
+    """Remove the streams that began after the fork, and return their count. Truncate the rest."""
     after = removed = 0
     states = [decode_state(row[0]).streams for row in tx.all("cut_state")]
     existing = max([tx.all("cut_last_stream")[0][0], *states])
@@ -141,7 +140,7 @@ def _truncate_streams(tx: Tx) -> int:
             if id_ > existing:
                 tx.run("cut_stream", id_)
                 removed += 1
-            elif last < 0:  # at the cut, it had only metadata or a tombstone
+            elif last < 0:  # at the fork, it had only metadata or a tombstone
                 tx.run("set_stream", touched, state or DELETED, 0, 0, max_age, max_count, id_)
             elif first > last + 1:
                 first, swept = last + 1, min(swept, last + 1)

@@ -70,7 +70,7 @@ def version(reader: Reader, stream: str) -> StreamVersion:
 
 
 def position_until(reader: Reader, as_of: int | datetime | None) -> int | None:
-    """The last position at `as_of`, which is a position itself or a moment of `created`."""
+    """Resolve `as_of`, a position or a `created` timestamp, to the last position it includes."""
     if isinstance(as_of, datetime):
         return position_at(reader, to_us(as_of, "as_of"))
     return as_of
@@ -79,7 +79,7 @@ def position_until(reader: Reader, as_of: int | datetime | None) -> int | None:
 def streams(
     reader: Reader, prefix: str, after: str, limit: int, *, system: bool
 ) -> tuple[list[str], str]:
-    """The next names in order of code points, and the name to continue after ("" at the end)."""
+    """Return a page of stream names in code point order, and a cursor ("" at the end)."""
     rows = [row[0] for row in reader.all("streams_listed", after, prefix, prefix + TOP, limit)]
     next_after = rows[-1] if len(rows) == limit else ""
     names = [name for name in rows if system or name[0] != "$" or name == "$events"]
@@ -187,7 +187,7 @@ def snapshot_to_load(
 
 
 def newest_snapshot(reader: Reader, source: str, stream: str, most: int | None) -> Snapshot | None:
-    """The newest snapshot up to a version (None: of any version)."""
+    """Return the newest snapshot at or below a version. None means any version."""
     limit = POSITION_MAX if most is None else most
     rows = reader.all("newest_snapshot", stream, source, limit)
     return _to_snapshot(rows[0]) if rows else None
@@ -222,7 +222,7 @@ def has_expired(reader: Reader, now: int, max_age: float | None) -> bool:
 
 
 def has_retention(reader: Reader) -> bool:
-    """Whether a stream has a max_age."""
+    """Whether any stream has a `max_age`."""
     return bool(reader.all("has_retention")[0][0])
 
 

@@ -1,4 +1,4 @@
-"""Pages of a long read as columns, for a client in another process.
+"""Builds the pages of a long read in columnar form, for a client in another process.
 
 SQLite joins the values of each column without holding the interpreter lock, so the server creates
 no row and no event. An unusual page is read again as rows (`read`), and that path reports any
@@ -21,7 +21,7 @@ _decode_ids = msgspec.json.Decoder(set[int]).decode
 
 
 class NoColumnsError(Exception):
-    """The page must be read as rows."""
+    """The page cannot be built in columnar form, so the caller must read it as rows."""
 
 
 @cache

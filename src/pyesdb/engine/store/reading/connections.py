@@ -1,4 +1,4 @@
-"""The read connections of one store. A read borrows one for a page, and holds none in between."""
+"""The read connections of one store. A read borrows one per page, and returns it between pages."""
 
 import os
 from collections.abc import Callable
@@ -60,13 +60,13 @@ class ReaderPool:
         self._on_moved = on_moved
         self._on_open = on_open
         self._read_only = read_only
-        """Whether nothing beside the file may be created or changed, not even the WAL index."""
+        """If true, no sidecar file may be created or changed, not even the WAL index."""
         self._shared = shared
         self._idle: list[Reader] = []
         self._all: WeakSet[Reader] = WeakSet()
         """All open connections. The set is weak, so a connection leaked by an interrupt closes."""
         self.peak = 0
-        """The most connections that were open at once since the store opened. SQLite closes their
+        """The peak number of open connections since the store opened. SQLite closes their
         descriptors of the file only with the store's last connection."""
         self.sizes = LARGE
         self.synced = True
@@ -231,7 +231,7 @@ class ReaderPool:
 
     @property
     def read_only(self) -> bool:
-        """Whether nothing beside the file may be created or changed."""
+        """Whether readers must not create or change sidecar files, such as the WAL index."""
         return self._read_only
 
     def set_open_mode(self, *, read_only: bool) -> None:
@@ -258,7 +258,7 @@ class ReaderPool:
         return self._open()
 
     def _try_repair(self) -> Pages:
-        from pyesdb.engine.store.checking.repair import try_repair  # rarely needed
+        from pyesdb.engine.store.checking.repair import try_repair  # lazy import: rarely needed
 
         return try_repair(self._path, read_only=self._read_only)
 
@@ -323,7 +323,7 @@ class ReaderPool:
 
     @property
     def memory(self) -> int:
-        """An estimate of the bytes that the connections take."""
+        """The estimated memory use of the connections, in bytes."""
         return self.open * (CONNECTION_BYTES + STATEMENTS_BYTES + (self.sizes.reader_kib << 10))
 
     def close_if_idle(self) -> bool:

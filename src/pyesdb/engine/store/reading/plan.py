@@ -21,7 +21,7 @@ PARAMETERS_MAX = 30_000
 """SQLite allows 32,766 parameters of a statement."""
 
 _STREAMS_MAX = 64
-"""The most streams that are walked one by one. With more, they become a filter on a scan."""
+"""At most this many streams are walked individually. Above that, the plan filters a scan."""
 _BROAD_PREFIX_STREAMS = 20_000
 """With more streams than this in a prefix, a filter looks up each event's stream. Otherwise every
 statement first collects the streams, which makes the check of one event cheaper."""
@@ -34,7 +34,7 @@ class Walk:
     """One ordered index walk: SQL whose only open parameters are the range of positions."""
 
     order = "position"
-    """The column by which its index is sorted."""
+    """The sort column of the walked index."""
 
     def __init__(self, text: str, before: Sequence[Any], after: Sequence[Any] = ()) -> None:
         self.text = text
@@ -229,7 +229,7 @@ class _Names:
         return sorted(self.streams[n] for n in matching if n in self.streams)
 
     def types_of(self, clause: Clause) -> list[int] | None:
-        """The ids of a clause's types, its patterns resolved; None for any type."""
+        """Return the type ids that match a clause, including its patterns; None for any type."""
         if clause.types is None and not clause.type_patterns:
             return None
         if not clause.type_patterns:

@@ -22,10 +22,10 @@ from pyesdb.model.limits import CLAIM_EVENTS_MAX
 from pyesdb.model.subscriptions import GENERATION, Kept
 
 PIECES = 16
-"""One poll calls `next_piece` at most this often. Each call reads up to a full page."""
+"""One poll calls `next_piece` at most this many times. Each call reads up to a full page."""
 
 _LONGEST_WAIT_US = 3_600_000_000
-"""A consumer polls again after this time, because a deferred event may be centuries away."""
+"""Caps a consumer's wait between polls, because a deferred event may be centuries away."""
 
 Row = tuple[Any, ...]
 

@@ -8,7 +8,7 @@ _MARKS = 4
 
 
 def head(reader: Reader) -> int:
-    """The last position."""
+    """Return the store's last position."""
     return reader.all("head")[0][0]
 
 

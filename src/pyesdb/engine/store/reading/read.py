@@ -1,4 +1,4 @@
-"""Reads of events, page by page. The first page fixes where a read ends.
+"""Reads of events, page by page. A read's end position is set at its first page.
 
 Pages are bounded in rows and in bytes. The size of past events does not predict the size of the
 next ones: after two thousand events of ten bytes there may be a thousand of a megabyte.
@@ -58,11 +58,11 @@ class Page:
         self.cut = cut
         self.count = len(rows)
         self.last = rows[-1] if rows else (0, 0, 0)
-        """Begins with the position, the stream and the version of the last event."""
+        """The last row, which begins with the event's position, stream and version."""
 
 
 def bytes_of(rows: list[Row]) -> int:
-    """The bytes of data and metadata of these rows."""
+    """Return the total size of the rows' data and metadata, in bytes."""
     return sum([len(row[8]) + len(row[9]) for row in rows])
 
 
@@ -99,7 +99,7 @@ P = TypeVar("P", Page, JoinedPage)
 
 
 class Fetcher(NamedTuple, Generic[P]):
-    """How the events that a read has chosen are fetched: as rows, or as columns."""
+    """The functions that fetch a read's events, either as rows or as columns."""
 
     page: Callable[..., P]
     """See `fetch`."""
@@ -147,7 +147,7 @@ class Repeatable:
         self._saved = attributes
 
     def _open(self, reader: Reader) -> list[RecordedEvent]:
-        """Fix the end, and fetch the first piece."""
+        """Determine where the read ends, and fetch the first piece."""
         raise AssertionError(reader)
 
     def _fetch(self, reader: Reader) -> list[RecordedEvent]:
@@ -157,7 +157,7 @@ class Repeatable:
 
 _FIRST_PAGE_ROWS, _PAGE_ROWS_MAX = 64, 1024
 _JOINED_ROWS_MAX, _JOINED_BYTES = 4096, 1 << 20
-"""The maximum rows of a page of columns, and its target size."""
+"""The row limit and the target size of a columnar page."""
 SPAN = 200_000
 """The most positions that one statement scans when it may find nothing there. A statement cannot be
 stopped, and other reads and calls wait for it."""
@@ -195,7 +195,7 @@ class OneConnection:
 
 
 def visible_rows(reader: Reader, rows: list[Row]) -> list[Row]:
-    """Leave out the rows of events that their streams hide."""
+    """Filter out the rows of deleted, truncated and expired events."""
     starts: dict[int, int] = dict(reader.find("first_versions", list({row[1] for row in rows})))  # pyright: ignore[reportArgumentType, reportAssignmentType]
     return [row for row in rows if row[2] >= starts.get(row[1], 0)] if starts else rows
 
@@ -281,7 +281,7 @@ class Read(Repeatable):
         self._version = version_of(state.version)
 
     def open(self) -> list[RecordedEvent]:
-        """Fix the end and return the first page. Raises an error if the stream cannot be read."""
+        """Set the read's end and return the first page. Raises if the stream cannot be read."""
         page = self.begin()
         return page if page or self.is_done else self.next_page()
 
@@ -293,7 +293,7 @@ class Read(Repeatable):
         return events
 
     def begin(self) -> list[RecordedEvent]:
-        """Fix the end and return the first piece. It may be empty although the read is not over."""
+        """Set the read's end and return the first piece, which may be empty even if more follow."""
         events = self._source.ask_short(self._first)
         self._saved = None
         return events
@@ -344,7 +344,7 @@ class Read(Repeatable):
         return columns
 
     def _adapt_page_size(self, size: int) -> None:
-        """Set the number of rows of the next page: more while pages stay small, else fewer."""
+        """Raise the next page's row limit while pages stay small; otherwise lower it."""
         if size * 2 < BYTES:
             self._page = min(_PAGE_ROWS_MAX, self._page * 4)
         elif size > BYTES:
@@ -365,7 +365,7 @@ class Read(Repeatable):
 
 
 def last_position_of(reader: Reader, query: q.ReadStream | q.ReadAll) -> int | None:
-    """The last position of a read that is limited to the past; None if it is not."""
+    """Return the last position for a point-in-time read; None for any other read."""
     if query.until_time is None:
         return query.until
     return position_at(reader, query.until_time)
@@ -427,7 +427,7 @@ class StreamRead(Read):
         return build(reader, self._source, rows, self._stream)
 
     def _open_forwards(self, reader: Reader) -> list[RecordedEvent]:
-        """Begin, and fetch the first page with the same statement. Most streams end there."""
+        """Start the read and fetch its first page in one statement. Most streams fit one page."""
         rows = reader.all("stream_from", self._stream, self._low, _FIRST_PAGE_ROWS)
         if not rows:  # the stream is hidden, missing or empty
             return super()._open(reader)
@@ -447,7 +447,7 @@ class StreamRead(Read):
         return build(reader, self._source, rows, self._stream)
 
     def _open_backwards(self, reader: Reader, limit: int) -> list[RecordedEvent]:
-        """Begin, and fetch the newest events with the same statement."""
+        """Start the read and fetch the newest events in one statement."""
         rows = reader.all("stream_to", self._stream, self._low, limit)
         if not rows:
             return super()._open(reader)
@@ -500,7 +500,7 @@ class StreamRead(Read):
 
 
 def missing_stream_error(stream: str, state: int | None) -> PyesdbError:
-    """The error of a stream that cannot be read; `state` None: it does not exist."""
+    """Build the error for an unreadable stream. `state` is None if the stream does not exist."""
     if state is None:
         return StreamNotFound(
             f"There is no stream {stream!r}"
@@ -512,7 +512,7 @@ def missing_stream_error(stream: str, state: int | None) -> PyesdbError:
 
 
 class AllRead(Read):
-    """A read of all streams by position, of all events or of those that are selected."""
+    """A read across all streams in position order, optionally filtered by a selector."""
 
     def __init__(self, source: Source, query: q.ReadAll, *, page: int = _FIRST_PAGE_ROWS) -> None:
         """`page`: how many rows the first page has."""
@@ -546,7 +546,7 @@ class AllRead(Read):
 
     @property
     def scanned_to(self) -> int:
-        """The last position that a read forwards has examined, selected or not."""
+        """The last position that a forward read has examined, selected or not."""
         return self._head if self.is_done else self._low
 
     def _start(self, reader: Reader) -> None:
@@ -638,7 +638,7 @@ def selects(selector: Selector, stream: str, type_: str, tags: Iterable[str], da
 
 
 def read_of(source: Source, query: q.ReadStream | q.ReadAll) -> StreamRead | AllRead:
-    """The read of a query, before its first page."""
+    """Create an unstarted read for a query."""
     if query.__class__ is q.ReadStream:  # quicker than isinstance, which asks the metaclass
         return StreamRead(source, query)  # pyright: ignore[reportArgumentType]
     return AllRead(source, query)  # pyright: ignore[reportArgumentType]

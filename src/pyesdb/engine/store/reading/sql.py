@@ -28,7 +28,7 @@ from pyesdb.model.sql import SqlResult, check_statement
 from pyesdb.runtime.telemetry.log import logger
 
 _POLL_S = 0.05
-"""How often the waiting thread checks whether the call is still wanted."""
+"""How often the waiting thread checks whether the call was cancelled."""
 
 _PROGRAM = """\
 import sys, types

@@ -77,7 +77,7 @@ def subscription(reader: Reader, name: str) -> SubscriptionInfo:
 
 
 def subscriptions(reader: Reader) -> list[SubscriptionInfo]:
-    """All subscriptions by name, without those that are deleted meanwhile."""
+    """List the subscriptions by name, skipping any that are deleted concurrently."""
     infos: list[SubscriptionInfo] = []
     for (name,) in reader.all("subscription_names"):
         try:

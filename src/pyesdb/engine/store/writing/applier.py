@@ -114,7 +114,7 @@ class Applier:
         self.control: Control | None = None
         """The settings that must be recorded in the file before the next command."""
         self.machine = files.MACHINE
-        """The machine version of the file, as far as it was read. Kept while it is closed."""
+        """The file's last known machine version. Kept while the file is closed."""
         self.catalog: Applier | None = None
         """In a cluster, the catalog's applier. This store must follow its machine version."""
         self.least_machine = files.MACHINE
@@ -234,7 +234,7 @@ class Applier:
 
     def _try_repair(self) -> bool:
         """Close the damaged file and try to repair it; returns whether that succeeded."""
-        from pyesdb.engine.store.checking.repair import try_repair  # rarely needed
+        from pyesdb.engine.store.checking.repair import try_repair  # lazy import: rarely needed
 
         self.close()
         return bool(try_repair(self._path))
@@ -318,11 +318,11 @@ class Applier:
         self._next_log_check = time.monotonic() + self._log_check_s
 
     def _save_deleted_wal(self, connection: files.Connection) -> None:
-        """Save a write-ahead log that was deleted while this connection still has it open.
+        """Save a WAL that was deleted while this connection still has it open.
 
         A checkpoint moves its content into the file. Locks keep SQLite programs from deleting the
         log (`descriptor_locks`), but `rm` ignores them. Raises CommitInDoubtError if another
-        process has already begun another log.
+        process has already begun another WAL.
         """
         busy = 1
         if not self._stat_wal_inode():
@@ -578,7 +578,7 @@ class Applier:
                 is_small = 0 < size - self._log_size < _SMALL_COMMIT_BYTES
                 self._log_size = tail.write_zeros(self._log_name, size) if is_small else size
                 self._zeros_end = pages_written + tail.ZERO_PAGES if is_small else 0
-        except OSError:  # the disk is full, for example: COMMIT finds that out
+        except OSError:  # COMMIT will detect a problem such as a full disk
             self._log_grows = False
 
     def rollback(self) -> None:
@@ -638,7 +638,7 @@ class Applier:
 
     @property
     def memory(self) -> int:
-        """An estimate of the bytes that the connection and its caches take."""
+        """The estimated memory use of the connection and its caches, in bytes."""
         connection, tx = self._connection, self._tx
         if connection is None:
             return 0

@@ -74,7 +74,7 @@ class WriteBatch:
             return False
         except (MovedError, CommitInDoubtError, PyesdbError) as error:
             if isinstance(error, NewerFormat) and len(self.calls) > 1:
-                return self._commit_each()  # perhaps only one command is of a later release
+                return self._commit_each()  # perhaps only one command needs a later release
             self._fail_after(error)
         except Exception as error:  # noqa: BLE001  (a defect: find the command that causes it)
             if len(self.calls) > 1:
@@ -200,7 +200,7 @@ def _as_originals(outcomes: dict[bytes, Outcome | None]) -> dict[bytes, Outcome]
 
 
 def moved_error(on_moved: Callable[[], PyesdbError]) -> PyesdbError:
-    """Ask the catalog why the file or the log is gone. That may fail, too."""
+    """Ask the catalog why the file or the log is gone. The lookup itself may fail."""
     try:
         return on_moved()
     except PyesdbError as error:
@@ -210,7 +210,7 @@ def moved_error(on_moved: Callable[[], PyesdbError]) -> PyesdbError:
 
 
 def internal(error: BaseException) -> Internal:
-    """The error that reports a defect of pyesdb."""
+    """Build the error that reports a bug in pyesdb."""
     defect = Internal(f"{type(error).__name__}: {error}: nothing was stored; please report this.")
     defect.__cause__ = error
     return defect

@@ -68,7 +68,7 @@ _LOCK_WAITER = object()
 _BATCHES_MAX = 8
 """One thread commits at most this many batches before it passes leadership on."""
 _SMALL_CALLS, _SMALL_BYTES = 16, 16 << 10
-"""The largest queue that joins a sweep of the pool, where other stores wait for it."""
+"""A larger queue does not join a pool sweep, because it would delay the other stores."""
 _LOCK_TIMEOUT_S = 1.0
 """How long a caller's thread waits for the lock file when no thread can be started for that."""
 
@@ -158,7 +158,7 @@ class WaitingCalls:
         return ""
 
     def deadline_exceeded(self, why: str = "") -> DeadlineExceeded:
-        """The error of a call that was still queued at its deadline; names what blocked it."""
+        """Build the error for a call that timed out in the queue, naming what blocked it."""
         why = self.lock_holder() or why
         return DeadlineExceeded(
             "The deadline passed while the call was queued"
@@ -549,7 +549,7 @@ class WriteQueue(WaitingCalls):
             return True
 
     def _wait_for_lock(self, handover: object) -> None:
-        """On a thread started for this: wait for the lock file, then lead."""
+        """Wait for the lock file, then become the leader. Runs on a dedicated thread."""
         if not self._claim(handover, _LOCK_WAITER):
             return
         try:
@@ -578,7 +578,7 @@ class WriteQueue(WaitingCalls):
     # -- closing
 
     def close(self, error: PyesdbError) -> None:
-        """Refuse new and queued commands with `error`, and finish those in flight."""
+        """Refuse new and queued commands with `error`, and finish the in-flight commands."""
         with self._mutex:
             self._closed = error
         self._fail_queued(error)

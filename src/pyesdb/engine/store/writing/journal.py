@@ -31,7 +31,7 @@ from pyesdb.runtime.telemetry.log import logger
 
 NAME = "journal"
 FILE_BYTES = 1 << 20
-"""A file is closed at this size, so that it can be deleted while the store is written."""
+"""A journal file is rotated at this size, so that it can be deleted while writes continue."""
 LIMIT_BYTES = 512 << 20
 """A journal is dropped above this size, or above a quarter of the free disk space."""
 OUTAGE_S = 600.0
@@ -42,7 +42,7 @@ Otherwise the journals of thousands of stores could fill the disk, each within i
 
 _MAGIC = b"\xffjr1"
 _FRAME = Layout(">4sII")
-"""The magic, then the length and the CRC-32 of the rest."""
+"""The record header: the magic, then the length and CRC-32 of the rest of the record."""
 _HEAD = Layout(">qq16s16s?")
 _BODY = _FRAME.size + _HEAD.size
 _NONCE_BYTES = 12
@@ -185,7 +185,7 @@ class Journal:
 
 
 class ClosedFile(NamedTuple):
-    """A file of the journal that gets no further records."""
+    """A rotated journal file, which receives no more records."""
 
     seq: int
     size: int
@@ -210,7 +210,7 @@ def _is_over_limit(older: list[ClosedFile], newest: Path) -> bool:
 
 
 def open_size(folder: Path) -> int:
-    """The size of the file that gets new records."""
+    """Return the size of the active journal file."""
     try:
         return os.stat(f"{folder}/{NAME}").st_size
     except FileNotFoundError:
@@ -218,7 +218,7 @@ def open_size(folder: Path) -> int:
 
 
 def is_empty(folder: Path) -> bool:
-    """Whether a store's folder has no record."""
+    """Whether a store's folder has no journal records."""
     return not open_size(folder) and not closed_files(folder)
 
 

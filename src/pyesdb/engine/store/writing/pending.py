@@ -1,4 +1,4 @@
-"""Pending calls: each holds one command in the write queue, and its answer. Also their deadlines.
+"""Pending calls and their deadlines. Each call holds one queued command and its answer.
 
 The deadlines of asynchronous calls share one timer for each event loop and queue. A timer for each
 call would cost a third of what the rest of the call costs, and nearly none of them would fire.
@@ -38,7 +38,7 @@ class PendingCall:
         self.error: BaseException | None = None
 
     def wake(self) -> None:
-        """Notify the caller that the state changed, or that it leads."""
+        """Notify the caller that the call's state changed, or that the caller is now the leader."""
 
 
 class SyncCall(PendingCall):
@@ -69,7 +69,7 @@ class AsyncCall(PendingCall):
         super().__init__(command)
         self.loop = loop
         self.overdue = False
-        """Whether its deadline passed while its batch was being committed."""
+        """Whether the call's deadline passed while its batch was being committed."""
         self.future: Future[Any] = loop.create_future()
 
 
@@ -83,7 +83,7 @@ class PostedCall(PendingCall):
         self.on_done = on_done
 
     def wake(self) -> None:
-        """Report the answer, if there is one."""
+        """Call `on_done` if the call has been answered."""
         if self.state is DONE:
             self.on_done(self)
 
@@ -101,7 +101,7 @@ class RemoteCall(PendingCall):
         self.on_done = on_done
 
     def wake(self) -> None:
-        """Report the answer, if there is one."""
+        """Call `on_done` if the call has been answered."""
         if self.state is DONE:
             self.on_done([self])
 
@@ -147,7 +147,7 @@ def _resolve(calls: list[AsyncCall]) -> None:
 def outcome_unknown(
     call: PendingCall, why: str = "its commit did not end in time"
 ) -> OutcomeUnknown:
-    """The error of a command that was proposed and not answered."""
+    """Build the error for a command that was proposed but never answered."""
     id_ = command_id_of(call.command)
     return OutcomeUnknown(
         f"It is unknown whether the command was stored ({why})"
@@ -188,7 +188,7 @@ class LoopDeadlines(Generic[K]):
             self._arm(end)
 
     def discard(self, call: K) -> None:
-        """Forget a call."""
+        """Stop tracking a call's deadline."""
         self._deadline_by_call.pop(call, None)
 
     def _arm(self, end: float) -> None:

@@ -40,7 +40,7 @@ Work = Callable[[], None]
 
 
 class PreparedCommit(NamedTuple):
-    """The two steps that remain of a transaction in a sweep."""
+    """The two remaining steps of a transaction that a sweep has prepared."""
 
     commit: Work
     """Runs COMMIT and nothing else."""
@@ -54,7 +54,7 @@ class Turn(NamedTuple):
     lead: Work
     """Commits the calls, outside a sweep."""
     is_small: Callable[[], bool]
-    """Whether the transaction is quickly prepared."""
+    """Returns whether the transaction is small enough to join a sweep."""
     prepare: Callable[[Wake], PreparedCommit | None]
     """Does all that precedes COMMIT. Returns None if another thread leads the store. The answered
     calls will be passed to the given function."""
@@ -219,7 +219,7 @@ class WritePool:
         return None
 
     def _watch(self, sweep: _Sweep) -> None:
-        """Leave the interpreter lock to a sweep, unless the sweep takes too long."""
+        """Wait for a sweep instead of competing for the GIL, unless the sweep takes too long."""
         if not sweep.ended.wait(PATIENCE_S):
             self._forget(sweep)
             sweep.unblock()

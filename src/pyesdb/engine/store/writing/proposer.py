@@ -76,14 +76,14 @@ BATCHES_MAX = 2
 a sync and some work, so fewer and larger ones are quicker: for 64 callers and three nodes on one
 busy machine, 2 gave 1.5 times the rate of 8. See also `Proposer._is_worth_an_entry`."""
 BATCH_BYTES_MAX = 512 << 10
-"""A larger command is sent alone."""
+"""The size limit of a batch. A larger command is sent alone."""
 MANY_CALLERS = 16
 """With at least this many callers, only one batch is in flight, and the next waits for the callers
 that were just answered. Fewer callers would gain less from larger batches than the wait costs."""
 _LINGER_S = 0.02
 """How long a batch waits for the callers that were just answered."""
 _OUTAGE_MAX_S = 15.0
-"""An election takes up to 8 s. After an outage of this length calls are refused at once."""
+"""Calls fail fast once an outage has lasted this long. An election takes up to 8 s."""
 _RETRY_S = 0.05
 _RETRY_MAX_S = 1.0
 """How long to wait before a file that failed is opened again: doubles up to the second value."""
@@ -144,14 +144,14 @@ class Proposer(WaitingCalls):
         """The thread that is using the file, to apply entries or to run an exclusive action."""
         self._file_released = threading.Condition(self._mutex)
         self._sending_loop: AbstractEventLoop | None = None
-        """The loop that will send what is queued, at its next turn."""
+        """The event loop that will send the queued calls in its next iteration."""
         self._is_following = False
         self.stopped: PyesdbError | None = None
-        """Why no more entries are applied here; None while they are."""
+        """The error that stopped this replica from applying entries, or None."""
         self._apply_error: PyesdbError | None = None
         """Why the next entry could not be applied yet."""
         self._failed_entry = 0
-        """The number of that entry."""
+        """The number of the entry that caused `_apply_error`."""
         self._open_error: PyesdbError | None = None
         """Why the last attempt to open the file failed."""
         self._retry_s = 0.0
@@ -299,7 +299,6 @@ class Proposer(WaitingCalls):
             flight.sent = True
 
     def _refusal(self) -> PyesdbError | None:
-        """Why nothing can be sent; None if it can."""
         if error := self._closed or self.stopped or self._apply_error:
             return error
         state, since, error = self._log.status
@@ -408,7 +407,7 @@ class Proposer(WaitingCalls):
         self._drop_withdrawn()
 
     def _drop_withdrawn(self) -> None:
-        """Remove the calls at the front of the queue that are no longer waiting."""
+        """Pop calls that are no longer waiting from the front of the queue."""
         queue = self._queued
         while queue and queue[0].state is not QUEUED:
             queue.popleft()
@@ -444,7 +443,7 @@ class Proposer(WaitingCalls):
                 self._answer(entry.commands, outcomes)
 
     def _answer(self, commands: Sequence[Command], outcomes: Sequence[Outcome]) -> None:
-        """Answer the calls of commands that were applied, and those that have expired."""
+        """Answer the calls whose commands were applied, and fail the expired calls."""
         answered: list[PendingCall] = []
         with self._mutex:
             self._callers = len(self._queued) + len(self._in_flight)
@@ -568,7 +567,7 @@ class Proposer(WaitingCalls):
             self._run_exclusively(self._follow)
         except MovedError:
             return moved_error(self._on_moved)
-        except Corrupt as error:  # only a copy from another node helps
+        except Corrupt as error:  # must be fetched from another node
             logger.error("The file of a store cannot be opened: %s", error)
             self._stop(error)
             return error
@@ -644,7 +643,7 @@ class Proposer(WaitingCalls):
         self._stop(failure)
 
     def _stop(self, error: PyesdbError) -> None:
-        """Apply nothing more on this node. Reads continue."""
+        """Stop applying entries on this node. Reads continue."""
         self.stopped = error
         self._log.close()
         self._fail_queued(error)
@@ -652,7 +651,7 @@ class Proposer(WaitingCalls):
 
     @property
     def problem(self) -> PyesdbError | None:
-        """Why entries are not applied here at the moment; None as soon as they are again."""
+        """The error that currently prevents this replica from applying entries, or None."""
         open_error = None if self._is_following else self._open_error
         return self.stopped or self._apply_error or self._log.status.error or open_error
 

@@ -1,4 +1,4 @@
-"""The bounds that all browsing queries share: their time, and the rows of a page."""
+"""The time limit and page size limit that all browsing queries share."""
 
 from collections.abc import Callable, Generator
 from contextlib import closing

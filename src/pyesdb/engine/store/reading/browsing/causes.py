@@ -37,11 +37,11 @@ class _Event(NamedTuple):
     id: UUID
     cause: UUID | None
     correlation: bytes
-    """The JSON of its `correlation_id`; b"" for none."""
+    """The event's `correlation_id` as JSON; b"" if it has none."""
 
 
 def _parse_event(position: int, id_: bytes, metadata: bytes) -> _Event:
-    """Read the ids of an event. Its metadata may have anything under their keys."""
+    """Extract an event's ids, tolerating metadata values of any type."""
     cause, correlation = None, b""
     try:
         decoded = _metadata.decode(metadata or b"{}")

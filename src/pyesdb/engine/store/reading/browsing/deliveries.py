@@ -19,9 +19,9 @@ from pyesdb.model.subscriptions import SubscriptionInfo
 WAITING_S = 0.005
 """How long the search for a subscription's next event may take."""
 DELIVERIES_MAX = 500
-"""The most deliveries in one answer. Each may have a reason of several kilobytes."""
+"""An answer has at most this many deliveries, because each reason may be several kilobytes."""
 _STATES = ("due", "in_flight", "parked", "waiting", "waiting", "deferred")
-"""By the number of the state. An overdue event waits for its stream, like a waiting one."""
+"""State names, indexed by state number. OVERDUE shows as "waiting": it waits for its stream."""
 
 
 def subscription_state(reader: Reader, name: str) -> b.SubscriptionState:
@@ -40,7 +40,7 @@ def subscription_state(reader: Reader, name: str) -> b.SubscriptionState:
 
 
 def _waiting_since(reader: Reader, number: int, info: SubscriptionInfo) -> datetime | None:
-    """Return when the oldest event was recorded that is in flight, due, or not yet claimed.
+    """Return the creation time of the oldest in-flight, due or unclaimed event.
 
     A deferred event counts from its due time, which may be in the future, and not from its
     creation. While consumers handle such events, the oldest claim counts instead.

@@ -19,7 +19,7 @@ _STATES = ("active", "deleted", "tombstoned")
 
 
 def _start(after: str, prefix: str = "") -> str:
-    """Return the least name that follows `after` and may have the prefix."""
+    """Return the lower bound for names that follow `after` and start with the prefix."""
     return max(after + "\0", prefix, _FIRST_NAME)
 
 

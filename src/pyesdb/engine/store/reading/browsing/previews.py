@@ -123,7 +123,7 @@ class Previewer:
 
     @property
     def is_full(self) -> bool:
-        """Whether the answer must take no more previews."""
+        """Whether the answer has no room for more previews."""
         return self._size > _PAGE_BYTES
 
     def add(self, reader: Reader, position: int, extra_bytes: int = 0) -> b.Preview | None:
@@ -156,7 +156,7 @@ class Previewer:
         return preview
 
     def _read_prefix(self, reader: Reader, position: int, column: str) -> bytes:
-        """Read the first bytes of a value. With `substr`, SQLite would read all of it."""
+        """Read a value's first bytes without `substr`, which would load the whole value."""
         handle = reader.connection.blob_open("main", "event", column, position, writeable=False)
         with closing(handle) as blob:
             return blob.read(self._data_bytes) if self._data_bytes else b""

@@ -13,7 +13,7 @@ from pyesdb.model import browsing as b
 from pyesdb.model.checks import check_int
 
 _ID_DIGITS_MIN = 8
-"""A shorter word, such as a number, would be a part of many ids by chance."""
+"""Only words at least this long are matched against ids. Shorter ones would match by chance."""
 
 
 def text_search(reader: Reader, query: b.TextSearch) -> b.PreviewPage:
