@@ -235,7 +235,7 @@ def test_a_copy_while_others_write(db: Any, source: Any, monkeypatch: pytest.Mon
     """The copy is of one moment, whatever is committed between its pages."""
     from pyesdb.engine.store.offline import extract
 
-    real = extract._Builder.add
+    real = extract._CopyBuilder.add
 
     def add(self: Any, events: Any) -> None:
         source.append("a", one("Later"))
@@ -244,7 +244,7 @@ def test_a_copy_while_others_write(db: Any, source: Any, monkeypatch: pytest.Mon
 
     source.append("big", new_events(200, "Big"))
     before = [same(event) for event in source.read_all()]
-    monkeypatch.setattr(extract._Builder, "add", add)
+    monkeypatch.setattr(extract._CopyBuilder, "add", add)
     split = db.copy_store("source", "split", select=select.everything)
     assert [same(event) for event in split.read_all()] == before
 

@@ -74,14 +74,14 @@ class PyesdbFactory(
 
     def __init__(self, env: Environment | EnvType | None) -> None:
         super().__init__(env)
-        target, options = self._target(), self._options()
+        target, options = self._read_target(), self._open_options()
         try:
             self.datastore = PyesdbDatastore(
                 target,
                 self._store_id(target),
                 application=self.env.name,
                 originator_id_type=self._originator_id_type(),
-                create=self._flag(self.CREATE_TABLE, default="yes"),
+                create=self._read_flag(self.CREATE_TABLE, default="yes"),
                 **options,
             )
         except ProgrammingError as error:
@@ -135,7 +135,7 @@ class PyesdbFactory(
 
     # -- settings
 
-    def _target(self) -> str:
+    def _read_target(self) -> str:
         keys = zip(
             self.env.create_keys(self.PYESDB_URL),
             self.env.create_keys(self.PYESDB_DATA_DIR),
@@ -183,8 +183,8 @@ class PyesdbFactory(
             )
         return None
 
-    def _options(self) -> dict[str, Any]:
-        self._check_names()
+    def _open_options(self) -> dict[str, Any]:
+        self._reject_unknown_settings()
         options: dict[str, Any] = {}
         if durability := self._application_setting(self.PYESDB_DURABILITY):
             options["durability"] = durability
@@ -197,7 +197,7 @@ class PyesdbFactory(
                 ) from None
         return options
 
-    def _check_names(self) -> None:
+    def _reject_unknown_settings(self) -> None:
         """Refuse unknown settings of an application. Variables of the whole process are ignored."""
         names = {
             self.PYESDB_URL,
@@ -224,7 +224,7 @@ class PyesdbFactory(
             raise OSError(f"{self.ORIGINATOR_ID_TYPE} must be 'uuid' or 'text', not {value!r:.60}.")
         return value
 
-    def _flag(self, key: str, *, default: str) -> bool:
+    def _read_flag(self, key: str, *, default: str) -> bool:
         value = self.env.get(key) or default
         try:
             return strtobool(value)

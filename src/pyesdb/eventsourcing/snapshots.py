@@ -96,28 +96,28 @@ class PyesdbSnapshotRecorder(PyesdbRecorder, AggregateRecorder):
         """Return snapshots of an aggregate with `gt` < version <= `lte`, in order of version."""
         stream = self.streams.stream(originator_id)
         if desc and limit == 1 and gt is None and lte is None:
-            snapshots = self._newest(stream)  # how `eventsourcing` loads an aggregate
+            snapshots = self._read_newest(stream)  # how `eventsourcing` loads an aggregate
         else:
             snapshots = [
                 snapshot
                 for snapshot in self.store.list_snapshots(SOURCE, stream)
-                if (gt is None or _version(snapshot) > gt)
-                and (lte is None or _version(snapshot) <= lte)
+                if (gt is None or _aggregate_version(snapshot) > gt)
+                and (lte is None or _aggregate_version(snapshot) <= lte)
             ]
-            snapshots.sort(key=_version, reverse=desc)
+            snapshots.sort(key=_aggregate_version, reverse=desc)
             snapshots = snapshots if limit is None else snapshots[:limit]
         id_ = self.streams.originator_id(stream)
         return [
-            StoredEvent(id_, _version(snapshot), snapshot.metadata[TOPIC], snapshot.data)
+            StoredEvent(id_, _aggregate_version(snapshot), snapshot.metadata[TOPIC], snapshot.data)
             for snapshot in snapshots
         ]
 
-    def _newest(self, stream: str) -> list[Snapshot]:
+    def _read_newest(self, stream: str) -> list[Snapshot]:
         try:
             return [self.store.read_snapshot(SOURCE, stream)]
         except SnapshotNotFound:
             return []
 
 
-def _version(snapshot: Snapshot) -> int:
+def _aggregate_version(snapshot: Snapshot) -> int:
     return snapshot.metadata.get(VERSION, snapshot.version + FIRST)

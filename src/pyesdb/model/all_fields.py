@@ -50,12 +50,12 @@ def _with_omitted_fields(value: Any) -> Any:
         if _PLAIN.issuperset(map(type, value.values())):
             return value
         converted = {key: _with_omitted_fields(part) for key, part in value.items()}
-        return converted if _differ(converted.values(), value.values()) else value
+        return converted if _any_replaced(converted.values(), value.values()) else value
     if cls in _CONTAINERS:
         if _PLAIN.issuperset(map(type, value)):
             return value
         parts = [_with_omitted_fields(part) for part in value]
-        return parts if _differ(parts, value) else value
+        return parts if _any_replaced(parts, value) else value
     names, omitted = fields_of(cls)
     if not names:
         return value
@@ -64,7 +64,7 @@ def _with_omitted_fields(value: Any) -> Any:
         if not is_encodable(attributes[name], inside=name.startswith("_")):
             del attributes[name]
     converted = {name: _with_omitted_fields(part) for name, part in attributes.items()}
-    if not omitted and not _differ(converted.values(), attributes.values()):
+    if not omitted and not _any_replaced(converted.values(), attributes.values()):
         return value
     if not isinstance(value, msgspec.Struct):
         return converted
@@ -87,7 +87,7 @@ def is_encodable(value: Any, *, inside: bool = True) -> bool:
     )
 
 
-def _differ(new_parts: Iterable[Any], old_parts: Iterable[Any]) -> bool:
+def _any_replaced(new_parts: Iterable[Any], old_parts: Iterable[Any]) -> bool:
     return any(new is not old for new, old in zip(new_parts, old_parts, strict=True))
 
 

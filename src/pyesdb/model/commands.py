@@ -512,7 +512,7 @@ def append_events(
     if begins is not UNSET:
         encoded += _encode(begins)
     if len(encoded) > limits.SELECTOR_BYTES_MAX:
-        _check_names(len(encoded) + sum(part.size for part in appends), condition)
+        _check_name_sizes(len(encoded) + sum(part.size for part in appends), condition)
     digest = blake2b(encoded, digest_size=16).digest()
     return AppendEvents(id, digest, 0, appends, condition, tracking, many, begins)
 
@@ -530,11 +530,11 @@ def with_keys(command: AppendEvents, keys: EventKeys) -> AppendEvents:
     """Add keys to an append. Its digest stays, so a command id is recognized across an upgrade."""
     command = msgspec.structs.replace(command, keys=keys)
     if weight(command)[1] > limits.COMMAND_BYTES_MAX:
-        _check_names(encoded_size(command), None)
+        _check_name_sizes(encoded_size(command), None)
     return command
 
 
-def _check_names(size: int, condition: Condition | None) -> None:
+def _check_name_sizes(size: int, condition: Condition | None) -> None:
     """Raise LimitExceeded if an append's condition or stream names are too large."""
     for setting, limit, value in (
         ("selector_bytes", limits.SELECTOR_BYTES_MAX, encoded_size(condition)),

@@ -36,13 +36,13 @@ def database(data_dir: Path) -> Iterator[pyesdb.Database]:
 def children(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Any]]:
     """The processes that were started for statements. They may run for a minute."""
     started: list[Any] = []
-    start = sql._start
+    start = sql._spawn_child
 
     def recording(size: int) -> Any:
         started.append(child := start(size))
         return child
 
-    monkeypatch.setattr(sql, "_start", recording)
+    monkeypatch.setattr(sql, "_spawn_child", recording)
     monkeypatch.setattr(limits, "SQL_CPU_MAX_S", 60.0)
     yield started
     for child in started:
@@ -183,7 +183,7 @@ def exchange(child, request, _):
     child.stdin.write(request)
     print(child.pid, flush=True)
     os.kill(os.getpid(), signal.SIGKILL)
-sql._exchange = exchange
+sql._communicate = exchange
 pyesdb.open(sys.argv[1]).store().sql(sys.argv[2])
 """
 

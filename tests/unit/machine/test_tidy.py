@@ -208,7 +208,7 @@ def test_the_next_process_goes_on(data_dir: Path, monkeypatch: pytest.MonkeyPatc
     with pyesdb.open(data_dir, durability="os") as db:
         db.store().append("s", [NewEvent("E", {"a": n % 9}) for n in range(3000)])
         with monkeypatch.context() as patch:
-            patch.setattr(StoreRuntime, "_tidy", lambda _: None)
+            patch.setattr(StoreRuntime, "_queue_tidy_step", lambda _: None)
             db.update_store("default", indexed_payload=["a"])
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.store()

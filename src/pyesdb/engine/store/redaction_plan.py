@@ -48,7 +48,7 @@ class RedactionPlan:
 
     def search(self, on_position: Callable[[int], None]) -> None:
         """Examine all selected events. Raises SnapshotConflict, LimitExceeded or InvalidEvent."""
-        for events, position in self._pages():
+        for events, position in self._read_pages():
             self._selected += len(events)
             for event in events:
                 result = redaction.redact(event.data, raw_metadata(event), self._job.replacements)
@@ -56,7 +56,7 @@ class RedactionPlan:
                     self._add(event, result)
             on_position(position)
 
-    def _pages(self) -> Iterator[tuple[list[RecordedEvent], int]]:
+    def _read_pages(self) -> Iterator[tuple[list[RecordedEvent], int]]:
         runtime, target = self._runtime, self._job.target
         if isinstance(target, tuple):
             for position in sorted(set(target)):
@@ -108,9 +108,9 @@ class RedactionPlan:
         The absence of the old values is not enough, because a state may hold them in another form.
         """
         with suppress(InvalidEvent):
-            state = _scalars(data) | _scalars(metadata or b"{}")
-            new = set[str]().union(*map(_scalars, self._job.replacements.values()))
-            old = set[str]().union(*(_scalars(value) for _, value in result.old_values))
+            state = _json_scalars(data) | _json_scalars(metadata or b"{}")
+            new = set[str]().union(*map(_json_scalars, self._job.replacements.values()))
+            old = set[str]().union(*(_json_scalars(value) for _, value in result.old_values))
             text = "\n".join(state)
             return bool(state & (new - old)) and not any(
                 value in text for value in old - new - {""}
@@ -118,7 +118,7 @@ class RedactionPlan:
         return False
 
 
-def _scalars(text: bytes) -> set[str]:
+def _json_scalars(text: bytes) -> set[str]:
     """The keys and scalar values of a JSON text, in lower case. Raises InvalidEvent."""
     scalars: set[str] = set()
     pending = [decode_json(text, "The value")]

@@ -297,9 +297,9 @@ class StoreRuntime:
         for listener in self._on_commit:
             listener(self.store_id)
         if self.applier.has_pending_work and self._tidy_call is None:
-            self._tidy()
+            self._queue_tidy_step()
 
-    def _tidy(self) -> None:
+    def _queue_tidy_step(self) -> None:
         """As the leader, queue the next `Tidy` step. Applying it triggers the following one."""
         self._tidy_call = call = PostedCall(with_digest(Tidy, uuid7_bytes()), self._on_tidied)
         try:
@@ -314,7 +314,7 @@ class StoreRuntime:
         if not isinstance(call.outcome, Done):  # a caller's next entry restarts the work
             return
         if self.applier.has_pending_work:
-            self._tidy()
+            self._queue_tidy_step()
         else:  # subscriptions deliver again
             self.changes.groups.notify_all()
 

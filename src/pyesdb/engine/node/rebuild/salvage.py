@@ -86,9 +86,9 @@ def _read_catalog(path: Path, keys: Keys) -> tuple[dict[str, Any], list[Recorded
     try:
         meta = _read_meta(path, reader)
         source = OneConnection(reader, Origin(SYSTEM, 0))
-        front = _read_pages(reader, source, "all_forwards", 0)
+        front = _salvage(reader, source, "all_forwards", 0)
         last = front[-1].position if front else 0
-        return meta, front + _read_pages(reader, source, "all_backwards", last)[::-1]
+        return meta, front + _salvage(reader, source, "all_backwards", last)[::-1]
     finally:
         reader.connection.close()
 
@@ -101,9 +101,7 @@ def _read_meta(path: Path, reader: Reader) -> dict[str, Any]:
         return {}
 
 
-def _read_pages(
-    reader: Reader, source: OneConnection, name: str, after: int
-) -> list[RecordedEvent]:
+def _salvage(reader: Reader, source: OneConnection, name: str, after: int) -> list[RecordedEvent]:
     """Events of a catalog, read from its start or its end up to the first unreadable one."""
     events: list[RecordedEvent] = []
     low, high, size = after, POSITION_MAX, _PAGE

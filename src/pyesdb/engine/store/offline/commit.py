@@ -61,7 +61,7 @@ def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
     False if that is unknown: the file is damaged, the events were removed, or `other` is older.
     """
     try:
-        last = _newest_with_events(path, keys)
+        last = _last_event_state(path, keys)
         if last is None:
             return False
         with closing(Reader(other, read_only=False, keys=keys)) as reader, typed_errors(other):
@@ -74,7 +74,7 @@ def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
         return False
 
 
-def _newest_with_events(path: Path, keys: Keys | None) -> State | None:
+def _last_event_state(path: Path, keys: Keys | None) -> State | None:
     with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
         rows = reader.all("recent_states", -1, 1)
         return decode_state(rows[0][0]) if rows else None

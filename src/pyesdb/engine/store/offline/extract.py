@@ -56,7 +56,7 @@ def copy_selected(
     Retention and custom metadata of their streams are copied. Snapshots, subscriptions and tracked
     positions are not, because they refer to the source's versions and positions.
     """
-    with closing(_Builder(target, keys)) as builder:
+    with closing(_CopyBuilder(target, keys)) as builder:
         read = AllRead(source, q.ReadAll(select=selector, until=until, system=True))
         first_versions: dict[str, int] = {}
         page = read.open()
@@ -81,7 +81,7 @@ def _forget_commands(path: Path, keys: Keys | None) -> None:
         tx.run("forget_commands")
 
 
-class _Builder:
+class _CopyBuilder:
     """Builds the new file: groups events into appends, entries and transactions."""
 
     def __init__(self, path: Path, keys: Keys | None) -> None:
@@ -123,9 +123,9 @@ class _Builder:
         self._entries.append(Entry(self._seq, self._time, [stamped]))
         self._size += size
         if len(self._entries) >= _BATCH_ENTRIES or self._size >= _BATCH_BYTES:
-            self._deliver()
+            self._commit_entries()
 
-    def _deliver(self) -> None:
+    def _commit_entries(self) -> None:
         outcomes = self._applier.deliver_together(self._entries) if self._entries else []
         self._entries, self._size = [], 0
         for outcome in outcomes:
@@ -143,7 +143,7 @@ class _Builder:
     def commit(self) -> None:
         """Commit everything added so far."""
         self._end_append()
-        self._deliver()
+        self._commit_entries()
 
     def close(self) -> None:
         """Close the file."""

@@ -53,12 +53,12 @@ def cut(path: Path, position: int, keys: Keys | None = None) -> None:
         if tx.state.position <= position:
             connection.execute("ROLLBACK")
             return
-        _cut(tx, position)
+        _truncate_after(tx, position)
         connection.execute("COMMIT")
         compact(connection, path, encrypted=read_check(path) is not None)
 
 
-def _cut(tx: Tx, position: int) -> None:
+def _truncate_after(tx: Tx, position: int) -> None:
     tx.index_recent()
     split_events = _events_of_split_append(tx, position)
     size = _tail_bytes(tx, split_events, position)
@@ -67,7 +67,7 @@ def _cut(tx: Tx, position: int) -> None:
         tx.run(name, position)
     if tx.meta["machine"] >= KEYS_SINCE:
         tx.run("cut_event_keys", position)
-    new_digest = _digest(split_events) if split_events else None
+    new_digest = _remainder_digest(split_events) if split_events else None
     if new_digest is not None:
         tx.run("cut_digest", new_digest, position)
         size -= array_bytes(len(split_events))
@@ -124,7 +124,7 @@ def _to_record(row: Row) -> Record:
     return row[1], row[2], row[3], row[4], row[5], row[6], tags
 
 
-def _digest(append: list[Row]) -> bytes:
+def _remainder_digest(append: list[Row]) -> bytes:
     position, (created, stream, version) = append[0][0], append[0][9:]
     content = events_digest([_to_record(row) for row in append])
     return stored_digest(content, stream, version, position, created, len(append))

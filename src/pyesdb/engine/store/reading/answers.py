@@ -92,7 +92,7 @@ def stream_info(reader: Reader, stream: str) -> StreamInfo:
         rows = reader.all("stream_info", stream) or reader.erased_rows("stream_info", stream)
         if not rows:
             raise StreamNotFound(f"There is no stream {stream!r}: check the name.")
-        revision = _revision(reader, rows[0])
+        revision = _metadata_revision(reader, rows[0])
     custom = rows[0][8]
     decoded: dict[str, Any] = decode_json(custom, "custom") if custom else {}
     fields = asdict(lists.stream_row(stream, rows[0]))
@@ -100,7 +100,7 @@ def stream_info(reader: Reader, stream: str) -> StreamInfo:
     return StreamInfo(**fields, custom=decoded, _custom=stored, revision=revision)
 
 
-def _revision(reader: Reader, row: tuple[Any, ...]) -> int:
+def _metadata_revision(reader: Reader, row: tuple[Any, ...]) -> int:
     """Return the revision of a stream's metadata, for a row of `stream_info`.
 
     In an older store, it is the revision that `first_revisions` will record. A directory is

@@ -97,20 +97,20 @@ class Plan:
         self.sparse = False
         """Whether a walk may scan many positions without a match. Then it is split into spans."""
         self.walks: list[Walk] = []
-        names = _Names(reader, selector)
+        names = _SelectorIds(reader, selector)
         self._revision: int | None = None
         indexed: tuple[str, ...] = ()
         if any(clause.payload for clause in selector.clauses):
             self._revision, indexed = _read_indexed_paths(reader)
         for clause in selector.clauses:
-            self._add(reader, clause, names, indexed)
+            self._add_clause(reader, clause, names, indexed)
         parameters = sum(len(walk.before) + len(walk.after) + 4 for walk in self.walks)
         if len(self.walks) > WALKS_MAX or parameters > PARAMETERS_MAX:
             self.residual = True
             self.walks = [Walk(statement("pick_any"), ())]
 
-    def _add(
-        self, reader: Reader, clause: Clause, names: "_Names", indexed: tuple[str, ...]
+    def _add_clause(
+        self, reader: Reader, clause: Clause, names: "_SelectorIds", indexed: tuple[str, ...]
     ) -> None:
         types = names.types_of(clause)
         streams = names.streams_of(clause)
@@ -119,17 +119,17 @@ class Plan:
             return
         filters = _Filters()
         payload = [field for field in clause.payload if field[0] in indexed]
-        ranges = _prefixes(clause)
+        ranges = _stream_prefixes(clause)
         self.residual |= len(payload) < len(clause.payload) or any(
             pattern[:-1] != prefix for pattern, prefix in ranges
         )
         if streams is None:
-            streams, ranges = _resolve(reader, ranges)
+            streams, ranges = _resolve_prefixes(reader, ranges)
             if streams == []:
                 return
         few = True  # whether the walked index entries are few, or were not counted
         if tags:
-            (driver, *others), few = _rarest_first(reader, [t for t in tags if t is not None])
+            (driver, *others), few = _sort_by_rarity(reader, [t for t in tags if t is not None])
             walks = [("pick_tag", (driver,))]
         elif payload:
             others = []
@@ -200,7 +200,7 @@ def _read_indexed_paths(reader: Reader) -> tuple[int, tuple[str, ...]]:
     return meta.get("revision", 0), indexed_paths(meta)
 
 
-class _Names:
+class _SelectorIds:
     """The ids of all names in a selector."""
 
     def __init__(self, reader: Reader, selector: Selector) -> None:
@@ -242,13 +242,13 @@ class _Names:
         )
 
 
-def _prefixes(clause: Clause) -> list[tuple[str, str]]:
+def _stream_prefixes(clause: Clause) -> list[tuple[str, str]]:
     if clause.streams is not None:
         return []  # `streams_of` applies the patterns to the names
     return [(pattern, pattern.partition("*")[0]) for pattern in clause.stream_patterns]
 
 
-def _resolve(
+def _resolve_prefixes(
     reader: Reader, ranges: list[tuple[str, str]]
 ) -> tuple[list[int] | None, list[tuple[str, str]]]:
     """The streams with one of the prefixes, if they are few, and the prefixes that stay filters."""
@@ -261,7 +261,7 @@ def _resolve(
     return None, ranges
 
 
-def _rarest_first(reader: Reader, tags: list[int]) -> tuple[list[int], bool]:
+def _sort_by_rarity(reader: Reader, tags: list[int]) -> tuple[list[int], bool]:
     """The tags in order of rarity, and whether the first is rare. A single tag is not counted."""
     if len(tags) == 1:
         return tags, True

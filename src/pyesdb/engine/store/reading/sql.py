@@ -90,9 +90,9 @@ def run_sql(
 
 def _run_in_child(request: sandbox.Request, check_cancelled: Callable[[], None]) -> SqlResult:
     encoded = msgspec.msgpack.encode(request)  # sent through a pipe, because it may hold a key
-    with _start(len(encoded)) as child:
+    with _spawn_child(len(encoded)) as child:
         try:
-            output, errors = _exchange(child, encoded, check_cancelled)
+            output, errors = _communicate(child, encoded, check_cancelled)
         finally:
             child.kill()
             child.wait()
@@ -116,7 +116,7 @@ def _run_in_child(request: sandbox.Request, check_cancelled: Callable[[], None])
     return reply.result
 
 
-def _start(request_bytes: int) -> "subprocess.Popen[bytes]":
+def _spawn_child(request_bytes: int) -> "subprocess.Popen[bytes]":
     """Start the child with the code and the libraries of this process."""
     python = python_executable()
     package = Path(sandbox.__file__).parents[2]
@@ -137,7 +137,7 @@ def _start(request_bytes: int) -> "subprocess.Popen[bytes]":
         ) from error
 
 
-def _exchange(
+def _communicate(
     child: "subprocess.Popen[bytes]", request: bytes, check_cancelled: Callable[[], None]
 ) -> tuple[bytes, bytes]:
     """Send the request, and return the child's stdout and stderr once it has ended."""

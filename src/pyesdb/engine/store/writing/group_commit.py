@@ -515,14 +515,14 @@ class WriteQueue(WaitingCalls):
 
     def _dispatch(self, handover: Handover | None) -> None:
         """Pass leadership to the pool. If it has no thread, lead here until the queue is idle."""
-        while handover and not self._pool.submit(self._turn(handover)):
+        while handover and not self._pool.submit(self._make_turn(handover)):
             handover = self._lead_batches() if self._claim(handover, _WORKER) else None
 
-    def _turn(self, handover: Handover) -> Turn:
+    def _make_turn(self, handover: Handover) -> Turn:
         lead, prepare = partial(self._claim_and_lead, handover), partial(self._prepare, handover)
-        return Turn(lead, self._is_small, prepare)
+        return Turn(lead, self._may_join_sweep, prepare)
 
-    def _is_small(self) -> bool:
+    def _may_join_sweep(self) -> bool:
         """Whether the store may join a sweep: its file is open, and its queue is short."""
         is_short = len(self._queued) <= _SMALL_CALLS and self._queued_bytes <= _SMALL_BYTES
         return is_short and self._applier.open

@@ -185,13 +185,13 @@ class LoopDeadlines(Generic[K]):
         """Add a call with its deadline by the loop's clock."""
         self._deadline_by_call[call] = end
         if end < self._fires_at:
-            self._arm(end)
+            self._set_timer(end)
 
     def discard(self, call: K) -> None:
         """Stop tracking a call's deadline."""
         self._deadline_by_call.pop(call, None)
 
-    def _arm(self, end: float) -> None:
+    def _set_timer(self, end: float) -> None:
         """Replace the timer. An interrupt may leave an extra timer, but always leaves one."""
         previous_timer = self._timer
         self._timer = self._loop.call_at(end, self._check)
@@ -213,4 +213,4 @@ class LoopDeadlines(Generic[K]):
                         self._deadline_by_call[call] = next_deadline
         finally:
             if self._deadline_by_call:
-                self._arm(min(self._deadline_by_call.values()))
+                self._set_timer(min(self._deadline_by_call.values()))

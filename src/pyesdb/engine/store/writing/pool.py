@@ -88,7 +88,7 @@ class _Sweep:
                 for _ in range(SWEEP_MAX):
                     if (turn := turns()) is None:
                         break
-                    if (prepared := turn.prepare(self._hold)) is not None:
+                    if (prepared := turn.prepare(self._hold_answers)) is not None:
                         self._add_to_open_count(1)
                         self._prepared.append(prepared)
             finally:
@@ -136,7 +136,7 @@ class _Sweep:
             if not self._open_count:
                 self._all_committed.set()
 
-    def _hold(self, calls: list[PendingCall]) -> None:
+    def _hold_answers(self, calls: list[PendingCall]) -> None:
         """Keep the answers for event loops until the sweep ends, and deliver all others now."""
         others: list[PendingCall] = []
         with self._mutex:
@@ -197,7 +197,7 @@ class WritePool:
     def _next_work(self) -> Work | None:
         with self._mutex:
             if self._sweep is not None:
-                return partial(self._watch, self._sweep)
+                return partial(self._wait_for_sweep, self._sweep)
             if not self._waiting:
                 return None
             if len(self._waiting) < SWEEP_MIN or not self._waiting[0].is_small():
@@ -207,24 +207,24 @@ class WritePool:
 
     def _run_sweep(self, sweep: _Sweep) -> None:
         try:
-            sweep.run(partial(self._next_small, sweep))
+            sweep.run(partial(self._pop_small_turn, sweep))
         finally:
-            self._forget(sweep)
+            self._clear_sweep(sweep)
             sweep.ended.set()
 
-    def _next_small(self, sweep: _Sweep) -> Turn | None:
+    def _pop_small_turn(self, sweep: _Sweep) -> Turn | None:
         with self._mutex:
             if self._sweep is sweep and self._waiting and self._waiting[0].is_small():
                 return self._waiting.popleft()
         return None
 
-    def _watch(self, sweep: _Sweep) -> None:
+    def _wait_for_sweep(self, sweep: _Sweep) -> None:
         """Wait for a sweep instead of competing for the GIL, unless the sweep takes too long."""
         if not sweep.ended.wait(PATIENCE_S):
-            self._forget(sweep)
+            self._clear_sweep(sweep)
             sweep.unblock()
 
-    def _forget(self, sweep: _Sweep) -> None:
+    def _clear_sweep(self, sweep: _Sweep) -> None:
         with self._mutex:
             if self._sweep is sweep:
                 self._sweep = None

@@ -74,7 +74,7 @@ if TYPE_CHECKING:
 BATCHES_MAX = 2
 """Batches in flight: one is synced while the next one gathers commands. Each entry costs every node
 a sync and some work, so fewer and larger ones are quicker: for 64 callers and three nodes on one
-busy machine, 2 gave 1.5 times the rate of 8. See also `Proposer._is_worth_an_entry`."""
+busy machine, 2 gave 1.5 times the rate of 8. See also `Proposer._should_send_now`."""
 BATCH_BYTES_MAX = 512 << 10
 """The size limit of a batch. A larger command is sent alone."""
 MANY_CALLERS = 16
@@ -283,11 +283,11 @@ class Proposer(WaitingCalls):
         self._send_batches()
 
     def _send_batches(self) -> None:
-        error = self._refusal()
+        error = self._send_error()
         in_use = self._queued or self._flights  # else only an entry opens a closed file
         if error is None and (not self._is_following or (in_use and not self._applier.is_loaded)):
             self._open_error = self._open()
-            error = self._open_error or self._refusal()  # the log may not fit the opened file
+            error = self._open_error or self._send_error()  # the log may not fit the opened file
         if error is not None:
             self.on_error(error)  # even without a call, because this replica is falling behind
             self._fail_queued(error)
@@ -298,7 +298,7 @@ class Proposer(WaitingCalls):
             self._log.propose(flight.batch)
             flight.sent = True
 
-    def _refusal(self) -> PyesdbError | None:
+    def _send_error(self) -> PyesdbError | None:
         if error := self._closed or self.stopped or self._apply_error:
             return error
         state, since, error = self._log.status
@@ -339,7 +339,7 @@ class Proposer(WaitingCalls):
             batches_max = BATCHES_MAX if self._log.status.state is State.OPEN else 1
             if unexpired >= batches_max or not (self._is_following and self._applier.is_loaded):
                 return None
-            if not self._is_worth_an_entry(beside_another=unexpired > 0):
+            if not self._should_send_now(beside_another=unexpired > 0):
                 return None
             calls = self._choose_calls()
             barriers = [call.command for call in calls if isinstance(call.command, Barrier)]
@@ -366,7 +366,7 @@ class Proposer(WaitingCalls):
                 raise
             return flight
 
-    def _is_worth_an_entry(self, *, beside_another: bool) -> bool:
+    def _should_send_now(self, *, beside_another: bool) -> bool:
         """Whether to send the queued calls now, instead of waiting for more.
 
         Otherwise the first callers that return would each take an entry, and the rest would wait.
@@ -505,10 +505,10 @@ class Proposer(WaitingCalls):
                 "The store's log did not accept the command within 120 s. Nothing was stored. "
                 "Try again."
             )
-        self._drop(flight, calls)
+        self._drop_flight(flight, calls)
         return calls
 
-    def _drop(self, flight: Flight, calls: list[PendingCall]) -> None:
+    def _drop_flight(self, flight: Flight, calls: list[PendingCall]) -> None:
         """Remove the calls of a batch after their errors have been set."""
         for call in calls:
             call.state = DONE
@@ -686,7 +686,7 @@ class Proposer(WaitingCalls):
                 for call in calls:
                     gone = isinstance(error, Ended) and self.stopped is error
                     call.error = error if gone else outcome_unknown(call, str(error))
-                self._drop(flight, calls)
+                self._drop_flight(flight, calls)
                 failed += calls
             self._flights = []
         wake_all(failed)

@@ -83,7 +83,7 @@ def find_related(reader: Reader, query: b.Related) -> b.Chain:
         lacks_cause = causes[-1].cause is not None and low > 1
         directions = (lacks_cause, causes), (high < last, effects)
         return b.Chain(
-            _links(reader, causes, effects),
+            _build_tree(reader, causes, effects),
             low,
             high,
             more=any(is_open and len(loaded) <= LINKS_MAX for is_open, loaded in directions),
@@ -132,7 +132,7 @@ def _add_effects(reader: Reader, effects: list[_Event], high: int, last: int) ->
     return end
 
 
-def _links(reader: Reader, causes: list[_Event], effects: list[_Event]) -> list[b.Link]:
+def _build_tree(reader: Reader, causes: list[_Event], effects: list[_Event]) -> list[b.Link]:
     """Arrange the events as a tree. Both lists begin with the event itself."""
     paths = {member.position: tuple(c.position for c in causes[::-1][: depth + 1])
              for depth, member in enumerate(reversed(causes))}  # fmt: skip

@@ -93,10 +93,10 @@ def deliveries_of(reader: Reader, query: b.DeliveriesOf) -> list[b.Delivery]:
     with reader.transaction():
         rows = reader.all("deliveries_at", str(positions), positions[0], positions[-1])
         rows.sort(key=lambda row: (row[2] != PARKED, row[0], row[1]))
-        return [_delivery(reader, row) for row in rows[:DELIVERIES_MAX]]
+        return [_to_delivery(reader, row) for row in rows[:DELIVERIES_MAX]]
 
 
-def _delivery(reader: Reader, row: Row) -> b.Delivery:
+def _to_delivery(reader: Reader, row: Row) -> b.Delivery:
     position, name, state, attempts, reason, due, number, stream, settings = row
     blocked = 0
     if state == PARKED and decode_rules(settings).parks_streams:

@@ -18,7 +18,7 @@ _FIRST_NAME = " "
 _STATES = ("active", "deleted", "tombstoned")
 
 
-def _start(after: str, prefix: str = "") -> str:
+def _lower_bound(after: str, prefix: str = "") -> str:
     """Return the lower bound for names that follow `after` and start with the prefix."""
     return max(after + "\0", prefix, _FIRST_NAME)
 
@@ -32,7 +32,7 @@ def event_types(reader: Reader, names: NameCache, query: b.EventTypes) -> b.Type
         current = state(reader)
         # a scavenge changes this, and an append does not
         removed = current.position - current.events
-        rows = reader.all("types_from", _start(query.after), limit + 1)
+        rows = reader.all("types_from", _lower_bound(query.after), limit + 1)
         for number, name in rows[:limit]:
             cached = names.type_counts.get(number)
             is_valid = cached is not None and cached[0] == removed and cached[1] <= current.position
@@ -74,7 +74,7 @@ def stream_rows(reader: Reader, query: b.StreamRows, text: str = "") -> b.Stream
         is_system = row[0][0] == "$" and row[0] != "$events"
         return (query.deleted or row[1] == ACTIVE) and (query.system or not is_system)
 
-    names = _start(query.after, query.prefix), query.prefix + TOP
+    names = _lower_bound(query.after, query.prefix), query.prefix + TOP
     rows, last = page_of(scan(reader, "streams_from", *names), keep, query.limit)
     return b.StreamPage([stream_row(row[0], row) for row in rows], last[0] if last else None)
 

@@ -49,7 +49,7 @@ def search(
             if plan.residual or hides_system:
                 stream, type_, tags, data = reader.all("event_to_match", position, needs_data)[0]
                 is_selected = not (hides_system and stream[0] == "$" and stream != "$events") and (
-                    not plan.residual or selects(selector, stream, type_, _tags(tags), data)
+                    not plan.residual or selects(selector, stream, type_, _decode_tags(tags), data)
                 )
             yield position, is_selected
         reached = (
@@ -76,7 +76,7 @@ def previews(
         high = last + 1 if before is None else min(before, last + 1)
         if query.stream is not None:
             selector &= Selector((Clause(streams=(query.stream,)),))
-            low, high = _within_stream(reader, query, check_stream(query.stream), low, high)
+            low, high = _narrow_to_stream(reader, query, check_stream(query.stream), low, high)
         elif query.first is not None or query.last is not None:
             raise RequestError("A range of versions needs a stream. Name the stream.")
         system = query.system or query.stream is not None
@@ -96,7 +96,7 @@ def previews(
     return b.PreviewPage(page.events, last, None, timed_out=False)
 
 
-def _within_stream(
+def _narrow_to_stream(
     reader: Reader, query: b.Previews, stream: str, low: int, high: int
 ) -> tuple[int, int]:
     """Narrow a range of positions to the visible versions that the query asks for."""
@@ -150,7 +150,7 @@ class Previewer:
             data_size=data_size,
             metadata=metadata,
             metadata_size=metadata_size,
-            tags=_tags(tags),
+            tags=_decode_tags(tags),
         )
         self.events.append(preview)
         return preview
@@ -162,7 +162,7 @@ class Previewer:
             return blob.read(self._data_bytes) if self._data_bytes else b""
 
 
-def _tags(encoded: bytes) -> tuple[str, ...]:
+def _decode_tags(encoded: bytes) -> tuple[str, ...]:
     return tuple(decode_json(encoded, "tags")) if encoded else ()
 
 

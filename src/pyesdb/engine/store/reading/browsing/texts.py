@@ -26,7 +26,7 @@ def text_search(reader: Reader, query: b.TextSearch) -> b.PreviewPage:
 
     def has_words(position: int) -> bool:
         stream, type_, id_, *contents = reader.all("event_texts", position)[0]
-        text = _fold_case("\n".join([stream, type_, *map(_text, contents)]))
+        text = _fold_case("\n".join([stream, type_, *map(_searchable_text, contents)]))
         return all(
             word in text
             or escaped in text
@@ -41,7 +41,7 @@ def _fold_case(text: str) -> str:
     return normalize("NFC", text.casefold())
 
 
-def _text(content: bytes) -> str:
+def _searchable_text(content: bytes) -> str:
     """Return bytes as text. JSON with optional escapes is followed by a copy without them."""
     if b"\\u" in content or b"\\/" in content:
         with suppress(msgspec.MsgspecError, ValueError, RecursionError):
