@@ -25,7 +25,7 @@ UNAUTHENTICATED_S = 30.0
 
 
 class Listener(socket.socket):
-    """A socket that accepts connections."""
+    """A listening socket that limits the number of unauthenticated connections."""
 
     def __init__(self, family: int) -> None:
         # asyncio sets TCP_NODELAY only if the protocol is named; else answers may wait for 40 ms

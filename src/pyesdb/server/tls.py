@@ -62,7 +62,7 @@ class Certificate:
         self.warn()
 
     def warn(self) -> None:
-        """Log the reasons why clients refuse the certificate or will soon refuse it."""
+        """Log why clients refuse the certificate, or soon will."""
         for warning in self._checked.warnings:
             logger.warning("%s", warning)
         if warning := expiry_warning(self._checked.expires):

@@ -1,4 +1,4 @@
-"""Tests of code that uses pyesdb: given/when/then for deciders, a frozen clock.
+"""Test helpers for applications: given/when/then for deciders, and a frozen clock.
 
 The rest of the package does not import this. The fixtures for pytest are in the module
 `pyesdb_pytest`, which pytest loads automatically.

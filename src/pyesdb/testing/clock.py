@@ -13,7 +13,7 @@ START = datetime(2030, 1, 1, tzinfo=UTC)
 class FrozenClock:
     """The clock that every database of this process uses inside `frozen_clock`.
 
-    A store's `created` never decreases: if the clock is set back, new events repeat the last time.
+    Event timestamps never decrease within a store: if the clock is set back, the last one repeats.
     The store's time then advances at half the clock's speed until the clock has caught up.
     """
 

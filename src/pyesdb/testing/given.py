@@ -49,7 +49,7 @@ def given(decider: Decider[S], *events: Any, types: EventTypes | None = None) ->
 
 
 class Given(Generic[S]):
-    """A state, ready for a decision."""
+    """The state built by `given`. Call `when` to run a decision on it."""
 
     def __init__(self, state: S) -> None:
         self.state = state
@@ -66,7 +66,7 @@ class Given(Generic[S]):
 
 
 class When:
-    """The decided events, ready for a comparison. Each comparison may raise AssertionError."""
+    """The result of a decision. Its methods raise AssertionError on a mismatch."""
 
     def __init__(self, decided: list[Any], raised: Exception | None) -> None:
         self.decided = decided

@@ -1,4 +1,4 @@
-"""Fields of a JSON object or a CSV row, in the formats of databases and spreadsheets.
+"""Parses the fields of JSON objects and CSV rows, as databases and spreadsheets write them.
 
 Invariant: a value with an uncertain meaning is an error, never a guess.
 """
@@ -23,15 +23,15 @@ _decode_value = msgspec.json.Decoder().decode
 _WORD = re.compile(r"(?<=[a-z0-9])(?=[A-Z])")
 _BETWEEN_WORDS = re.compile(r"[-_\s]*[-\s][-_\s]*")
 _INTEGER = re.compile(r"(-?\d{1,100})(?:\.(?:0|00|0{4,}))?")
-"""pandas writes 1.0 in a column that has gaps. 1.000 is left out, because it may be a thousand."""
+"""Accepts 1.0, which pandas writes in columns with nulls, but not 1.000, which may mean 1000."""
 
 
 NewId = Callable[[], UUID]
-"""Creates the id of an event that has none."""
+"""Generates an id for an event that has none."""
 
 
 class Row(NamedTuple):
-    """An event of a file.
+    """An event read from a file.
 
     `old_position` is its position in the old store: the field's name, its value, and the stream if
     the value counts only within that stream. The events must be sorted by it.
@@ -55,7 +55,7 @@ def normalise(name: str) -> str:
 
 
 class Cells:
-    """The fields of one object that are not null, by their normalised names."""
+    """One object's non-null fields, by normalised name."""
 
     def __init__(self, raw: bytes, new_id: NewId) -> None:
         self.new_id = new_id
@@ -72,7 +72,7 @@ class Cells:
         return None
 
     def text(self, *names: str) -> str | None:
-        """A field that is text."""
+        """Return a text field."""
         value = self.value(*names)
         if value is None or isinstance(value, str):
             return value
@@ -99,7 +99,7 @@ class Cells:
         raise pyesdb.InvalidEvent(f"{names[0]} must be an integer, not {value!r:.60}.")
 
     def uuid(self, *names: str) -> UUID | None:
-        """A field that is a UUID."""
+        """Parse a UUID field."""
         value = self.text(*names)
         try:
             return None if value is None else UUID(value)
@@ -107,7 +107,7 @@ class Cells:
             raise pyesdb.InvalidEvent(f"{names[0]} must be a UUID, not {value!r:.60}.") from None
 
     def moment(self, *names: str, utc: bool = False) -> datetime | None:
-        """A field that is a time. Without a zone it is an error unless `utc` is set."""
+        """Parse a time field. A time without a zone is an error unless `utc` is set."""
         value = self.value(*names)
         return None if value is None else parse_time(value, names[0], utc=utc)
 
@@ -124,7 +124,7 @@ class Cells:
         return None
 
     def mapping(self, *names: str) -> dict[str, Any]:
-        """A field that is a JSON object; {} if it is missing."""
+        """Parse a field as a JSON object. Returns {} if the field is missing."""
         raw = self.json(*names) or b"{}"
         if not raw.startswith(b"{"):
             raise pyesdb.InvalidEvent(
@@ -150,7 +150,7 @@ class Cells:
 
 
 def json_text(text: str, name: str) -> bytes:
-    """The JSON in a text column."""
+    """Return the JSON that a text column contains."""
     data = text.encode()
     if not is_json_text(data):
         advice = "text is stored unchanged if content_type is a text type, like text/plain"
@@ -168,7 +168,7 @@ def _decode_hex(value: str, name: str) -> bytes:
 
 
 def decode_base64(value: str, name: str) -> bytes:
-    """The bytes of a base64 text."""
+    """Decode base64 text."""
     try:
         return b64decode(value, validate=True)
     except ValueError:

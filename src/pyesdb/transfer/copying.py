@@ -1,4 +1,4 @@
-"""`copy_events`: events of one store into another, without a file."""
+"""`copy_events` copies events directly from one store to another."""
 
 from collections.abc import Callable
 
@@ -20,7 +20,7 @@ def copy_events(
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
-    """Store the events of `source` that `select` matches in `target`, in order, each once.
+    """Copy the events that match `select` from `source` to `target`, in order and exactly once.
 
     Hidden events are left out: those of deleted streams, truncated and expired ones. A later
     deletion in `source` is not carried over to `target`.

@@ -1,4 +1,4 @@
-"""CSV and JSON files that are not exports. Their first event determines their format.
+"""Reads CSV and JSON files other than PyESDB exports. The first event determines the format.
 
 JSON Lines, JSON arrays, objects over several lines and CSV, with our own fields, as CloudEvents, or
 from another event store. Invariant: an event with an ambiguous format is an error, never a guess.
@@ -39,7 +39,7 @@ from pyesdb.transfer.repeats import (
 )
 
 Read = Callable[[bytes, NewId], Row]
-"""Reads the event of an object. An event without an id gets a new one."""
+"""Converts a JSON object to an event, generating an id if it has none."""
 
 _DELIMITERS = ",;\t|"
 _HEADER_SEARCH_LINES = 20
@@ -50,7 +50,7 @@ _PANDAS_SPLIT_FIELDS = {"columns", "index", "data"}
 
 
 class Documents(NamedTuple):
-    """The events of a file as JSON objects with their numbers. For CSV, all values are text."""
+    """A file's events as numbered JSON objects. For CSV, all values are strings."""
 
     objects: Iterator[tuple[int, bytes]]
     read: Read
@@ -84,11 +84,11 @@ class Records:
             self._last_positions.clear()
 
     def progress(self) -> tuple[int, int]:
-        """Bytes read, and the total."""
+        """Return the bytes read so far, and the file size."""
         return self.lines.bytes_read(), self.lines.size
 
     def items(self) -> Iterator[Item]:
-        """All events, not decoded."""
+        """Yield all events without decoding them."""
         content = b""
         for position, raw in self._objects:
             content = chain_digest(raw, content)
@@ -123,7 +123,7 @@ class Records:
         )
 
     def _check_order(self, name: str, number: int, stream: str | None) -> None:
-        """Refuse events of another store that are not in their original order."""
+        """Refuse events from another event store if they are out of their original order."""
         last = self._last_positions.get(stream)
         if last is not None and number <= last:
             raise self.lines.invalid(
@@ -139,7 +139,7 @@ class Records:
 
 
 def detect_format(lines: Lines, first: bytes) -> Documents | None:
-    """The objects of a file and their reader; `first` is its first line, b"" for an array."""
+    """Detect a file's format, and return its objects. `first` is line 1, or b"" for an array."""
     if not first:
         return _json_documents(lines, enumerate(lines.objects(), 1))
     if first.lstrip().startswith(b"{"):
@@ -218,7 +218,7 @@ def _explain_unknown_format(fields: Any) -> str:
 
 
 def read_native_json(raw: bytes, new: NewId) -> Row:
-    """An event in our own format, as `pyesdb read --json` prints it."""
+    """Read an event in PyESDB's own format, as `pyesdb read --json` prints it."""
     raw.decode()  # the decoder does not check the encoding of data
     try:
         line = export_format.decode_line(raw)
@@ -277,7 +277,7 @@ def _json_columns(cells: Cells) -> Literal["json", "text"] | None:
 
 
 def _from_database(cells: Cells, columns: Literal["json", "text"] | None) -> export_format.Line:
-    """Convert a row of a query, pandas or a spreadsheet. It may have nulls and any time format."""
+    """Convert a row from SQL, pandas or a spreadsheet, allowing nulls and any time format."""
     content_type = cells.text("content_type")
     data = cells.raw("data")
     if (
@@ -309,7 +309,7 @@ def _from_database(cells: Cells, columns: Literal["json", "text"] | None) -> exp
 
 
 def cloudevent(raw: bytes, _: NewId) -> Row:
-    """A CloudEvent; `subject` is the stream."""
+    """Read a CloudEvent, using its `subject` as the stream."""
     event = pyesdb.NewEvent.from_cloudevent(raw)
     return Row(msgspec.json.decode(raw, type=_Subject).subject, event, own_id=True)
 
@@ -319,7 +319,7 @@ class _Subject(msgspec.Struct):
 
 
 def _unwrap_eventsourcingdb(lines: Lines, objects: Iterator[tuple[int, bytes]]) -> Iterator[bytes]:
-    """The CloudEvents in the output of EventSourcingDB, without the heartbeats between them."""
+    """Extract the CloudEvents from EventSourcingDB's output, skipping heartbeats."""
     for _, raw in objects:
         try:
             line = msgspec.json.decode(_decode_utf8(lines, raw), type=_EventSourcingDBLine)
@@ -363,7 +363,7 @@ def _parse_header(text: str) -> _Header | None:
 
 
 def _csv_documents(lines: Lines, first: bytes) -> Documents:
-    """Rows of CSV. Lines above the header are skipped: a title, or metadata of Excel."""
+    """Read CSV rows, skipping lines above the header, such as a title or Excel metadata."""
     for line in chain([first], lines):
         if (header := _parse_header(_decode_utf8(lines, line))) is not None:
             names = [normalise(name) for name in header.names]

@@ -1,4 +1,4 @@
-"""The engine: stores the events of a source in order, each once, whichever process dies.
+"""Stores a source's events in order and exactly once, even if a process crashes.
 
 Every batch carries `tracking=(source, position of its last event)`, so the cursor is committed in
 the transaction of its events. Invariants: batches are stored one after the other, none after a
@@ -15,12 +15,12 @@ from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.sources import EventSource, SkippedEvent, SourceEvent
 
 BATCH = 2_000
-"""Maximum events per append. It takes tens of milliseconds, so other writers do not wait long."""
+"""Maximum events per append. A batch takes tens of milliseconds, so other writers wait briefly."""
 BATCH_BYTES = 1 << 20
 
 
 class ImportBatch:
-    """Events that one append_many stores in their order, stream by stream.
+    """The events for one `append_many` call, in order and grouped by stream.
 
     A stream appears once in it, with all its events in a row, because older servers accept nothing
     else. So a batch ends where a stream occurs again after another one. A server that can keep
@@ -67,11 +67,11 @@ class ImportBatch:
 
     @property
     def first_stream(self) -> str:
-        """The stream of its first event, as recorded."""
+        """The stored stream name of the batch's first event."""
         return self._parts[0][0] or export_format.EVENTS
 
     def appends(self) -> list[pyesdb.Append]:
-        """The argument of append_many."""
+        """Return the batch as appends for `append_many`."""
         return [
             pyesdb.Append(stream, events, first_version=first)
             for stream, first, events in self._parts
@@ -117,7 +117,7 @@ class Writer:
                 self._check_cursor()
 
     def _check_cursor(self) -> None:
-        """Another writer appended to that stream. Raise if it is an import of this source."""
+        """After a conflicting append, raise if the other writer is importing the same source."""
         self._head = _head(self._store)
         recorded = self._store.tracked(self.source) or 0
         if recorded > self.recorded:
@@ -208,7 +208,7 @@ def _head(store: pyesdb.Store) -> int:
 
 
 def _read_cursor(store: pyesdb.Store, names: tuple[str, ...], after: int) -> tuple[str, int]:
-    """The name to track, and the position that the store has recorded under it or another name.
+    """Return the tracking name, and the position recorded under that name or an alternative.
 
     An export that starts after a position continues the complete one if the store has recorded that
     position. Otherwise there is a gap, and the export gets its own name, so that the gap can be

@@ -27,7 +27,7 @@ _NOTHING = msgspec.Raw(b"")
 
 
 class Header(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The first line: the store of the export, and the selected events."""
+    """The first line of an export. It identifies the source store and the selection."""
 
     pyesdb_export: int
     store: str
@@ -40,7 +40,7 @@ class Header(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Trailer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The last line: number of events, and the BLAKE2b digest of all lines before."""
+    """The last line of an export: the event count, and the BLAKE2b digest of all earlier lines."""
 
     pyesdb_export_end: int
     blake2b: str
@@ -78,7 +78,7 @@ _decode_json = msgspec.json.Decoder().decode
 
 
 def source_of(store: pyesdb.Store, select: pyesdb.Selector | None) -> tuple[Header, str]:
-    """The header of an export of all positions, and the name under which targets track it.
+    """Return the header for a full export, and the name under which target stores track it.
 
     The name stands for one history and one selection: store id, incarnation and time of creation,
     which differs between databases that use the same ids.
@@ -93,7 +93,7 @@ def source_of(store: pyesdb.Store, select: pyesdb.Selector | None) -> tuple[Head
 
 
 def selection(select: pyesdb.Selector | None) -> list[Any] | None:
-    """A selector as plain values, the same for A | B and B | A; None for everything."""
+    """Convert a selector to canonical plain values (A | B equals B | A); None selects all."""
     if select is None or select == pyesdb.select.everything:
         return None
     return sorted(msgspec.to_builtins(select)["clauses"], key=encode)
@@ -146,7 +146,7 @@ def is_json_text(data: bytes) -> bool:
 
 
 def event_of(line: Line, id_: UUID, *, recorded: bool = False) -> pyesdb.NewEvent:
-    """The event of a line, with the id `id_`. Raises InvalidEvent, LimitExceeded.
+    """Convert a line to an event with the id `id_`. Raises InvalidEvent or LimitExceeded.
 
     `recorded`: it was exported from a store, so it stays unchanged, even if it is declared as JSON
     but is not.
@@ -182,7 +182,7 @@ def is_json(content_type: str) -> bool:
 
 
 def copy_of(event: pyesdb.RecordedEvent, id_: UUID) -> pyesdb.NewEvent:
-    """An event to append with the id `id_`: data, metadata, tags and time are kept."""
+    """Copy an event for appending under the id `id_`, keeping data, metadata, tags and time."""
     return pyesdb.NewEvent._as_stored(  # pyright: ignore[reportPrivateUsage]
         event.type,
         event.data,

@@ -1,4 +1,4 @@
-"""`export_events`: a store, or a selection of it, into a file."""
+"""`export_events` writes all or selected events of a store to a file."""
 
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
@@ -15,7 +15,7 @@ from pyesdb.transfer.visible import visible
 
 FORMATS = ("jsonl", "cloudevents")
 _PROGRESS_EVENTS = 1_000
-"""Events between two calls of `on_progress`."""
+"""`on_progress` is called once per this many events."""
 
 Progress = Callable[[int, int], None]
 
@@ -72,7 +72,7 @@ def _encode_line(document: object) -> bytes:
 def _jsonl(
     header: export_format.Header, events: Iterable[pyesdb.RecordedEvent]
 ) -> Iterator[tuple[int, bytes]]:
-    """Lines with the positions of their events; 0 for the header."""
+    """Yield (position, encoded line) pairs. The header has position 0."""
     yield 0, _encode_line(header)
     for event in events:
         yield event.position, _encode_line(export_format.line_of(event))

@@ -22,7 +22,7 @@ _DATABASE_ENTRIES = ("pyesdb.json", "stores", "trash", "locks", "drafts", "swap"
 
 @contextmanager
 def open_for_writing(target: PathOrFile, *, overwrite: bool) -> Generator[BinaryIO]:
-    """Open a binary file for writing. A path appears when the whole file is durable, or not at all.
+    """Open a binary file for writing. It appears at its path only once complete and durable.
 
     A name that ends in .gz or .zst is compressed. A file object is written directly and left open.
     A pipe or a device is written directly, too. A symbolic link stays, and its target is written.
@@ -75,7 +75,7 @@ def _with_compression(file: BinaryIO, path: str) -> AbstractContextManager[Binar
 
 
 def zstd_module() -> Any:
-    """The module for Zstandard, in the standard library since 3.14; None if not installed."""
+    """Import Zstandard (in the standard library since 3.14). Returns None if it is missing."""
     name = "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
     try:
         return import_module(name)

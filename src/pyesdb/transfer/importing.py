@@ -1,4 +1,4 @@
-"""`import_events`: events of a file into a store."""
+"""`import_events` imports events from a file into a store."""
 
 import os
 from collections.abc import Callable
@@ -25,7 +25,7 @@ def import_events(
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
-    """Store the events of a file in order, each once, however often the import is repeated.
+    """Import a file's events in order. Repeating the import never stores an event twice.
 
     `source`: a path or a binary file object. It is an export, or has events like those of `pyesdb
     read --json`, CloudEvents, or the export of another event store, as JSON Lines, a JSON array or
@@ -90,7 +90,7 @@ def check_format(path: str | PathLike[str], encoding: str | None = None) -> None
 def _check_file(
     path: str | PathLike[str], encoding: str | None, store: pyesdb.Store | None
 ) -> None:
-    """Refuse an export that was changed after it was written (takes 5 % of the time).
+    """Refuse an export that was modified. This check takes 5 % of the import time.
 
     Also refuse a file without a source name if the store has all its events except the first.
     """

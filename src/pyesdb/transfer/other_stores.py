@@ -1,4 +1,4 @@
-"""Events of other event stores: rows of their tables, and output of their clients and APIs.
+"""Reads events from other event stores' table dumps, clients and APIs.
 
 Each store is recognised by the names of its fields. Fields that pyesdb does not have are kept in
 the metadata, or left out if they only give the position of the event.
@@ -39,7 +39,7 @@ def _row(
 
 
 def _old_position(cells: Cells, position_field: str, version_field: str, stream: str) -> Any:
-    """The position in the log if there is one, else the version in the stream."""
+    """Return the event's global position in the old store, or else its stream version."""
     number = cells.number(position_field)
     if number is not None:
         return position_field, number, None
@@ -166,14 +166,14 @@ def _kurrent(cells: Cells) -> Row:
 
 
 class ForeignFormat(NamedTuple):
-    """Another event store: the field names by which its events are recognised, and their reader."""
+    """Another event store's format: the field names that identify it, and its reader."""
 
     name: str
     fields: frozenset[str]
     read: Callable[[Cells], Row]
 
     def row(self, raw: bytes, new: NewId) -> Row:
-        """The event of a JSON object with these fields."""
+        """Convert a JSON object in this format to an event."""
         return self.read(Cells(raw, new))
 
 
@@ -197,6 +197,6 @@ FOREIGN_FORMATS = (
 
 
 def find_format(names: Iterable[str]) -> ForeignFormat | None:
-    """The event store whose events have fields of these names."""
+    """Identify an event store's format by its field names."""
     fields = set(map(normalise, names))
     return next((other for other in FOREIGN_FORMATS if other.fields <= fields), None)

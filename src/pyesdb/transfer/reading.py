@@ -26,7 +26,7 @@ _BLOCK = 1 << 16
 _SIGNATURE_BYTES = 16
 """Number of leading bytes that suffice to identify the kind of a file."""
 _ZSTD_WINDOW_LOG = 27
-"""128 MiB, as in the program zstd. Larger windows need an option there, too."""
+"""Limits the window to 128 MiB, which is also the default limit of the `zstd` program."""
 
 _UNSUPPORTED_FORMATS: dict[bytes, str] = {
     b"PK\x03\x04": "a ZIP archive or an Excel workbook: unzip it, or save the sheet as CSV UTF-8",
@@ -85,7 +85,7 @@ class _Blocks(io.RawIOBase):
             self._rest += block  # a pipe may return only a few bytes at first
 
     def _read(self, size: int) -> bytes:
-        """The next bytes. A terminal is not read again after its end."""
+        """Read the next bytes. Never read again after EOF, because a terminal would block."""
         block = b"" if self._ended else self._source(size)
         self._ended = not block
         return block
@@ -106,7 +106,7 @@ def _to_buffered(source: Any) -> io.BufferedReader:
 
 
 class _Utf8Transcoder:
-    """The text of a file, converted to UTF-8."""
+    """Transcodes a file to UTF-8 as it is read."""
 
     def __init__(self, source: io.BufferedReader, encoding: str) -> None:
         self._source = source
@@ -263,7 +263,7 @@ class Lines(Iterator[bytes]):
                     raise self.invalid(f"expected an event, a JSON object, and found {other!r}")
 
     def read_block(self, size: int) -> bytes:
-        """A block of at least `size` bytes, if the file has them."""
+        """Read at least `size` bytes, or the rest of the file."""
         return self._convert_errors(lambda: self._file.read(max(_BLOCK, size)))
 
     def invalid(self, why: str, number: int = 0) -> InvalidExport:
@@ -272,7 +272,7 @@ class Lines(Iterator[bytes]):
         return InvalidExport(f"{self.name}, line {number}: {why}", file=self.name, line=number)
 
     def not_utf8(self, error: UnicodeDecodeError) -> InvalidExport:
-        """The error of text in another encoding."""
+        """Build the error for a file that is not UTF-8."""
         byte = error.object[error.start]
         return self.invalid(
             f"byte 0x{byte:02x} is not UTF-8: save the file as UTF-8, or name its encoding "
@@ -280,7 +280,7 @@ class Lines(Iterator[bytes]):
         )
 
     def truncated_error(self, why: str) -> TruncatedExport:
-        """The error of a file that ends too early."""
+        """Build the error for a truncated file."""
         text = f"{self.name} was cut off at line {self.number}: {why}"
         return TruncatedExport(text, file=self.name, line=self.number)
 
@@ -314,7 +314,7 @@ class _JsonScanner:
         self._text, self._offset, self._ended = self._text[self._offset :] + text, 0, not block
 
     def next(self) -> str:
-        """The next character except white space, "" at the end; `lines.number` is its line."""
+        """Peek at the next non-whitespace character ("" at EOF). `lines.number` is its line."""
         self._lines.number += self._uncounted_lines
         self._uncounted_lines = 0
         while True:
@@ -331,7 +331,7 @@ class _JsonScanner:
         self._offset += 1
 
     def object(self) -> bytes:
-        """The object that starts here."""
+        """Read the JSON object at the current offset."""
         while True:
             end = self._end()
             if end:
@@ -342,7 +342,7 @@ class _JsonScanner:
             self._add(self._lines.read_block(len(self._text) - self._offset))
 
     def _end(self) -> int:
-        """The end of the object; 0 if more text is needed."""
+        """Return the offset at which the current object ends, or 0 if more text is needed."""
         try:
             return _OBJECTS.raw_decode(self._text, self._offset)[1]
         except RecursionError:
@@ -361,7 +361,7 @@ class _JsonScanner:
         return 0
 
     def _may_be_truncated(self, error: json.JSONDecodeError) -> bool:
-        """Whether the error may be caused only by the end of the text."""
+        """True if more text might resolve the decoding error."""
         if error.msg.startswith("Unterminated"):
             return True
         rest = self._text[error.pos :]

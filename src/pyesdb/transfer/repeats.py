@@ -25,14 +25,14 @@ from pyesdb.transfer.sources import SkippedEvent, SourceEvent
 
 _DIGEST_BITS = 31
 _SEALED_MAX = 1 << 31
-"""A seal has no room for larger positions. Beyond it, events are looked up instead."""
+"""The highest position that a seal can encode. Later events are looked up instead."""
 _LOOK_UP_EVENTS = 20_000
 _LOOK_UP_BYTES = 16 << 20
 _CURSORS_MAX = 65_536
 
 
 class Item(NamedTuple):
-    """An event of a file without a header, as bytes. `content`: a digest of all events up to it."""
+    """A raw event from a headerless file. `content` is the running digest of the events so far."""
 
     position: int
     raw: bytes
@@ -45,7 +45,7 @@ class Records(Protocol):
     names: tuple[str, ...]
 
     def items(self) -> Iterator[Item]:
-        """All its events."""
+        """Yield all events in the file."""
         ...
 
     def row(self, item: Item, source: str) -> Row:
@@ -53,7 +53,7 @@ class Records(Protocol):
         ...
 
     def progress(self) -> tuple[int, int]:
-        """Bytes read, and the total."""
+        """Return the bytes read so far, and the file size."""
         ...
 
 
@@ -67,7 +67,7 @@ def chain_digest(raw: bytes, before: bytes) -> bytes:
 
 
 _DIGITS_MAX = 15
-"""Digits of a decimal number that a float represents exactly."""
+"""A float preserves at most this many decimal digits."""
 
 
 def _normalise_number(text: str) -> Any:
@@ -93,7 +93,7 @@ def _normalise(data: bytes) -> bytes:
 
 
 def whitespace_variants(raw: bytes) -> list[bytes]:
-    """Return a line, and the variants of its white space that an earlier file may have had.
+    """Return a line, and the whitespace variants that an earlier import may have seen.
 
     Files are tracked by the bytes of their first line, and an event without an id gets one derived
     from its bytes. With these variants both are found again.
@@ -143,7 +143,7 @@ class _TailDigest:
 
 
 def refuse_changed_start(store: pyesdb.Store, records: Records) -> None:
-    """Raise SourceConflict for a file whose events are stored already, except the first ones.
+    """Raise SourceConflict if the file differs from an imported file only at its start.
 
     Its first event was corrected or removed, or another one was inserted before it. Pipes are not
     checked, because the check would have to wait for a thousand events.
@@ -189,7 +189,7 @@ class DeduplicatedFile:
         """The last event that was skipped or returned."""
 
     def events(self, past: int, source: str) -> Iterator[SourceEvent]:
-        """The events after a position, once all earlier ones are proven to be stored.
+        """Yield the events after a position, once all earlier events are proven to be stored.
 
         Raises SourceConflict, SealMismatch.
         """
@@ -273,7 +273,7 @@ class _LookUp:
         self._store = store
         self._source = source
         self._names = names
-        """The names of the file, one for each variant of its lines."""
+        """The file's tracking names, one per whitespace variant."""
         self._strict = strict
         self._pending: dict[str, list[_FileEvent]] = {}
         self._events = self._bytes = 0
@@ -342,7 +342,7 @@ class _LookUp:
         return None
 
     def _other_ids(self, records: list[_FileEvent]) -> dict[UUID, UUID]:
-        """Map the ids that events would have with other white space to their current ids."""
+        """Map the ids derived from each event's whitespace variants to its current id."""
         return {
             derive_event_id(name, record.position, raw): record.row.event.id
             for record in records
@@ -382,7 +382,7 @@ def _is_same(sought: _FileEvent, event: pyesdb.RecordedEvent) -> bool:
 
 
 def _comparable(metadata: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Metadata without the details of a CloudEvent's format that version 0.1.0 did not record."""
+    """Strip the CloudEvent attributes that version 0.1.0 did not record from the metadata."""
     cloudevent = metadata.get("cloudevent")
     if not isinstance(cloudevent, dict):
         return metadata

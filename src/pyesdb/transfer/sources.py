@@ -1,4 +1,4 @@
-"""Event sources with their own increasing positions, which the target tracks: exports, stores."""
+"""Exports and stores as event sources. The target tracks their increasing positions."""
 
 from collections.abc import Iterator
 from hashlib import blake2b
@@ -24,7 +24,7 @@ class SourceEvent(NamedTuple):
     event: pyesdb.NewEvent
     size: int
     version: int | None = None
-    """Its version in the store that it comes from."""
+    """The event's version in the source store."""
 
 
 class SkippedEvent(NamedTuple):
@@ -36,7 +36,7 @@ class SkippedEvent(NamedTuple):
 
 
 class EventSource(Protocol):
-    """The interface of a source of events for the engine.
+    """The interface through which the import engine reads events.
 
     `names`: the name to track by default, and others that may have been used. `after`: events up to
     this position are left out on purpose. `skipped`: how many events were skipped because they are
@@ -80,14 +80,14 @@ class ExportFile:
         self.after = self.header.after
 
     def progress(self) -> tuple[int, int]:
-        """Bytes read, and the total."""
+        """Return the bytes read so far, and the file size."""
         return self.lines.bytes_read(), self.lines.size
 
     def on_stored(self, position: int) -> None:
         """Nothing to record: the ids of the events are sufficient proof."""
 
     def check(self) -> None:
-        """Read to the end. Raises InvalidExport if it was changed; a truncated file passes."""
+        """Read the whole export. Raises InvalidExport if it was modified, but not if truncated."""
         try:
             for _ in self._lines():
                 pass
@@ -117,7 +117,7 @@ class ExportFile:
             yield SourceEvent(last, stream, self._event(line, line.id), len(raw), line.version)
 
     def _lines(self) -> Iterator[bytes]:
-        """The lines of the events. At the end, the trailer is compared with them."""
+        """Yield the event lines, then check their count and digest against the trailer."""
         digest = blake2b(self.first, digest_size=32)
         for count, line in enumerate(self.lines):
             raw = _with_lf(line)
@@ -182,7 +182,7 @@ def _with_lf(line: bytes) -> bytes:
 
 
 class StoreEvents:
-    """The events of another store, with its positions."""
+    """Reads events from another store, using that store's positions."""
 
     def __init__(
         self, store: pyesdb.Store, select: pyesdb.Selector | None, after: int, before: int | None
@@ -219,7 +219,7 @@ class StoreEvents:
             self.last_skipped = SkippedEvent(last.position, last.stream, last.id)
 
     def progress(self) -> tuple[int, int]:
-        """Position and head."""
+        """Return the current position and the source store's head."""
         return self._last_position, self._head
 
     def on_stored(self, position: int) -> None:

@@ -1,4 +1,4 @@
-"""The module that pickled events name for their types."""
+"""Re-exports `Carried`, because pickled events refer to this module."""
 
 from pyesdb.types.registry import Carried
 

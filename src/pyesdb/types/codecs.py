@@ -92,7 +92,7 @@ class Codec:
             raise self._read_error(event, stored_version, error) from error
 
     def check(self, event: NewEvent, given: Any) -> None:
-        """Raise InvalidEvent unless the event decodes to the content of `given`, its source.
+        """Raise InvalidEvent unless decoding the event reproduces the original object, `given`.
 
         Checking the class is not enough: only pydantic validates values, and not on assignment.
         Plain data must only decode to an object of the class.

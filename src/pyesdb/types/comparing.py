@@ -46,7 +46,7 @@ def _equal(decoded: Any, original: Any) -> bool:
 
 
 def _has_same_encoding(new: Any, old: Any) -> bool:
-    """Return True if both are encoded alike. This is the fast path and decides most cases."""
+    """True if both objects have the same encoding. This fast path decides most cases."""
     cls = cast("Any", type(new))
     try:
         if _kind(cls) == "pydantic":  # a field that its serializers omit is omitted on purpose
@@ -196,7 +196,7 @@ _kind = lru_cache(maxsize=4096)(kind_of)
 
 @lru_cache(maxsize=4096)
 def _compared_fields(cls: Any) -> tuple[str, ...]:
-    """Return the fields that count in a comparison: all except those that the class excludes."""
+    """Return the fields to compare, omitting those that the class excludes from equality."""
     if kind_of(cls) == "pydantic":  # private attributes are not fields
         return tuple(name for name, field in cls.model_fields.items() if not field.exclude)
     fields: Mapping[str, Any] = getattr(cls, "__dataclass_fields__", {})

@@ -1,4 +1,4 @@
-"""`Numbers`: keeps the digits of JSON numbers that upcasters only pass on.
+"""Preserves the exact digits of JSON numbers that upcasters leave unchanged.
 
 Upcasters get plain floats, which every library accepts. A float that is still the same object
 afterwards was not computed, so it is written as it was stored: 10.50, not 10.5.
@@ -18,7 +18,7 @@ class Numbers:
 
     def __init__(self) -> None:
         self._originals: dict[int, tuple[float, str]] = {}
-        """The floats whose text would change, by id. The reference keeps the id from reuse."""
+        """Floats whose text would change, by `id()`. Holding each float prevents id reuse."""
 
     def decode(self, data: bytes) -> Any:
         """Decode the document, with plain floats. Raises msgspec.DecodeError."""

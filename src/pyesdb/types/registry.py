@@ -105,7 +105,7 @@ def resolve(types: object) -> ResolvedTypes:
 
 
 class Carried:
-    """The types of a pickled event, by reference. They are loaded at the first access to a body.
+    """References to a pickled event's types, which load when a body is first accessed.
 
     So an event can always be unpickled. Where its classes do not exist, only its body fails.
     """

@@ -1,1 +1,1 @@
-"""Commands, queries, requests and their answers as bytes, for another process."""
+"""Serializes commands, queries, requests and answers for other processes."""

@@ -1,4 +1,4 @@
-"""Checks the certificate of a server before it is used, by a TLS handshake in memory.
+"""Validates a server's certificate before use, with an in-memory TLS handshake.
 
 A single server does not know its clients, so it refuses only what all of them would refuse, and
 warns about the rest (`check_for_clients`). A node also refuses what nats-server or its own Python
@@ -26,14 +26,14 @@ _INVALID_PURPOSE = 26
 
 
 class ValidCertificate(NamedTuple):
-    """A certificate that may be used."""
+    """A certificate that has passed validation."""
 
     context: ssl.SSLContext
     """The TLS context for the client port."""
     expires: datetime
-    """When the certificate expires, or an authority in its chain if that is earlier."""
+    """The earliest expiry of the certificate and the authorities in its chain."""
     warnings: tuple[str, ...] = ()
-    """Why some clients will refuse it."""
+    """Why some clients will refuse the certificate."""
 
 
 def check_for_clients(cert: Path, key: Path) -> ValidCertificate:
@@ -172,7 +172,7 @@ def _check_dates(cert: Path, leaf: x509.X509) -> None:
 
 
 def _missing_key_id(leaf: x509.X509) -> str:
-    """OpenSSL reports this only if it has the issuer, which a single server may not."""
+    """Check the key id here: OpenSSL needs the issuer for that, and a single server may lack it."""
     is_missing = not (leaf.is_self_issued or leaf.authority_key_id)
     return "it has no authorityKeyIdentifier" if is_missing else ""
 

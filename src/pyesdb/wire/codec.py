@@ -1,4 +1,4 @@
-"""Commands, queries, requests and their answers as bytes (msgpack), and back.
+"""Encodes and decodes commands, queries, requests and answers as MessagePack.
 
 The type of a call determines the type of its answer, so an answer carries no type. Decoding checks
 every type and raises RequestError for malformed bytes. The code that uses a value validates it.
@@ -35,7 +35,7 @@ Request = a.Request[Any]
 Job = a.Job[Any]
 
 EventRow = tuple[str, int, int, str, bytes, str | None, bytes, int, int | None, bytes, bytes]
-"""The fields of a `RecordedEvent` after the first."""
+"""The fields of a `RecordedEvent`, without its `Origin`."""
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -137,7 +137,7 @@ def decode_outcome(data: bytes) -> Outcome:
 
 
 _MAY_HIDE = q.ReadAll, q.Examine, q.EventsAt, q.Poll
-"""The queries that older servers know without their field `hidden`."""
+"""The queries whose `hidden` field older servers do not know."""
 
 
 def encode_query(query: Query) -> bytes:
@@ -173,7 +173,7 @@ def decode_request(data: bytes) -> Request:
 
 
 def encode_job(job: Job) -> bytes:
-    """Encode a job, which is long work on a store."""
+    """Encode a job (a long-running operation on a store)."""
     return _encoder.encode(job)
 
 
@@ -218,7 +218,7 @@ _UNPACK: dict[Any, tuple[Any, Callable[[Any, Origin], Any]]] = {
 def _answer_decoder(
     kind: type,
 ) -> tuple[msgspec.msgpack.Decoder[Any], Callable[[Any, Origin], Any] | None]:
-    """How the answer to a kind of query, request or job is decoded."""
+    """Return the decoder for answers to one type of query, request or job."""
     for base in getattr(kind, "__orig_bases__", ()):
         if get_origin(base) in (q.Query, a.Request, a.Job):
             answer = get_args(base)[0]
@@ -249,7 +249,7 @@ def encode_answer(answer: object) -> bytes:
 
 
 def _with_long_integers(value: Any) -> Any:
-    """Replace integers beyond 64 bits (in metadata) by an extension that has their digits."""
+    """Wrap integers beyond 64 bits (in metadata) in a MessagePack extension, as decimal text."""
     if isinstance(value, int) and not -(2**63) <= value < 2**64:
         return msgspec.msgpack.Ext(1, b"%d" % value)
     if isinstance(value, msgspec.Struct):
@@ -274,5 +274,5 @@ def decode_answer(asked: Query | Request | Job, data: bytes, origin: Origin) -> 
 
 
 def next_read_state(page: bytes) -> q.ReadState | None:
-    """Where a read continues after a page, without decoding its events. Raises RequestError."""
+    """Extract a page's continuation state without decoding its events. Raises RequestError."""
     return _decode(_page_ends, page, "page").following

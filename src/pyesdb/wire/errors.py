@@ -11,7 +11,7 @@ from pyesdb.wire.messages import Failed
 
 _UNKNOWN_CALL = r"Invalid value '(\w+)' - at `\$\.(?:type|command)`"
 _UNKNOWN_FIELD = r"Object contains unknown field `\w+`"
-"""How msgspec refuses a call or a field that a later release has added."""
+"""Matches msgspec's error for an unknown call or field, which a later release may have added."""
 _TOO_OLD = (
     "The server, or the node that has the store, is too old for {}. Nothing was changed. Upgrade "
     "pyesdb there."

@@ -1,4 +1,4 @@
-"""Backups between a client and its server: the requests that transfer a file in parts.
+"""Requests that transfer a backup file between client and server, in parts.
 
 Each side names only files on its own machine. The client creates the id of a transfer. A part that
 was lost with a connection is requested or sent again. A transfer belongs to its token, so its later
@@ -25,19 +25,19 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
 
 
 def part(offset: int, data: bytes) -> Part:
-    """A part with its digest."""
+    """Create a `Part`, computing its digest."""
     return Part(offset, data, sha256(data).digest())
 
 
 def check_part(part: Part) -> bytes:
-    """The bytes of a part; raises Corrupt if they were damaged in transit."""
+    """Return a part's data. Raises Corrupt if it was damaged in transit."""
     if sha256(part.data).digest() != part.sha256:
         raise Corrupt(f"The file was damaged in transit, at byte {part.offset:,}. Try again.")
     return part.data
 
 
 class WriteBackup(Request[BackupInfo], frozen=True):
-    """Write a backup into a file of the server, which the client then fetches."""
+    """Write a backup to a file on the server, for the client to fetch."""
 
     CHANGES = False
     LONG = True
@@ -64,7 +64,7 @@ class WriteTrashBackup(Request[BackupInfo], frozen=True):
 
 
 class FetchPart(Request[Part], frozen=True):
-    """The next bytes of a backup."""
+    """Download the next part of a backup."""
 
     CHANGES = False
     RIGHT = None
@@ -74,7 +74,7 @@ class FetchPart(Request[Part], frozen=True):
 
 
 class SendPart(Request[int], frozen=True):
-    """The next bytes of a backup that is to be restored; the answer is how many the server has."""
+    """Upload the next part of a backup. The answer is the number of bytes that the server has."""
 
     CHANGES = False
     RIGHT = None

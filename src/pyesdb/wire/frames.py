@@ -1,4 +1,4 @@
-"""Frames of a WebSocket in their usual form: one whole binary message each.
+"""Handles the most common WebSocket frame: one unfragmented binary message.
 
 The `websockets` library reads a frame with generators and writes it through several objects, which
 costs more than encoding the call. This module is a fast path for that one form. The library still
@@ -20,7 +20,7 @@ _short, _medium, _long = Struct("!BB"), Struct("!BBH"), Struct("!BBQ")
 
 
 def binary(data: bytes, *, masked: bool) -> bytes:
-    """A binary message as one frame. A client must mask its frames."""
+    """Encode a binary message as one frame. A client must mask its frames."""
     length, bit = len(data), _MASKED if masked else 0
     if length < 126:
         header = _short.pack(_BINARY, bit | length)
@@ -35,7 +35,7 @@ def binary(data: bytes, *, masked: bool) -> bytes:
 
 
 class Frames:
-    """Finds whole binary messages in what a connection receives, from its first byte on.
+    """Extracts whole binary messages. It must see every byte that the connection receives.
 
     `masked`: whether they come from a client.
     """
@@ -46,7 +46,7 @@ class Frames:
         self._partial_header: bytes | None = None
         """An incomplete header, or None before the end of the handshake."""
         self._handshake_tail = b""
-        """The end of the handshake so far."""
+        """The last handshake bytes received so far."""
         self._missing_bytes = 0
         """The bytes still missing from a frame whose beginning was passed to `websockets`."""
         self._use_fast_path = True
@@ -96,7 +96,7 @@ class Frames:
             self._use_fast_path = index == len(buffer) - 4
 
     def _locate_payload(self, data: bytes, at: int) -> tuple[int, int]:
-        """Where the payload of a frame begins, and its size; (0, 0) for an incomplete header."""
+        """Return a frame's payload offset and size, or (0, 0) if its header is incomplete."""
         if len(data) < at + 2:
             return 0, 0
         size = data[at + 1] & 0x7F

@@ -1,4 +1,4 @@
-"""The local token, which a server on loopback writes for the other programs of its user.
+"""The local token, which a loopback server writes for other programs of the same OS user.
 
 It changes at each start, so a leaked old token is useless. Each file is for one address and port,
 so a program that listens on another address of this machine never receives the token.
@@ -24,7 +24,7 @@ def is_loopback(host: str) -> bool:
 
 
 def _path(host: str, port: int) -> Path:
-    """The file for an address; raises RuntimeError if the user has no home directory."""
+    """Return an address's token file. Raises RuntimeError if the user has no home directory."""
     base = Path(os.environ.get("XDG_STATE_HOME") or "~/.local/state").expanduser()
     return base / "pyesdb" / f"{host.replace(':', '_')}-{port}.token"
 

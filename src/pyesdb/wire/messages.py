@@ -36,7 +36,7 @@ Kind = Literal["command", "query", "request", "job", "find", "watch"]
 
 
 class ForwardedClient(msgspec.Struct, frozen=True, array_like=True):
-    """The client on whose behalf a node of a cluster connects to another one."""
+    """The client on whose behalf one cluster node connects to another."""
 
     name: str
     """The name of the client's token."""
@@ -61,7 +61,7 @@ LATEST = 1 << 62
 
 
 class Mark(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a client has seen of a store. A server that lacks it answers with HistoryChanged."""
+    """The history that a client has seen. A server whose store lacks it raises HistoryChanged."""
 
     head: int
     """The highest position that the store is known to have reached."""
@@ -77,12 +77,12 @@ class Call(msgspec.Struct, frozen=True, array_like=True, tag="call"):
     """
 
     n: int
-    """Its number on this connection."""
+    """The call's number on this connection."""
     kind: Kind
     store: str
     incarnation: int | None
     left_ms: int
-    """How long the caller waits."""
+    """Milliseconds left until the caller's deadline."""
     body: bytes = b""
     applied: int = 0
     """The number of the last entry of the store that this client has seen. Any node applies that
@@ -92,7 +92,7 @@ class Call(msgspec.Struct, frozen=True, array_like=True, tag="call"):
     id: bytes = b""
     """Identifies a request, so that a resent request does not run twice."""
     again: bool = False
-    """Whether an earlier connection has sent the request."""
+    """True if the request was already sent on an earlier connection."""
     mark: Mark | None = None
 
 
@@ -119,9 +119,9 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
     bytes_max: int
     """The maximum total size of the unanswered calls."""
     shared: bool = False
-    """Whether other nodes have these stores, too."""
+    """True if other nodes serve the same stores."""
     caller: str = ""
-    """The name of the client whose rights count, if a node has connected on its behalf."""
+    """On a forwarded connection, the name of the client whose rights apply."""
     unheard: int = 0
     """How many nodes of its cluster this node cannot reach, plus one if the node is impaired.
     Clients prefer a lower number."""
@@ -130,7 +130,7 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
 
 
 class Find(msgspec.Struct, frozen=True, array_like=True):
-    """The body of a "find" that also asks for the home of the store."""
+    """The body of a "find" call that also asks which host should serve the store."""
 
     hosts: tuple[tuple[str, int], ...]
     """The hosts and ports at which the client can reach nodes."""
@@ -163,9 +163,9 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, tag="answer"):
     n: int
     value: bytes
     applied: int = 0
-    """The number of the last entry of the store that this server has applied."""
+    """The store's last log entry that this server has applied."""
     more: bool = False
-    """Whether this is a part of the value, and the next one follows."""
+    """True if more parts of the value follow."""
 
 
 class Failed(msgspec.Struct, frozen=True, array_like=True, tag="failed"):
@@ -211,19 +211,19 @@ ToClient = Welcome | Answer | Failed | Progress | Changed
 
 _encoder = msgspec.msgpack.Encoder()
 encode = _encoder.encode
-"""One message as bytes."""
+"""Encode one message."""
 
 _to_server = msgspec.msgpack.Decoder(list[ToServer])
 _to_client = msgspec.msgpack.Decoder(list[ToClient])
 
 
 def frame(messages: list[bytes]) -> bytes:
-    """A list of encoded messages as one WebSocket message."""
+    """Pack encoded messages into one WebSocket message."""
     return _encoder.encode(list(map(msgspec.Raw, messages)))
 
 
 def from_client(data: bytes) -> list[ToServer]:
-    """The messages of a client. Raises msgspec.MsgspecError, ValueError or RecursionError."""
+    """Decode a client's messages. Raises msgspec.MsgspecError, ValueError or RecursionError."""
     if count(data) > MESSAGES_MAX:  # before it is decoded, which needs memory for each of them
         raise ValueError(f"it has more than {MESSAGES_MAX:,} parts")
     return _to_server.decode(data)
@@ -236,7 +236,7 @@ def count(data: bytes) -> int:
 
 
 def from_server(data: bytes | bytearray | memoryview) -> list[ToClient]:
-    """The messages of a server. Raises the same errors as `from_client`."""
+    """Decode a server's messages. Raises the same errors as `from_client`."""
     return _to_client.decode(data)
 
 

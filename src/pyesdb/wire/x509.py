@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 _PEM = re.compile(rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----([^-]*)-----END")
 _OID, _UTC_TIME, _VERSION, _EXTENSIONS = 0x06, 0x17, 0xA0, 0xA3
-"""Tags of DER."""
+"""DER tags."""
 _SUBJECT_KEY_ID, _ALT_NAMES, _AUTHORITY_KEY_ID = b"\x55\x1d\x0e", b"\x55\x1d\x11", b"\x55\x1d\x23"
 _KEYS = {
     bytes.fromhex("2a864886f70d010101"): "RSA",
@@ -26,7 +26,7 @@ COMMON_KEYS = tuple(_KEYS.values())
 
 
 class X509(NamedTuple):
-    """Some fields of a certificate."""
+    """The certificate fields that the server's checks need."""
 
     serial: int
     issuer: bytes
@@ -52,7 +52,7 @@ class X509(NamedTuple):
 
 
 def parse(pem: bytes) -> list[X509]:
-    """The certificates in a PEM file, in their order. Raises ValueError."""
+    """Parse the certificates in a PEM file, in order. Raises ValueError."""
     try:
         return [_parse_certificate(b64decode(body)) for body in _PEM.findall(pem)]
     except IndexError:
@@ -60,7 +60,7 @@ def parse(pem: bytes) -> list[X509]:
 
 
 def chain_of(leaf: X509, others: Sequence[X509]) -> list[X509]:
-    """A certificate and its issuers among `others`. A renewed issuer replaces the old one."""
+    """Build a certificate's chain from `others`. A renewed issuer replaces the old one."""
     chain = [leaf]
     while not chain[-1].is_self_issued:
         issuers = [cert for cert in others if cert not in chain and chain[-1].is_issued_by(cert)]
@@ -103,7 +103,7 @@ def _values(der: bytes) -> list[bytes]:
 
 
 def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
-    """The tag and the content of each element."""
+    """Yield the tag and content of each DER element."""
     at = 0
     while at < len(der):
         tag, length = der[at], der[at + 1]

@@ -1,4 +1,4 @@
-"""Calls a consumer's handler so that its cancellation or its timeout fails only that call.
+"""Calls consumer handlers, so that a cancellation or timeout fails only the affected call.
 
 A coroutine runs in its own task. A function with a timeout runs on another thread, which is
 abandoned if it does not return, because Python cannot stop a thread.
@@ -24,7 +24,7 @@ from pyesdb.worker.schedule import Job
 from pyesdb.worker.status import Turn
 
 ABANDONED_MAX = 100
-"""With this many abandoned calls, a turn waits for its handler, so that threads stay bounded."""
+"""At most this many calls are abandoned, to bound threads. Then turns wait for their handlers."""
 CANCEL_S = 1.0
 """How long a cancelled handler may clean up before it is abandoned."""
 
@@ -118,7 +118,7 @@ class Calls:
         return True
 
     def abandoned(self, now: float) -> tuple[Turn, ...]:
-        """Return the calls that still run after their timeout."""
+        """Return the calls that are still running after their timeout."""
         return tuple(
             Turn(job.tenant.store_id, job.plan.name, timedelta(seconds=now - start))
             for job, start in self._abandoned.copy().values()

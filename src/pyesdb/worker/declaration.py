@@ -73,7 +73,7 @@ class ProjectionPlan:
     projection: Any
     into: Callable[[str], Target]
     group: Hashable
-    """Identifies the `into` argument. Projections with the same one share a thread limit."""
+    """Identifies the `into` argument. Projections with the same `into` share a thread limit."""
 
 
 Plan = ConsumerPlan | ProjectionPlan

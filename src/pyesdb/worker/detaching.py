@@ -1,4 +1,4 @@
-"""Detaches a slow call of a handler from its turn, so that the store's other streams continue.
+"""Detaches a slow handler call from its turn, so that the store's other streams continue.
 
 The call keeps its thread, its consumer and its event. The job's next turn opens another consumer,
 so the subscription orders their events as it does for two processes.
@@ -20,7 +20,7 @@ SLOW_S = 1.0
 
 @dataclass(eq=False, slots=True)
 class ActiveTurn:
-    """A turn in progress. Once `detached`, it must not change its job, which has other turns."""
+    """A turn in progress. Once `detached`, it must not modify the job, which later turns own."""
 
     job: Job
     consumer: Any = None
@@ -29,7 +29,7 @@ class ActiveTurn:
     """The position and the stream of the event that the handler was last called for."""
     detached: bool = False
     has_lost_lease: bool = False
-    """Whether that event was delivered again during the call."""
+    """True if the event being handled was redelivered during the call."""
 
 
 class Detacher:

@@ -1,4 +1,4 @@
-"""Asks a store for its progress once per report, for all of its jobs.
+"""Queries a store's progress once per report, and shares the result among the store's jobs.
 
 The worker is also notified of its own claims and acks, so most reports bring no work.
 """

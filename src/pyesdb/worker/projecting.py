@@ -1,4 +1,4 @@
-"""The turns of projections, and the detection of locks whose holder makes no progress."""
+"""Runs projection turns, and detects stalled lock holders."""
 
 import asyncio
 import time
@@ -23,7 +23,7 @@ from pyesdb.worker.schedule import Job
 from pyesdb.worker.status import Failure
 
 BUSY_S = 0.25
-"""The pause while another process runs a projection. That process may die before it finishes."""
+"""The retry interval while another process runs the projection, in case that process dies."""
 CHECK_S, STALLED_S = 2.0, 10.0
 """How often a blocked projection reads its checkpoint, and when it fails for lack of progress."""
 SESSIONS_MAX = 8
@@ -65,7 +65,7 @@ class ProjectionTurns:
             projector.stop()
 
     async def close(self, job: Job) -> None:
-        """Forget that a job is blocked, and release the lock sessions that it used last."""
+        """Clear a job's blocked state, and release the lock sessions whose last user it was."""
         self.blocked.pop(job, None)
         for session, last_job in self.sessions.copy().items():
             if last_job is job:

@@ -1,4 +1,4 @@
-"""The jobs that wait for a turn, and the share of the threads that each read model may use.
+"""Queues jobs for their turns, and limits each read model's share of the threads.
 
 An outage of a read model shows only when a turn blocks, and by then the turns of other stores have
 blocked too. So threads are reserved in advance. The schedule's mutex guards this class.
@@ -15,7 +15,7 @@ CONSUMERS = None
 
 
 class Shares:
-    """Counts the busy threads of each group. `groups` has the group for each plan's name."""
+    """Counts busy threads per group. `groups` maps each plan's name to its group."""
 
     def __init__(self, groups: Mapping[str, Hashable], threads: int) -> None:
         self._groups = groups

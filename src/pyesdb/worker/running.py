@@ -90,7 +90,7 @@ class Run:
         """When the first unanswered request for a report was sent."""
         self._report_waiter, self._stop_waiter = new_waiter(), new_waiter()
         self._idle: dict[Waiter, None] = {}
-        """The waiters of the loops that have no turn to run."""
+        """One waiter for each idle loop."""
         self._superseded: set[str] = set()
         """The consumers and projections whose takeover by a later release was logged."""
         self._stopped = False
@@ -113,7 +113,7 @@ class Run:
         await self._turns.close(cause)
 
     def check(self) -> None:
-        """After the loops have ended: raise the error that ended them."""
+        """Raise the error that ended the loops, if any. Call this after they have ended."""
         if self._error is not None:
             raise self._error
 
@@ -142,7 +142,7 @@ class Run:
     # -- reports
 
     async def _report(self, cursor: bytes) -> bytes:
-        """Pass the stores that changed after the cursor to the schedule. Return the next cursor."""
+        """Update the schedule with the stores changed since `cursor`. Return the next cursor."""
         request = ChangedStores(self._declaration.prefix, self._declaration.tags, cursor)
         self._requested_at = min(self._requested_at, time.monotonic())
         report: StoreReport = await resolve(self._backend.administer(request))
@@ -169,7 +169,7 @@ class Run:
             changed.discard(self._report_waiter)
 
     async def _until_idle(self) -> None:
-        """Give every job a turn, and repeat that until no handler has run.
+        """Give every job a turn, repeating until a round runs no handler.
 
         This does not depend on notices, which may arrive later than the commits.
         """

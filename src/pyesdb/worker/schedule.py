@@ -28,7 +28,7 @@ from pyesdb.worker.status import Failure, Turn, WorkerStatus
 OPEN_MAX, OPEN_S = 32, 2.0
 """At most this many stores stay open after their turns, for at most this long."""
 BACKLOG_EVERY = 4
-"""The backlog gets at least one in this many turns."""
+"""At least one in this many turns goes to the backlog."""
 
 
 @dataclass(eq=False, slots=True)
@@ -44,7 +44,7 @@ class Tenant:
     jobs: "list[Job]" = field(default_factory=list["Job"])
     is_removed: bool = False
     reports: int = 0
-    """How often the store was reported."""
+    """The number of change reports received for the store."""
     progress: tuple[int, Reached] | None = None
     """The store's progress, and the value of `reports` before it was read."""
     history: tuple[object, History | None] = None, None
@@ -67,9 +67,9 @@ class Job:
     changed: bool = False
     """Whether the store was reported during the current turn."""
     due: float = inf
-    """When the job needs a turn even if its store is not reported."""
+    """When the job's next turn is due, even if its store does not change."""
     paused: bool = False
-    """Whether the last turn failed, so that the job waits until `due` in any case."""
+    """True if the last turn failed. The job then waits until `due`, even if its store changes."""
     failure: Failure | None = None
     seen: int | None = None
     """The entry or position up to which the job has nothing to do before `due`."""
@@ -104,7 +104,7 @@ class Schedule:
         self._detached: dict[tuple[Job, int], float] = {}
         """When the turn of each detached call began, by job and event position."""
         self._running: dict[Job, float] = {}
-        """The jobs that have a turn, and when it began, the earliest first."""
+        """The start time of each running job's turn, the earliest first."""
         self._timers: list[tuple[float, int, Job]] = []
         """A heap. An item is obsolete if its time is not the job's `due`."""
         self._numbers = count()
@@ -239,7 +239,7 @@ class Schedule:
             return min(self._timers[0][0] if self._timers else inf, self._next_close())
 
     def is_idle(self) -> bool:
-        """Whether no job has a turn or waits for one."""
+        """True if no job is running or queued."""
         with self._mutex:
             waiting = (due == job.due for due, _, job in self._timers)
             return not (self._fresh or self._backlog or self._running or any(waiting))

@@ -46,7 +46,7 @@ POSTPONE_S = 5.0
 
 
 class Misuse(BaseException):
-    """Carries an error that ends the worker, and leaves the event unsettled."""
+    """Wraps an error that must stop the worker without settling the event."""
 
     def __init__(self, error: Exception) -> None:
         self.error = error
@@ -78,13 +78,13 @@ class Turns:
         self._warned: set[str] = set()
         """The consumers whose handler has returned a datetime or timedelta instead of `Defer`."""
         self._consumers: dict[Job, Any] = {}
-        """The consumers whose next turn is near. During a turn, only the turn has the consumer."""
+        """Consumers kept open between turns. A running turn takes its consumer out."""
         self._unfinished: dict[Job, Any] = {}
         """The consumers whose turn ran out of time. They may hold events and unsent acks."""
         self._handlers_failed: set[Job] = set()
         self._stopped = False
         self.worked = False
-        """Set when a handler has run. It may have written to any store."""
+        """Set when a handler has run, because the handler may have written to any store."""
 
     def stop(self) -> None:
         """End the turns after their current event or batch. Safe in a signal handler."""

@@ -1,4 +1,4 @@
-"""The table of gRPC methods, and the connections of one server."""
+"""Dispatches gRPC methods, and tracks a server's KurrentDB connections."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pyesdb.server.kurrent.call import Call
 
 ALPN_PROTOCOLS = ["http/1.1", "h2"]
-"""A client that offers both, like curl or a browser, wants the HTTP API or the console."""
+"""Prefer HTTP/1.1: a client that offers both (curl, a browser) wants the API or the console."""
 CLOSE_S = 1.0
 """How long calls may take to send their status after the server has ended their handles."""
 _CLOSE_CHECK_S = 0.02
@@ -42,7 +42,7 @@ METHODS: dict[str, Callable[[Request], Awaitable[None]]] = {
     _MULTI_STREAM + "AppendRecords": multi_stream.append_records,
     "/event_store.client.projections.Projections/Enable": discovery.enable_projection,
 }
-"""The methods that need a token. Some clients send none for gossip and features."""
+"""The methods that need a token. Gossip and features are exempt: some clients send none there."""
 
 
 class KurrentService:

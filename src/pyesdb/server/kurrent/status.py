@@ -1,4 +1,4 @@
-"""The statuses that end a gRPC call, and the status for each error of a store.
+"""Maps store errors to gRPC statuses.
 
 The Python client recognizes an error by its text, and other clients by its trailers. So the first
 words of a text and the values of `exception` belong to the protocol.
@@ -17,12 +17,12 @@ from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.kurrent import messages as m
 
 SIZE_SETTINGS = "max_event_bytes", "max_append_bytes", "max_append_events", "command_bytes"
-"""The limits that a smaller append would not exceed."""
+"""The size limits, which a client can satisfy by sending a smaller append."""
 TERMS = {
     "thaw_store": ": it is read-only until you run `pyesdb store thaw`",
     "longer_timeout": ", or use a longer deadline",
 }
-"""The text of the advice codes that apply to clients of this protocol."""
+"""Maps advice codes to their wording for KurrentDB clients."""
 
 
 class Code(IntEnum):
@@ -53,7 +53,7 @@ class Failure(Exception):
 
 
 def detail(type_name: str, message: Message) -> m.Detail:
-    """Pack a message for a status. Clients know its type by `type_name`."""
+    """Pack a message as a status detail. `type_name` identifies its type to clients."""
     return m.Detail(url=f"type.googleapis.com/{type_name}", value=message.SerializeToString())
 
 

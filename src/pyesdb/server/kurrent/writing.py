@@ -53,7 +53,7 @@ def check_writable(stream: str) -> None:
 
 
 def check_parseable(event: bytes) -> None:
-    """Refuse an event that is too large before it is parsed, which can multiply its size."""
+    """Refuse an oversized event before parsing, because parsing can multiply its size."""
     if len(event) > limits.EVENT_BYTES_MAX + limits.EVENT_BYTES_MAX // 16:
         raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, len(event))
 
@@ -74,7 +74,7 @@ def parse_uuid(text: str) -> UUID:
 
 
 class ProposedEvents:
-    """The encoded events of one append. They count in the token's share until `release`."""
+    """One append's encoded events. They count against the token's memory share until `release`."""
 
     def __init__(self, request: Request) -> None:
         self._request = request
@@ -100,7 +100,7 @@ class ProposedEvents:
         return 2 * self._size > SMALL_BYTES
 
     async def decode(self, decode: Callable[[bytes], T]) -> list[T]:
-        """Decode the events, on a thread if they are many."""
+        """Decode the events. A large append is decoded on a thread."""
 
         def decode_all() -> list[T]:
             return [decode(encoded) for encoded in in_steps(self._encoded)]

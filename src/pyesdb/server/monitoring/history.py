@@ -1,4 +1,4 @@
-"""The recent values of many series, in memory.
+"""Keeps recent time series in memory.
 
 A series is sampled at irregular times. Its ring holds its values at multiples of each period's
 step, interpolated between the samples. A series that has never changed needs no ring.
@@ -16,9 +16,9 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.model.monitoring import Curve, Period
 
 PERIODS: dict[Period, tuple[int, int]] = {"15m": (15, 60), "1h": (60, 60), "24h": (900, 96)}
-"""The seconds of one step, and the number of steps."""
+"""For each period: the step length in seconds, and the number of steps."""
 RINGS_MAX = 10_000
-"""A ring takes about 2 KiB."""
+"""At most this many ring buffers are kept. Each takes about 2 KiB."""
 KEPT_S = 900.0
 """A ring that changed this recently is not dropped for a new one.
 
@@ -27,19 +27,19 @@ Otherwise each sample would replace all rings when more than RINGS_MAX series ke
 
 
 def _step_of(time: float, step: int) -> int:
-    """Return the number of the last multiple of `step` before a time."""
+    """Return the index of the last step boundary before `time`."""
     return ceil(time / step) - 1
 
 
 class _Ring:
-    """The values of one series up to its last change."""
+    """A ring buffer with the values of one series, up to its last change."""
 
     __slots__ = ("changed", "since", "values")
 
     def __init__(self, value: float, changed: float, since: float) -> None:
         self.changed = changed
         self.since = since
-        """Its values before this time are not known."""
+        """The series is unknown before this time."""
         self.values = {name: array("d", [value]) * steps for name, (_, steps) in PERIODS.items()}
 
     def change(self, old: float, new: float, before: float, now: float) -> None:
@@ -62,7 +62,7 @@ class History:
         self.began = self.now = self._previous = now
         """The times of the first sample, the last one, and the one before it."""
         self._rings: OrderedDict[Hashable, _Ring] = OrderedDict()
-        """Ordered by their last change."""
+        """The ring buffers, least recently changed first."""
         self._lost_until = now
         """A series without a ring has been constant since this time."""
 
@@ -105,7 +105,7 @@ class History:
         combine: Callable[[Iterable[float]], float] = sum,
         since: float = 0.0,
     ) -> Trace:
-        """Combine series over a period. Each is given by its key and its last value."""
+        """Combine series over a period. Pass each series as (key, last value)."""
         step, steps = PERIODS[period]
         last = _step_of(self.now, step)
         constants: list[float] = []
@@ -161,7 +161,7 @@ class Trace:
         return self._rate(len(self.values) - 6, len(self.values) - 1)
 
     def _time(self, index: int) -> float:
-        """Return the time of a value, within the time for which the series is known."""
+        """Return the time of the value at `index`, clamped to the series' known range."""
         return min(self._now, max(self._since, self._start + self._step * index))
 
     def _rate(self, first: int, last: int) -> float | None:

@@ -1,4 +1,4 @@
-"""The lists of stores and of subscriptions, and their totals, from the sampler's table.
+"""Builds store lists, subscription lists and totals from the sampler's table.
 
 Hidden stores are removed first, so they affect neither an answer nor the time that it takes to
 sample stores again.
@@ -195,7 +195,7 @@ class MonitoringQueries:
             )
 
     def _check_server(self) -> tuple[int, list[m.Attention]]:
-        """Return the free bytes of the disk, and the problems that concern all stores."""
+        """Return the free disk space in bytes, and any server-wide problems."""
         disk, problems = shutil.disk_usage(self._sampler.database.node.base), list[m.Attention]()
         if disk.free < (1 - NEARLY_FULL) * (disk.used + disk.free):
             problems.append(m.Attention("disk", value=disk.free, limit=disk.total))

@@ -127,11 +127,11 @@ class Meter:
             calls.failed += 1
 
     def clients(self) -> list[ClientFigures]:
-        """From any thread: return the connected clients."""
+        """Return the connected clients. Thread-safe."""
         return [client.statistics() for client in list(self.connected)]
 
     def operations(self) -> list[OperationFigures]:
-        """From any thread: return the calls of each kind, with their durations."""
+        """Return call counts and durations by kind of call. Thread-safe."""
         rows: list[OperationFigures] = []
         for name, calls in sorted(self.calls.copy().items()):
             counts = list(accumulate(self.latency.get(name, ())))

@@ -26,7 +26,7 @@ _cursor_decoder = msgspec.json.Decoder(tuple[str, bool, Key])
 def page_of(
     keyed: Iterable[tuple[Key, T]], request: ListStoreRows | ListSubscriptionRows
 ) -> tuple[list[T], str | None]:
-    """Return the items of a page, and the `after` of the next page.
+    """Return one page of items, and the `after` cursor for the next page.
 
     Items with equal values are in the order of their names, in both directions. Only one page of
     keys is kept, because thousands of new tuples would start a full garbage collection.

@@ -61,7 +61,7 @@ class SampledStore:
         self.lag_s = 0.0
         self.attention: list[Attention] = []
         self.recorded: StoreFigures | None = None
-        """The statistics that the history ends with. `sample` may be newer."""
+        """The statistics last recorded in the history. `sample` may be newer."""
         self.recorded_subscriptions = self.subscriptions
         self.lags_from = inf
         """When a subscription first lags. For a deferred event, this time is in the future."""
@@ -73,7 +73,7 @@ class SampledStore:
         self.describe(record, template)
 
     def describe(self, record: Record, template: Template | None) -> None:
-        """Copy the fields of the store's record in the catalog."""
+        """Copy the fields from the store's catalog record."""
         self.record, self.template = record, template
         self.settings: dict[str, Any] = (
             record.server | (template.settings if template else {}) | record.settings
@@ -81,7 +81,7 @@ class SampledStore:
 
     @property
     def status(self) -> StoreStatus:
-        """The status. The catalog knows of a creation or a freeze before the next sample does."""
+        """The store's status. Creation and freezing show in the catalog before the next sample."""
         if not self.record.ready:
             return StoreStatus.STARTING
         if self.sample.reason:
@@ -90,7 +90,7 @@ class SampledStore:
 
     @property
     def is_unsampled(self) -> bool:
-        """Whether the store still waits for its first read."""
+        """True if the store has never been sampled."""
         return not self.sample.is_read and self.status is not StoreStatus.FAILED
 
     def update(self, sample: StoreSample, now: float) -> None:

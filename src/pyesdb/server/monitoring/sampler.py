@@ -36,7 +36,7 @@ IDLE_SHARE applies if nothing changes and no client watches. HURRIED_SHARE appli
 waits for stores that were never read.
 """
 FIRST_READS_S, HURRIED_FIRST_READS_S = 0.15, 0.5
-"""How long one sample may spend on stores that were never read. Each of them must be opened."""
+"""A sample may spend at most this long on never-read stores, which must each be opened."""
 REFRESH_MAX = 100
 REFRESH_CPU_S, REFRESH_S = 0.04, 0.25
 """A request samples at most this many stores again, within this CPU time and wall time."""
@@ -45,7 +45,7 @@ STORE_SERIES = ("position", "events", "file_bytes")
 """The fields of `StoreFigures` that have a history. The growth of `position` is the rate."""
 
 Outcome = Literal["idle", "changed", "backlog"]
-"""What a sample found. "backlog": it read stores for the first time, and more are left."""
+"""The result of a sampling pass. "backlog": it read some new stores, and more remain."""
 OtherNodes = Callable[[float], Iterable["StoreSample"]]
 """Returns the samples of the other nodes of a cluster. The argument is `first_reads_s`."""
 
@@ -65,13 +65,13 @@ class Sampler:
         self.history = History(self.started)
         """The series of stores and subscriptions."""
         self.overall = History(self.started)
-        """The series of the whole server. They are kept apart, so that they are never dropped."""
+        """Server-wide series. They have their own history, so that they are never evicted."""
         self._last_values: dict[str, float] = {}
         """The last value of each overall series."""
         self._changes = dict.fromkeys(STORE_SERIES, 0.0)
         """The total change of each series over all stores. A store's first read does not count."""
         self._stores: dict[int, SampledStore] = {}
-        """By incarnation."""
+        """The sampled stores, by incarnation."""
         self._catalog_position = -1
         self._last_request_at = -WATCHED_S
         self._wake = threading.Event()
@@ -199,7 +199,7 @@ class Sampler:
             return "changed" if changes else "idle"
 
     def _advance(self, time_: float) -> None:
-        """Begin a sample. The history begins again if the clock was set back."""
+        """Begin a sample. Reset the history if the clock was set back."""
         if self.sampled is None or time_ < self.sampled - EVERY_S:
             self.history, self.overall = History(time_), History(time_)
         else:

@@ -26,7 +26,7 @@ delay all clients.
 """
 
 DIRECT = "pyesdb.direct"
-"""The key under which an ASGI server may offer a `Direct` in the state of the scope."""
+"""The key in the ASGI scope's state under which a server may provide a `Direct`."""
 
 
 class Direct(Protocol):

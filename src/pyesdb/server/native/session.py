@@ -183,7 +183,7 @@ def _decode_messages(data: bytes) -> list[m.ToServer]:
 
 
 def _split_into_groups(messages: list[m.ToServer]) -> Iterator[list[m.ToServer]]:
-    """Divide messages into groups that are about as much work as a small message."""
+    """Batch messages, ending each batch at `SMALL_BYTES` bytes or `AT_ONCE` messages."""
     start = size = 0
     for end, message in enumerate(messages, 1):
         size += len(message.body) if isinstance(message, m.Call) else 0

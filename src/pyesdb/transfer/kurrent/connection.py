@@ -63,7 +63,7 @@ class Connection:
     def read_event(
         self, stream: str, revision: int | None, *, timeout: float
     ) -> StreamEvent | None:
-        """Return the first visible event from a revision on, or the last event for None."""
+        """Return the first visible event at or after a revision; for None, the last event."""
         start: dict[str, Any] = {"end": {}} if revision is None else {"revision": revision}
         request = _messages.ReadReq(
             options={
@@ -95,7 +95,7 @@ class Connection:
 
 
 def _to_client_error(error: Any) -> Exception:
-    """A status never means that the stream is missing: a former leader also answers NOT_FOUND."""
+    """Convert a gRPC error. NOT_FOUND does not imply a missing stream: ex-leaders send it too."""
     code, details = error.code().name, error.details() or ""
     if code == "FAILED_PRECONDITION" and "is deleted" in details:
         return errors.StreamIsDeletedError(details)

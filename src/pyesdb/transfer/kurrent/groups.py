@@ -1,4 +1,4 @@
-"""Creates the persistent subscriptions of the source whose state is completely known."""
+"""Recreates each of the source's persistent subscriptions, if its state is fully known."""
 
 from typing import Any
 

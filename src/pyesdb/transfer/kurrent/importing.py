@@ -1,4 +1,4 @@
-"""`import_kurrentdb`: events of a running KurrentDB into a store.
+"""`import_kurrentdb` imports events from a running KurrentDB into a store.
 
 Invariants:
 - Each event is appended with its revision as `first_version`, so it cannot be stored twice.
@@ -51,7 +51,7 @@ def import_kurrentdb(
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
-    """Store the events of a running KurrentDB in order, each once. Repeat it until you switch.
+    """Import a running KurrentDB's events in order, once each. Rerun this until you cut over.
 
     `address` is a connection string of KurrentDB. Ids, types, data, metadata, times and revisions
     are kept. System events and hidden events are left out, and so are the streams in
@@ -236,7 +236,7 @@ class _Import:
         return SourceEvent(old, stream, converted, size, revision)
 
     def _prepare(self, event: Any, state: SourceStream) -> bool:
-        """Make the target's stream ready for an event. Return False to leave the event out."""
+        """Prepare the target stream for an event. Returns False if the event must be skipped."""
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
         if stream in self._next_revisions:
             self._store_batch()

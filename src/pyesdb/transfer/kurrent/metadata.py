@@ -11,7 +11,7 @@ import pyesdb
 from pyesdb.model.encoding import decode_exactly
 
 _SECONDS_END = 2**63 // 10**7 + 1
-"""The first number of seconds that a .NET TimeSpan cannot hold."""
+"""The exclusive upper bound of a .NET TimeSpan, in seconds."""
 _INTEGER_ENDS = {
     "$maxCount": 2**63, "$tb": 2**63, "$maxAge": _SECONDS_END, "$cacheControl": _SECONDS_END,
 }  # fmt: skip

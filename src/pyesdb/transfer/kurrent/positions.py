@@ -9,7 +9,7 @@ SOURCE = "kurrentdb"
 
 
 def tag_of(source: str, old_position: int) -> str:
-    """Return the tag for an old position."""
+    """Return the tag that records a KurrentDB position."""
     return f"{source}:{old_position}"
 
 
@@ -23,7 +23,7 @@ def old_position_of(event: pyesdb.RecordedEvent, source: str) -> int | None:
 
 
 def head_of(store: pyesdb.Store) -> int:
-    """Return the last position of the store, with all appends that were acknowledged so far."""
+    """Return the store's head, including every append acknowledged so far."""
     return store.read_all(backwards=True, limit=1, consistency="linearizable").head
 
 
@@ -43,7 +43,7 @@ def imported_events(
 
 
 def events_at(store: pyesdb.Store, source: str, old_position: int) -> list[pyesdb.RecordedEvent]:
-    """Return the events that had this position."""
+    """Return the imported events that had this position in KurrentDB."""
     return list(store.read_all(select=pyesdb.select.tags(tag_of(source, old_position))))
 
 

@@ -109,12 +109,12 @@ class KurrentSource:
         return 0 if last is None else last.commit_position
 
     def logs_metadata(self) -> bool:
-        """False for a server of PyESDB, whose `$all` has no events for metadata and deletions."""
+        """False if the source is PyESDB, whose `$all` has no metadata or deletion events."""
         first = self._call(lambda: self._read_one_of_all(CALL_S))
         return first is None or (first.stream_name, first.type) != ("$store", "$StoreCreated")
 
     def event_at(self, position: int) -> Any:
-        """Return the first event from a position on. None if the position is inside an event."""
+        """Return the first event at or after a position; None if it points inside an event."""
         errors = self._errors
         invalid = errors.InvalidCommitPositionError, errors.ExceptionThrownByHandlerError
 
@@ -160,12 +160,12 @@ class KurrentSource:
         return self._call(read)
 
     def stream(self, stream: str) -> SourceStream:
-        """Return the state of a stream. A deleted stream is missing."""
+        """Return a stream's state. A deleted stream is reported as missing."""
         state, first = self._read_one_of_stream(stream, 0)
         return SourceStream(state, None if first is None else first.stream_position)
 
     def event_of(self, stream: str, revision: int) -> Any:
-        """Return the first visible event of a stream from a revision on, or None."""
+        """Return a stream's first visible event at or after a revision, or None."""
         return self._read_one_of_stream(stream, revision)[1]
 
     def last_revision(self, stream: str) -> int | None:

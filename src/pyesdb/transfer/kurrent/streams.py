@@ -1,4 +1,4 @@
-"""Gives a stream of the target the deletion, truncation and metadata that it has in the source.
+"""Copies a stream's deletion, truncation and metadata from the source to the target.
 
 Invariant: a stream whose last event was not imported is never changed.
 """
@@ -16,12 +16,12 @@ from pyesdb.transfer.kurrent.positions import old_position_of, tag_of
 from pyesdb.transfer.kurrent.source import SourceStream
 
 PLACEHOLDER = "$Omitted"
-"""The type of the empty events that use up the revisions of events that were left out."""
+"""The event type of empty placeholders, which occupy the revisions of skipped events."""
 _AGE_MAX_S = 100 * 365 * 86_400
 
 
 class TargetStreams:
-    """The streams of the store that is imported into."""
+    """Reads and updates the streams of the import's target store."""
 
     def __init__(self, store: pyesdb.Store, source: str, events_max: int) -> None:
         self._store, self._source, self._events_max = store, source, min(events_max, BATCH)
@@ -120,5 +120,5 @@ def _target_settings(info: pyesdb.StreamInfo | None) -> dict[str, Any]:
 
 
 def _comparable(settings: dict[str, Any]) -> dict[str, Any]:
-    """Return the settings with numbers as `StreamInfo.custom` has them, not as exact digits."""
+    """Convert the settings' exact numbers to the form in `StreamInfo.custom`, for comparison."""
     return msgspec.json.decode(msgspec.json.encode(settings))
