@@ -35,12 +35,12 @@ def copy_events(
     if type(batch) is not int or batch < 1:
         raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}.")
     source_info, target_info = source.info(), target.info()
-    if _identity(source_info) == _identity(target_info):
+    if _store_identity(source_info) == _store_identity(target_info):
         raise pyesdb.RequestError(f"Store {source_info.store_id!r} cannot be copied into itself.")
     supply = StoreEvents(source, select, after, before)
     return engine.run(target, supply, source_id, batch, on_progress, keep_versions=keep_versions)
 
 
-def _identity(store: pyesdb.StoreInfo) -> object:
+def _store_identity(store: pyesdb.StoreInfo) -> object:
     """Return what identifies a store. A server hides `data_dir` from some clients."""
     return store.config.data_dir, store.store_id, store.incarnation, store.created

@@ -160,12 +160,12 @@ def _json_documents(lines: Lines, objects: Iterator[tuple[int, bytes]]) -> Docum
     if first is None:
         return None
     objects = chain([first], objects)
-    if _fields(lines, first[1]).keys() == {"type", "payload"}:
+    if _decode_fields(lines, first[1]).keys() == {"type", "payload"}:
         return Documents(enumerate(_unwrap_eventsourcingdb(lines, objects), 1), cloudevent)
     return Documents(objects, _choose_reader(lines, first[1]))
 
 
-def _fields(lines: Lines, raw: bytes) -> dict[str, msgspec.Raw]:
+def _decode_fields(lines: Lines, raw: bytes) -> dict[str, msgspec.Raw]:
     try:
         return msgspec.json.decode(raw, type=dict[str, msgspec.Raw])
     except (msgspec.MsgspecError, RecursionError) as error:
@@ -173,7 +173,7 @@ def _fields(lines: Lines, raw: bytes) -> dict[str, msgspec.Raw]:
 
 
 def _choose_reader(lines: Lines, raw: bytes) -> Read:
-    fields = _fields(lines, raw)
+    fields = _decode_fields(lines, raw)
     if "specversion" in fields:
         return cloudevent
     if fields.keys() == _PANDAS_SPLIT_FIELDS or bytes(fields.get("stream", b"")).startswith(b"{"):
@@ -226,12 +226,12 @@ def read_native_json(raw: bytes, new: NewId) -> Row:
         cells = Cells(raw, new)
         if cells.names - _FIELDS or not cells.names >= _REQUIRED_FIELDS:
             raise pyesdb.InvalidEvent(str(error)) from None
-        return _to_row(_from_database(cells, _json_columns(cells)), new)
-    _warn_of_text(line)
+        return _to_row(_convert_query_row(cells, _detect_json_encoding(cells)), new)
+    _warn_if_double_encoded(line)
     return _to_row(line, new)
 
 
-def _warn_of_text(line: export_format.Line) -> None:
+def _warn_if_double_encoded(line: export_format.Line) -> None:
     """Warn if data is a string that contains JSON. A query or pandas may have converted it."""
     if line.position is not None or line.metadata or line.tags or bytes(line.data)[:1] != b'"':
         return
@@ -258,7 +258,7 @@ def read_native_csv(raw: bytes, new: NewId) -> Row:
             "data is a Python bytes literal (b'...'): decode the column first."
         )
     cells.required_text("stream")
-    return _to_row(_from_database(cells, "text"), new)
+    return _to_row(_convert_query_row(cells, "text"), new)
 
 
 def _to_row(line: export_format.Line, new_id: NewId) -> Row:
@@ -268,7 +268,7 @@ def _to_row(line: export_format.Line, new_id: NewId) -> Row:
 _FIELDS = set(export_format.Line.__struct_fields__)
 
 
-def _json_columns(cells: Cells) -> Literal["json", "text"] | None:
+def _detect_json_encoding(cells: Cells) -> Literal["json", "text"] | None:
     """Detect whether a query returned its JSON columns as JSON or as text. None if unknown."""
     values = [raw for name in ("metadata", "tags") if (raw := cells.raw(name))]
     if not values:
@@ -276,7 +276,7 @@ def _json_columns(cells: Cells) -> Literal["json", "text"] | None:
     return "text" if any(raw.startswith(b'"') for raw in values) else "json"
 
 
-def _from_database(cells: Cells, columns: Literal["json", "text"] | None) -> export_format.Line:
+def _convert_query_row(cells: Cells, columns: Literal["json", "text"] | None) -> export_format.Line:
     """Convert a row from SQL, pandas or a spreadsheet, allowing nulls and any time format."""
     content_type = cells.text("content_type")
     data = cells.raw("data")

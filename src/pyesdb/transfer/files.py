@@ -54,12 +54,12 @@ def open_for_writing(target: PathOrFile, *, overwrite: bool) -> Generator[Binary
         os.replace(temporary_path, path)
         _sync_folder(folder)
     except OSError as error:
-        _unlink(temporary_path, writer_pid)
+        _delete_unfinished(temporary_path, writer_pid)
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise pyesdb.DiskFull(f"There is no space for {path}: it was not written.") from error
         raise
     except BaseException:
-        _unlink(temporary_path, writer_pid)
+        _delete_unfinished(temporary_path, writer_pid)
         raise
 
 
@@ -113,7 +113,7 @@ def _sync_folder(folder: str) -> None:
         os.close(fd)
 
 
-def _unlink(path: str, writer_pid: int) -> None:
+def _delete_unfinished(path: str, writer_pid: int) -> None:
     """Delete an unfinished file. A forked child must not delete the file of its parent."""
     if os.getpid() == writer_pid:
         with suppress(FileNotFoundError):

@@ -74,7 +74,7 @@ def _skip_number(_: str) -> None:
 _OBJECTS = json.JSONDecoder(parse_int=_skip_number, parse_float=_skip_number)
 
 
-class _Blocks(io.RawIOBase):
+class _RawReader(io.RawIOBase):
     """Adapts any object with `read` to a raw file, so that it can be buffered and peeked."""
 
     def __init__(self, source: Any) -> None:
@@ -102,7 +102,7 @@ class _Blocks(io.RawIOBase):
 
 
 def _to_buffered(source: Any) -> io.BufferedReader:
-    return io.BufferedReader(_Blocks(source), _BLOCK)
+    return io.BufferedReader(_RawReader(source), _BLOCK)
 
 
 class _Utf8Transcoder:
@@ -167,12 +167,12 @@ class Lines(Iterator[bytes]):
         if self._peek().startswith(b"\x1f\x8b"):
             self._file = _to_buffered(gzip.GzipFile(fileobj=self._file))
         elif self._peek().startswith(b"\x28\xb5\x2f\xfd"):
-            self._file = _to_buffered(self._zstd())
+            self._file = _to_buffered(self._open_zstd())
         for magic, description in _UNSUPPORTED_FORMATS.items():
             if self._peek().startswith(magic):
                 raise self.invalid(f"not a file of events but {description}", 1)
 
-    def _zstd(self) -> Any:
+    def _open_zstd(self) -> Any:
         if (zstd := zstd_module()) is None:
             raise self.invalid(
                 'it is compressed with zstd: pip install "pyesdb[zstd]", or unpack it '
@@ -302,11 +302,11 @@ class _JsonScanner:
         self._ended = False
         self._text = ""
         if first:
-            self._add(first)
+            self._append_block(first)
         else:
             lines.number += 1
 
-    def _add(self, block: bytes) -> None:
+    def _append_block(self, block: bytes) -> None:
         try:
             text = self._decoder.decode(block, final=not block)
         except UnicodeDecodeError as error:
@@ -324,7 +324,7 @@ class _JsonScanner:
             self._offset = end
             if end < len(self._text) or self._ended:
                 return self._text[end : end + 1]
-            self._add(self._lines.read_block(0))
+            self._append_block(self._lines.read_block(0))
 
     def skip(self) -> None:
         """Skip one character."""
@@ -339,7 +339,7 @@ class _JsonScanner:
                 self._uncounted_lines = text.count("\n")
                 self._offset = end
                 return text.encode()
-            self._add(self._lines.read_block(len(self._text) - self._offset))
+            self._append_block(self._lines.read_block(len(self._text) - self._offset))
 
     def _end(self) -> int:
         """Return the offset at which the current object ends, or 0 if more text is needed."""

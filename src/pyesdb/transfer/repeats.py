@@ -370,7 +370,7 @@ def _is_same(sought: _FileEvent, event: pyesdb.RecordedEvent) -> bool:
     """True if the stored event equals the event in the file."""
     expected = sought.row.event
     has_same_content = (
-        _comparable(expected.metadata) == _comparable(event.metadata)
+        _core_metadata(expected.metadata) == _core_metadata(event.metadata)
         and (expected.data == event.data or _normalise(expected.data) == _normalise(event.data))
     ) or bool(event.redacted)  # the file still has the values that were replaced
     return (
@@ -381,7 +381,7 @@ def _is_same(sought: _FileEvent, event: pyesdb.RecordedEvent) -> bool:
     )
 
 
-def _comparable(metadata: Mapping[str, Any]) -> Mapping[str, Any]:
+def _core_metadata(metadata: Mapping[str, Any]) -> Mapping[str, Any]:
     """Strip the CloudEvent attributes that version 0.1.0 did not record from the metadata."""
     cloudevent = metadata.get("cloudevent")
     if not isinstance(cloudevent, dict):

@@ -66,7 +66,7 @@ class ExportFile:
 
     def __init__(self, lines: Lines, first: bytes, *, allow_partial: bool) -> None:
         self.lines = lines
-        self.first = _with_lf(first)
+        self.first = _crlf_to_lf(first)
         self.last_skipped: SkippedEvent | None = None
         self.skipped = 0
         self._allow_partial = allow_partial
@@ -89,7 +89,7 @@ class ExportFile:
     def check(self) -> None:
         """Read the whole export. Raises InvalidExport if it was modified, but not if truncated."""
         try:
-            for _ in self._lines():
+            for _ in self._read_lines():
                 pass
         except TruncatedExport:
             pass
@@ -104,9 +104,9 @@ class ExportFile:
 
     def _events(self, past: int) -> Iterator[SourceEvent]:
         last = self.after
-        for raw in self._lines():
-            line = self._line(raw)
-            last = self._position(line, last)
+        for raw in self._read_lines():
+            line = self._decode_line(raw)
+            last = self._check_position(line, last)
             if line.id is None:
                 raise self.lines.invalid("every event of an export must have an id")
             stream = self._stream(line.stream)
@@ -116,11 +116,11 @@ class ExportFile:
                 continue
             yield SourceEvent(last, stream, self._event(line, line.id), len(raw), line.version)
 
-    def _lines(self) -> Iterator[bytes]:
+    def _read_lines(self) -> Iterator[bytes]:
         """Yield the event lines, then check their count and digest against the trailer."""
         digest = blake2b(self.first, digest_size=32)
         for count, line in enumerate(self.lines):
-            raw = _with_lf(line)
+            raw = _crlf_to_lf(line)
             if raw.startswith(export_format.TRAILER_KEY):
                 self._check_trailer(raw, count, digest.hexdigest())
                 return
@@ -128,7 +128,7 @@ class ExportFile:
             yield raw
         raise self.lines.truncated_error("its last line, which marks it as complete, is missing")
 
-    def _line(self, raw: bytes) -> export_format.Line:
+    def _decode_line(self, raw: bytes) -> export_format.Line:
         try:
             raw.decode()  # the decoder does not check the encoding of data
             return export_format.decode_line(raw)
@@ -152,7 +152,7 @@ class ExportFile:
             return self.lines.truncated_error("its last line is incomplete")
         return self.lines.invalid(str(error))
 
-    def _position(self, line: export_format.Line, last: int) -> int:
+    def _check_position(self, line: export_format.Line, last: int) -> int:
         position = line.position
         if position is None or not last < position <= self.header.head:
             raise self.lines.invalid(
@@ -176,7 +176,7 @@ class ExportFile:
             raise self.lines.invalid("there is more data after the end of the export")
 
 
-def _with_lf(line: bytes) -> bytes:
+def _crlf_to_lf(line: bytes) -> bytes:
     """Restore the LF line end, which some Windows programs change to CRLF."""
     return line[:-2] + b"\n" if line.endswith(b"\r\n") else line
 
@@ -208,7 +208,7 @@ class StoreEvents:
             self._last_position = event.position
             copy = export_format.copy_of(event, event.id)
             stream = export_format.stream_of(event.stream)
-            yield SourceEvent(event.position, stream, copy, _size(event), event.version)
+            yield SourceEvent(event.position, stream, copy, _estimate_size(event), event.version)
 
     def _find_last_stored(self, past: int) -> None:
         """Find the last event that an earlier run stored. An event visible now was visible then."""
@@ -226,7 +226,7 @@ class StoreEvents:
         """Nothing to record: the ids of the events are sufficient proof."""
 
 
-def _size(event: pyesdb.RecordedEvent) -> int:
+def _estimate_size(event: pyesdb.RecordedEvent) -> int:
     names = len(event.type) + sum(map(len, event.tags))
     metadata = event.metadata
     return (

@@ -48,7 +48,7 @@ def parse_time(value: object, name: str, *, utc: bool = False) -> datetime:
         raise pyesdb.InvalidEvent(f"{name} must be a time, not {value!r:.60}.")
     text = value.strip()
     try:
-        time = _parse(re.sub(r" ?(UTC|GMT)$", "+00:00", text))
+        time = _parse_datetime(re.sub(r" ?(UTC|GMT)$", "+00:00", text))
     except ValueError:
         # 31/01/2024 is refused, too: otherwise an import would stop at the first of February
         problem = "is not a time"
@@ -69,7 +69,7 @@ def _from_unix_time(value: float, per_second: int) -> datetime:
     return _EPOCH + timedelta(seconds=seconds, microseconds=rest * 1_000_000 // per_second)
 
 
-def _parse(text: str) -> datetime:
+def _parse_datetime(text: str) -> datetime:
     """Parse ISO 8601 or one of `_FORMS`. Raises ValueError."""
     try:
         return datetime.fromisoformat(text)
@@ -87,11 +87,11 @@ def _as_iso(parts: dict[str, str]) -> str:
         if not 1 <= hour <= 12:
             raise ValueError("AM and PM need an hour from 1 to 12")
         hour = hour % 12 + (12 if parts["half"] == "p" else 0)
-    date = f"{parts['year']}-{_month(parts['month']):02}-{int(parts['day']):02}"
+    date = f"{parts['year']}-{_parse_month(parts['month']):02}-{int(parts['day']):02}"
     return f"{date}T{hour:02}{parts['rest']}{parts['zone'].upper()}"
 
 
-def _month(word: str) -> int:
+def _parse_month(word: str) -> int:
     for number, name in enumerate(_MONTHS, 1):
         if name.startswith(word):
             return number

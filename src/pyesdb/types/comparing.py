@@ -33,12 +33,12 @@ class Difference(NamedTuple):
 
 def difference(decoded: Any, original: Any) -> Difference | None:
     """Return the first part that would be lost or changed, or None if the content is the same."""
-    if _equal(decoded, original) or _has_same_encoding(decoded, original):
+    if _is_equal(decoded, original) or _has_same_encoding(decoded, original):
         return None
-    return _difference(decoded, original, ())
+    return _find_difference(decoded, original, ())
 
 
-def _equal(decoded: Any, original: Any) -> bool:
+def _is_equal(decoded: Any, original: Any) -> bool:
     try:
         return bool(decoded == original)
     except Exception:  # noqa: BLE001  (the user's __eq__, or arrays)
@@ -68,7 +68,7 @@ def _class_counts(value: Any) -> Counter[type]:
     cls = cast("Any", type(value))
     counts = Counter[type]([cls] if _kind(cls) == "dataclass" else [])
     if _kind(cls) or isinstance(value, (Mapping, list, tuple, AbstractSet)):
-        for part in (_parts(value, unordered=False) or {}).values():
+        for part in (_members_of(value, unordered=False) or {}).values():
             counts.update(_class_counts(part))
     return counts
 
@@ -77,15 +77,15 @@ _packer = msgspec.msgpack.Encoder()
 _unpacker = msgspec.msgpack.Decoder()
 
 
-def _difference(decoded: Any, original: Any, path: Path) -> Difference | None:
-    if _equal(decoded, original):
+def _find_difference(decoded: Any, original: Any, path: Path) -> Difference | None:
+    if _is_equal(decoded, original):
         return None
     new, old = cast("Any", type(decoded)), cast("Any", type(original))
     kinds = {_kind(new), _kind(old)}
     if len(kinds) == 2 and kinds & {None, "pydantic"}:  # one is a dictionary, or encoded as one
-        return _difference(_to_document(decoded), _to_document(original), path)
+        return _find_difference(_to_document(decoded), _to_document(original), path)
     unordered = issubclass(new, AbstractSet) or issubclass(old, AbstractSet)
-    new_parts, old_parts = _parts(decoded, unordered), _parts(original, unordered)
+    new_parts, old_parts = _members_of(decoded, unordered), _members_of(original, unordered)
     if new_parts is None or old_parts is None:
         if _is_same_scalar(decoded, original):
             return None
@@ -104,7 +104,7 @@ def _compare_parts(
                 f"{_format_path((*path, name))} would be lost",
                 f"annotate {_format_path(path)} with {kind}, or leave it out",
             )
-        if mismatch := _difference(decoded[name], value, (*path, name)):
+        if mismatch := _find_difference(decoded[name], value, (*path, name)):
             return mismatch
     if isinstance(owner, (list, tuple)) and len(decoded) > len(original):
         return _describe_change(list(decoded.values()), cast("object", owner), path)
@@ -148,7 +148,7 @@ def _is_same_scalar(new: Any, old: Any) -> bool:
         return False
     if isinstance(new, bytes) or isinstance(old, (bytes, bytearray)):
         left, right = (v.encode() if isinstance(v, str) else v for v in (new, old))
-        return _equal(left, right)
+        return _is_equal(left, right)
     for left, right in ((new, old), (old, new)):
         if type(left) is date and isinstance(right, datetime):
             return datetime.combine(left, time.min) == right.replace(tzinfo=None)
@@ -162,7 +162,7 @@ def _converts_to(value: Any, other: Any) -> bool:
         converted = msgspec.convert(value, cast("Any", type(other)), strict=False)
     except (TypeError, ValueError):
         return False
-    return _equal(converted, other) or (
+    return _is_equal(converted, other) or (
         type(converted) is datetime and _is_same_scalar(converted, other)
     )
 
@@ -171,7 +171,7 @@ def _to_document(value: Any) -> Any:
     return encoding.decode_json(encoding.encode(value, "data"), "data")
 
 
-def _parts(value: Any, unordered: bool) -> Mapping[Any, Any] | None:  # noqa: FBT001
+def _members_of(value: Any, unordered: bool) -> Mapping[Any, Any] | None:  # noqa: FBT001
     """Return the members of a container or the fields of an object, or None for a scalar."""
     if isinstance(value, Mapping):
         items = cast("Mapping[Any, Any]", value)

@@ -55,7 +55,7 @@ def check_for_clients(cert: Path, key: Path) -> ValidCertificate:
                 f"allowed for servers, and have one of these keys: {', '.join(x509.COMMON_KEYS)}"
             )
         warnings.append(f"Some clients will refuse the certificate {cert}: {_reason(error)}")
-    elif reason := _reason(_handshake(server, strict)) or _missing_key_id(chain[0]):
+    elif reason := _reason(_handshake(server, strict)) or _key_id_problem(chain[0]):
         warnings.append(
             f"Clients on Python 3.13 or later will refuse the certificate {cert}: {reason}"
         )
@@ -79,7 +79,7 @@ def check_for_nodes(
     """
     with _report_read_errors(cert, key, ca):
         server, client = _server_context(cert, key), _client_context(ca)
-        _trust(server, ca)
+        _load_authorities(server, ca)
         client.load_cert_chain(cert, key, password=lambda: "")
         context, chain = _server_context(cert, key), _read_chain(cert, ca)
     _check_dates(cert, chain[0])
@@ -142,11 +142,11 @@ def _server_context(cert: Path, key: Path) -> ssl.SSLContext:
 
 def _client_context(ca: Path | None) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    _trust(context, ca)
+    _load_authorities(context, ca)
     return context
 
 
-def _trust(context: ssl.SSLContext, ca: Path | None) -> None:
+def _load_authorities(context: ssl.SSLContext, ca: Path | None) -> None:
     if ca is None:
         context.load_default_certs()
     else:
@@ -171,7 +171,7 @@ def _check_dates(cert: Path, leaf: x509.X509) -> None:
         )
 
 
-def _missing_key_id(leaf: x509.X509) -> str:
+def _key_id_problem(leaf: x509.X509) -> str:
     """Check the key id here: OpenSSL needs the issuer for that, and a single server may lack it."""
     is_missing = not (leaf.is_self_issued or leaf.authority_key_id)
     return "it has no authorityKeyIdentifier" if is_missing else ""

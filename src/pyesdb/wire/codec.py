@@ -245,20 +245,20 @@ def encode_answer(answer: object) -> bytes:
     try:
         return _encoder.encode(answer)
     except OverflowError:
-        return _encoder.encode(_with_long_integers(answer))
+        return _encoder.encode(_wrap_long_integers(answer))
 
 
-def _with_long_integers(value: Any) -> Any:
+def _wrap_long_integers(value: Any) -> Any:
     """Wrap integers beyond 64 bits (in metadata) in a MessagePack extension, as decimal text."""
     if isinstance(value, int) and not -(2**63) <= value < 2**64:
         return msgspec.msgpack.Ext(1, b"%d" % value)
     if isinstance(value, msgspec.Struct):
-        return replace(value, **_with_long_integers(msgspec.structs.asdict(value)))
+        return replace(value, **_wrap_long_integers(msgspec.structs.asdict(value)))
     if isinstance(value, dict):
         pairs = cast("dict[Any, Any]", value).items()
-        return {key: _with_long_integers(part) for key, part in pairs}
+        return {key: _wrap_long_integers(part) for key, part in pairs}
     if isinstance(value, (list, tuple)):
-        return [_with_long_integers(part) for part in cast("list[Any]", value)]
+        return [_wrap_long_integers(part) for part in cast("list[Any]", value)]
     return value
 
 

@@ -20,14 +20,14 @@ _texts = msgspec.json.Decoder(dict[int, str]).decode
 def events_of(columns: Columns, origin: Origin) -> list[RecordedEvent]:
     """Return the events of a page. Raises RequestError if its columns do not match."""
     try:
-        return _events(columns, origin)
+        return _build_events(columns, origin)
     except KeyError as error:
         raise RequestError(f"Malformed page: no stream or type has the number {error}") from None
     except (msgspec.MsgspecError, StructError, ValueError) as error:
         raise RequestError(f"Malformed page: {error}") from None
 
 
-def _events(columns: Columns, origin: Origin) -> list[RecordedEvent]:
+def _build_events(columns: Columns, origin: Origin) -> list[RecordedEvent]:
     positions = _list(b"[%b]" % columns.positions)
     count = len(positions)
     times, content_types = _times(columns.times), _texts(columns.content_types)

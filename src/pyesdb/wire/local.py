@@ -23,7 +23,7 @@ def is_loopback(host: str) -> bool:
         return False
 
 
-def _path(host: str, port: int) -> Path:
+def _token_path(host: str, port: int) -> Path:
     """Return an address's token file. Raises RuntimeError if the user has no home directory."""
     base = Path(os.environ.get("XDG_STATE_HOME") or "~/.local/state").expanduser()
     return base / "pyesdb" / f"{host.replace(':', '_')}-{port}.token"
@@ -32,7 +32,7 @@ def _path(host: str, port: int) -> Path:
 @contextmanager
 def local_token(host: str, port: int) -> Generator[Secret]:
     """Keep a new token in the file while a server listens. Raises OSError, RuntimeError."""
-    path, secret = _path(host, port), new_secret()
+    path, secret = _token_path(host, port), new_secret()
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     staging = path.with_suffix(f".{os.getpid()}")
     staging.unlink(missing_ok=True)
@@ -43,7 +43,7 @@ def local_token(host: str, port: int) -> Generator[Secret]:
     try:
         yield secret
     finally:
-        if _read(path) == secret:  # else the next server has replaced it
+        if _read_token(path) == secret:  # else the next server has replaced it
             path.unlink(missing_ok=True)
 
 
@@ -51,14 +51,14 @@ def find_local_token(host: str, port: int) -> tuple[str, Secret]:
     """Return the address that has this user's local token, and the token; else `host` and ""."""
     for address in _NAMES.get(host, (host,)):
         try:
-            if secret := _read(_path(address, port)):
+            if secret := _read_token(_token_path(address, port)):
                 return address, secret
         except RuntimeError:
             break
     return host, Secret("")
 
 
-def _read(path: Path) -> Secret:
+def _read_token(path: Path) -> Secret:
     try:
         return Secret(path.read_text("utf-8").strip())
     except (OSError, UnicodeDecodeError):

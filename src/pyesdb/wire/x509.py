@@ -72,10 +72,10 @@ def chain_of(leaf: X509, others: Sequence[X509]) -> list[X509]:
 
 def _parse_certificate(der: bytes) -> X509:
     signed = _values(_values(der)[0])[0]
-    fields = [(tag, value) for tag, value in _elements(signed) if tag != _VERSION]
+    fields = [(tag, value) for tag, value in _iter_der(signed) if tag != _VERSION]
     serial, _, issuer, validity, subject, public_key = [value for _, value in fields[:6]]
-    not_before, not_after = [_parse_time(tag, value) for tag, value in _elements(validity)]
-    oids = [value for tag, value in _elements(_values(public_key)[0]) if tag == _OID]
+    not_before, not_after = [_parse_time(tag, value) for tag, value in _iter_der(validity)]
+    oids = [value for tag, value in _iter_der(_values(public_key)[0]) if tag == _OID]
     sequences = [_values(value)[0] for tag, value in fields[6:] if tag == _EXTENSIONS]
     extensions = {parts[0]: parts[-1] for parts in map(_values, _values(b"".join(sequences)))}
     return X509(
@@ -99,10 +99,10 @@ def _parse_time(tag: int, value: bytes) -> datetime:
 
 
 def _values(der: bytes) -> list[bytes]:
-    return [value for _, value in _elements(der)]
+    return [value for _, value in _iter_der(der)]
 
 
-def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
+def _iter_der(der: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the tag and content of each DER element."""
     at = 0
     while at < len(der):

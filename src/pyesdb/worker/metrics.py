@@ -66,32 +66,32 @@ class Meter:
         }
         lines: list[str] = []
         for metric, (text, values) in gauges.items():
-            lines += _header(metric, "gauge", text)
-            lines += self._samples(metric, values)
+            lines += _format_header(metric, "gauge", text)
+            lines += self._format_samples(metric, values)
         with self._mutex:
-            lines += _header("failures_total", "counter", "Failed attempts and turns.")
-            lines += self._samples("failures_total", self._failures)
-            lines += self._histogram()
+            lines += _format_header("failures_total", "counter", "Failed attempts and turns.")
+            lines += self._format_samples("failures_total", self._failures)
+            lines += self._format_histogram()
         return "\n".join(lines) + "\n"
 
-    def _samples(self, metric: str, values: float | Mapping[str, float]) -> list[str]:
+    def _format_samples(self, metric: str, values: float | Mapping[str, float]) -> list[str]:
         if not isinstance(values, Mapping):
             return [f"pyesdb_worker_{metric} {values}"]
-        return [_sample(metric, name, values.get(name, 0)) for name in self._buckets]
+        return [_format_sample(metric, name, values.get(name, 0)) for name in self._buckets]
 
-    def _histogram(self) -> Iterator[str]:
+    def _format_histogram(self) -> Iterator[str]:
         text = "Durations of a consumer's handler, or of a projection's batches."
-        yield from _header("handler_seconds", "histogram", text)
+        yield from _format_header("handler_seconds", "histogram", text)
         for name, buckets in self._buckets.items():
             for bound, calls in zip((*_BOUNDS, "+Inf"), accumulate(buckets), strict=True):
-                yield _sample("handler_seconds_bucket", name, calls, f',le="{bound}"')
-            yield _sample("handler_seconds_sum", name, self._seconds[name])
-            yield _sample("handler_seconds_count", name, sum(buckets))
+                yield _format_sample("handler_seconds_bucket", name, calls, f',le="{bound}"')
+            yield _format_sample("handler_seconds_sum", name, self._seconds[name])
+            yield _format_sample("handler_seconds_count", name, sum(buckets))
 
 
-def _header(metric: str, kind: str, text: str) -> list[str]:
+def _format_header(metric: str, kind: str, text: str) -> list[str]:
     return [f"# HELP pyesdb_worker_{metric} {text}", f"# TYPE pyesdb_worker_{metric} {kind}"]
 
 
-def _sample(metric: str, name: str, value: float, labels: str = "") -> str:
+def _format_sample(metric: str, name: str, value: float, labels: str = "") -> str:
     return f'pyesdb_worker_{metric}{{name="{name.translate(_ESCAPES)}"{labels}}} {value}'

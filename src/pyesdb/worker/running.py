@@ -98,8 +98,8 @@ class Run:
 
     def loops(self) -> list[Coroutine[Any, Any, None]]:
         """Return the coroutines that must run concurrently. They end after `stop`."""
-        follow = self._follow if self._timeout_s is None else self._until_idle
-        steps = [follow, *[self._serve] * self._declaration.concurrency]
+        follow = self._follow if self._timeout_s is None else self._poll_until_idle
+        steps = [follow, *[self._serve_turns] * self._declaration.concurrency]
         return [self._run_loop(step) for step in steps]
 
     async def _run_loop(self, step: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -141,7 +141,7 @@ class Run:
 
     # -- reports
 
-    async def _report(self, cursor: bytes) -> bytes:
+    async def _fetch_report(self, cursor: bytes) -> bytes:
         """Update the schedule with the stores changed since `cursor`. Return the next cursor."""
         request = ChangedStores(self._declaration.prefix, self._declaration.tags, cursor)
         self._requested_at = min(self._requested_at, time.monotonic())
@@ -158,7 +158,7 @@ class Run:
                 # register first, so that no change after the report is missed
                 changed.add(self._report_waiter)
                 try:
-                    cursor = await self._report(cursor)
+                    cursor = await self._fetch_report(cursor)
                 except _OUTAGES as error:
                     logger.debug("The worker is waiting for the database: %s", error)
                     await resolve(self._report_waiter.wait(OUTAGE_PAUSE_S))
@@ -168,7 +168,7 @@ class Run:
         finally:
             changed.discard(self._report_waiter)
 
-    async def _until_idle(self) -> None:
+    async def _poll_until_idle(self) -> None:
         """Give every job a turn, repeating until a round runs no handler.
 
         This does not depend on notices, which may arrive later than the commits.
@@ -177,7 +177,7 @@ class Run:
         self._turns.worked = True
         while self._turns.worked and not self._stopped:
             self._turns.worked = False
-            await self._report(b"")
+            await self._fetch_report(b"")
             while not self._stopped:
                 if self.schedule.is_idle() and not self._turns.worked:
                     return
@@ -199,7 +199,7 @@ class Run:
             self._idle.pop(waiter, None)
             waiter.wake()
 
-    async def _serve(self) -> None:
+    async def _serve_turns(self) -> None:
         waiter, schedule = self._new_waiter(), self.schedule
         while True:
             self._idle[waiter] = None  # first, so that no wake-up after `take` is missed
@@ -219,9 +219,9 @@ class Run:
                 await self._turns.release(work)
                 await resolve(self._backend.close_files(work.store_id))
             else:
-                await self._turn(work)
+                await self._run_turn(work)
 
-    async def _turn(self, job: Job) -> None:
+    async def _run_turn(self, job: Job) -> None:
         turn, due, paused = ActiveTurn(job), inf, False
         try:
             due = await self._turns.run(turn)

@@ -170,7 +170,7 @@ class Schedule:
                 due, _, job = heapq.heappop(self._timers)
                 if due == job.due and not job.running:
                     self._queue(job, self._fresh)
-            if len(self._open) > OPEN_MAX or self._next_close() <= now:
+            if len(self._open) > OPEN_MAX or self._next_close_time() <= now:
                 return self._open.popitem(last=False)[0]
             queues = self._fresh, self._backlog
             self._turns += 1
@@ -228,7 +228,7 @@ class Schedule:
             current = {item[2]: item for item in self._timers if item[0] == item[2].due}
             self._timers = sorted(current.values())
 
-    def _next_close(self) -> float:
+    def _next_close_time(self) -> float:
         return next(iter(self._open.values()), inf) + OPEN_S
 
     def next_time(self) -> float:
@@ -236,7 +236,7 @@ class Schedule:
         with self._mutex:
             if self._fresh.next_name() or self._backlog.next_name() or len(self._open) > OPEN_MAX:
                 return 0.0
-            return min(self._timers[0][0] if self._timers else inf, self._next_close())
+            return min(self._timers[0][0] if self._timers else inf, self._next_close_time())
 
     def is_idle(self) -> bool:
         """True if no job is running or queued."""
@@ -244,7 +244,7 @@ class Schedule:
             waiting = (due == job.due for due, _, job in self._timers)
             return not (self._fresh or self._backlog or self._running or any(waiting))
 
-    def _in_progress(self) -> list[tuple[Job, float]]:
+    def _active_turns(self) -> list[tuple[Job, float]]:
         detached = [(job, start) for (job, _), start in self._detached.items()]
         return sorted([*detached, *self._running.items()], key=lambda turn: turn[1])
 
@@ -252,7 +252,7 @@ class Schedule:
         """Return the lag of each lagging store in seconds, grouped by the plan's name."""
         with self._mutex:
             jobs = [job for tenant in self._tenants.values() for job in tenant.jobs]
-            starts = dict(reversed(self._in_progress()))
+            starts = dict(reversed(self._active_turns()))
         lags = {plan.name: list[float]() for plan in self._plans}
         for job in jobs:
             if (since := min(job.lags_since, starts.get(job, inf))) < inf:
@@ -263,7 +263,7 @@ class Schedule:
         """Count the tenants, and list the failures and the turns."""
         with self._mutex:
             jobs = [job for tenant in self._tenants.values() for job in tenant.jobs]
-            stores, running = len(self._tenants), self._in_progress()
+            stores, running = len(self._tenants), self._active_turns()
             busy = {job.tenant for job in (*self._fresh, *self._backlog, *dict(running))}
         turns = tuple(
             Turn(job.tenant.store_id, job.plan.name, timedelta(seconds=max(0, now - start)))

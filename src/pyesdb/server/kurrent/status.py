@@ -73,14 +73,14 @@ def failure_of(error: BaseException) -> Failure:
     if isinstance(error, Failure):
         return error
     if isinstance(error, e.PyesdbError):
-        return _failure_of_store(error, mask_secrets(message_of(error).render(TERMS)))
+        return _convert_store_error(error, mask_secrets(message_of(error).render(TERMS)))
     if isinstance(error, DecodeError):
         return Failure(Code.INVALID_ARGUMENT, "The request is not a valid message of this method.")
     logger.error("A call of a KurrentDB client failed.", exc_info=error)
     return Failure(Code.UNKNOWN, "Exception was thrown by handler. The server's log has details.")
 
 
-def _failure_of_store(error: e.PyesdbError, text: str) -> Failure:
+def _convert_store_error(error: e.PyesdbError, text: str) -> Failure:
     match error:
         case e.Unauthenticated():
             hint = "The password is the access token, and most clients send it only with TLS."

@@ -26,7 +26,7 @@ Otherwise each sample would replace all rings when more than RINGS_MAX series ke
 """
 
 
-def _step_of(time: float, step: int) -> int:
+def _step_index(time: float, step: int) -> int:
     """Return the index of the last step boundary before `time`."""
     return ceil(time / step) - 1
 
@@ -46,8 +46,8 @@ class _Ring:
         """Record that the series was `old` up to time `before`, and is `new` now."""
         slope = (new - old) / (now - before)
         for name, (step, steps) in PERIODS.items():
-            last = _step_of(now, step)
-            count = min(steps, last - _step_of(self.changed, step))
+            last = _step_index(now, step)
+            count = min(steps, last - _step_index(self.changed, step))
             if count:
                 times = range((last - count + 1) * step, last * step + 1, step)
                 added = [old + slope * max(0.0, time - before) for time in times]
@@ -107,14 +107,14 @@ class History:
     ) -> Trace:
         """Combine series over a period. Pass each series as (key, last value)."""
         step, steps = PERIODS[period]
-        last = _step_of(self.now, step)
+        last = _step_index(self.now, step)
         constants: list[float] = []
         arrays: list[array[float]] = []
         since = max(since, self.began)
         for key, value in series:
             ring = self._rings.get(key)
             since = max(since, self._lost_until if ring is None else ring.since)
-            unchanged_steps = steps if ring is None else last - _step_of(ring.changed, step)
+            unchanged_steps = steps if ring is None else last - _step_index(ring.changed, step)
             if ring is None or unchanged_steps >= steps:
                 constants.append(value)
             else:

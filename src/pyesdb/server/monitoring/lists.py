@@ -37,7 +37,7 @@ _STORE_SORT_VALUES: dict[m.StoreOrder, Callable[[SampledStore], float]] = {
     "streams": lambda store: store.sample.figures.streams,
     "size": lambda store: store.sample.figures.file_bytes,
     "lag": lambda store: store.lag_s,
-    "last_event": lambda store: _last_event(store),  # noqa: PLW0108  (defined below)
+    "last_event": lambda store: _last_event_time(store),  # noqa: PLW0108  (defined below)
 }
 _SUBSCRIPTION_SORT_VALUES: dict[m.SubscriptionOrder, Callable[[SampledSubscription], float]] = {
     "attention": lambda subscription: (
@@ -52,7 +52,7 @@ _SUBSCRIPTION_SORT_VALUES: dict[m.SubscriptionOrder, Callable[[SampledSubscripti
 }
 
 
-def _last_event(store: SampledStore) -> float:
+def _last_event_time(store: SampledStore) -> float:
     return store.sample.last_event.timestamp() if store.sample.last_event else 0
 
 
@@ -66,7 +66,7 @@ def _search_words(search: str) -> list[str]:
     return words
 
 
-def _has_all(words: list[str], *texts: str) -> bool:
+def _has_all_words(words: list[str], *texts: str) -> bool:
     text = " ".join(texts).casefold()
     return all(word in text for word in words)
 
@@ -113,7 +113,7 @@ class MonitoringQueries:
         if tags := set(request.tags):
             stores = [store for store in stores if tags.issubset(store.settings.get("tags", ()))]
         if words := _search_words(request.search):
-            stores = [store for store in stores if _has_all(words, *_searchable_texts(store))]
+            stores = [store for store in stores if _has_all_words(words, *_searchable_texts(store))]
         is_fresh = sampler.refresh(stores)
         with sampler.mutex:
             stores = _filter_stores(stores, request)
@@ -251,7 +251,7 @@ class MonitoringQueries:
                     if (
                         request.name in (None, name)
                         and (request.show == "all" or subscription.attention)
-                        and (not words or _has_all(words, store_id, name))
+                        and (not words or _has_all_words(words, store_id, name))
                     ):
                         names = (name, store_id) if request.sort == "name" else (store_id, name)
                         keyed.append(((sort_value(subscription), *names), (store, name)))
@@ -304,5 +304,5 @@ def _filter_stores(stores: list[SampledStore], request: m.ListStoreRows) -> list
     return [
         store
         for store in stores
-        if store.sample.is_read and (_last_event(store) > since) == show_active
+        if store.sample.is_read and (_last_event_time(store) > since) == show_active
     ]

@@ -36,7 +36,7 @@ def page_of(
     if request.descending and not reverse:
         keyed = (((-key[0], key[1], key[2]), item) for key, item in keyed)
     if request.after:
-        after = _decode(request)
+        after = _decode_cursor(request)
         keyed = (pair for pair in keyed if (pair[0] < after if reverse else pair[0] > after))
     page = (heapq.nlargest if reverse else heapq.nsmallest)(limit + 1, keyed, key=itemgetter(0))
     next_page = None
@@ -47,7 +47,7 @@ def page_of(
     return [item for _, item in page], next_page
 
 
-def _decode(request: ListStoreRows | ListSubscriptionRows) -> Key:
+def _decode_cursor(request: ListStoreRows | ListSubscriptionRows) -> Key:
     try:
         sort, descending, key = _cursor_decoder.decode(urlsafe_b64decode(request.after + "=="))
     except (msgspec.MsgspecError, ValueError):

@@ -118,13 +118,13 @@ class SampledStore:
             subscription.moved = (
                 previous.moved if previous and is_unmoved else to_datetime(int(now * 1e6))
             )
-            subscription.attention = _problems(store_id, subscription, now)
+            subscription.attention = _find_problems(store_id, subscription, now)
             attention += subscription.attention
         self.subscriptions, self.attention = subscriptions, attention
         self.lag_s = max([sub.lag_s for sub in subscriptions.values()], default=0.0)
 
 
-def _problems(store_id: str, sampled: SampledSubscription, now: float) -> list[Attention]:
+def _find_problems(store_id: str, sampled: SampledSubscription, now: float) -> list[Attention]:
     problems: list[Attention] = []
     name = sampled.figures.name
     if sampled.figures.parked:

@@ -185,7 +185,7 @@ class Sampler:
         disk_free = shutil.disk_usage(self.database.node.base).free
         with self.mutex:
             self._follow_catalog()
-            self._advance(now())
+            self._begin_sample(now())
             first_reads, changes = 0, 0
             for incarnation, store in self._stores.items():
                 store.update(by_incarnation.get(incarnation, store.sample), self.history.now)
@@ -198,7 +198,7 @@ class Sampler:
                 return "backlog"
             return "changed" if changes else "idle"
 
-    def _advance(self, time_: float) -> None:
+    def _begin_sample(self, time_: float) -> None:
         """Begin a sample. Reset the history if the clock was set back."""
         if self.sampled is None or time_ < self.sampled - EVERY_S:
             self.history, self.overall = History(time_), History(time_)

@@ -38,7 +38,7 @@ async def connect(service: Service, scope: Scope, receive: Receive, send: Send) 
     try:
         session = Session(service, await service.identify(scope), address_of(scope))
     except PyesdbError as error:
-        await _refuse(scope, receive, send, error)
+        await _reject_handshake(scope, receive, send, error)
     else:
         await session.run(scope, receive, send)
 
@@ -91,7 +91,7 @@ class Session(Observer):
         self._receiving = True
         await self.sender.may_receive.wait()
         turn_end = time.perf_counter() + TURN_S
-        for group in _split_into_groups(_decode_messages(data)):
+        for group in _batch_messages(_decode_messages(data)):
             if time.perf_counter() > turn_end:
                 await self.caller.client.share.yield_on_loop()
                 turn_end = time.perf_counter() + TURN_S
@@ -182,7 +182,7 @@ def _decode_messages(data: bytes) -> list[m.ToServer]:
         raise RequestError(f"The server cannot decode this message: {error}") from None
 
 
-def _split_into_groups(messages: list[m.ToServer]) -> Iterator[list[m.ToServer]]:
+def _batch_messages(messages: list[m.ToServer]) -> Iterator[list[m.ToServer]]:
     """Batch messages, ending each batch at `SMALL_BYTES` bytes or `AT_ONCE` messages."""
     start = size = 0
     for end, message in enumerate(messages, 1):
@@ -192,7 +192,7 @@ def _split_into_groups(messages: list[m.ToServer]) -> Iterator[list[m.ToServer]]
             start, size = end, 0
 
 
-async def _refuse(scope: Scope, receive: Receive, send: Send, error: PyesdbError) -> None:
+async def _reject_handshake(scope: Scope, receive: Receive, send: Send, error: PyesdbError) -> None:
     """Reject a WebSocket request with an HTTP status and an error message."""
     if "websocket.http.response" not in scope.get("extensions", {}):
         # This ASGI server could only answer with an empty 403, which looks like a proxy's refusal.

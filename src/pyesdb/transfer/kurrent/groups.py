@@ -34,7 +34,7 @@ def import_group(store: pyesdb.Store, source: str, info: Any) -> ImportedGroup:
     elif start is None:
         reason = "It began at the end of its stream, and has no checkpoint. Create it again"
     else:
-        reason = _create(store, info, start)
+        reason = _create_group(store, info, start)
     return ImportedGroup(stream, info.group_name, checkpoint, not reason, reason and f"{reason}.")
 
 
@@ -44,7 +44,7 @@ def _parse_position(text: str) -> int | None:
     return int(digits) if digits.isascii() and digits.isdigit() and int(digits) < 2**62 else None
 
 
-def _create(store: pyesdb.Store, original: Any, start: int) -> str:
+def _create_group(store: pyesdb.Store, original: Any, start: int) -> str:
     """Create the group. Return "" on success, or else the reason for the failure."""
     try:
         from pyesdb.server.kurrent.filters import Selection

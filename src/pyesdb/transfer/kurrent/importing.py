@@ -196,7 +196,7 @@ class _Import:
 
     def _add(self, event: Any, state: SourceStream) -> None:
         stream, revision = event.stream_name, event.stream_position
-        arrival = self._convert(event)
+        arrival = self._convert_event(event)
         if self._next_revisions.get(stream) != revision and not self._prepare(event, state):
             return
         if not self._batch.fits(arrival):
@@ -206,7 +206,7 @@ class _Import:
         if self._changed_streams.get(stream) is not None:
             self._changed_streams[stream] = None
 
-    def _convert(self, event: Any) -> SourceEvent:
+    def _convert_event(self, event: Any) -> SourceEvent:
         """Convert an event. If the store would refuse it, store the events before it and raise."""
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
         tag, limit = positions.tag_of(self._name, old), self._limits.max_event_bytes
