@@ -41,6 +41,7 @@ def test_a_lagging_node_gives_no_false_reason(
     monkeypatch.syspath_prepend(EXAMPLES)
     monkeypatch.delenv("PYESDB_DATA_DIR", raising=False)
     monkeypatch.setenv("PYESDB_URL", f"{served.url(0)}?spread=off")
+    served.nodes.raise_machine()  # the example needs the settings of version 4
     web = import_module("booking.web")
     with client_of(web.app) as client, pyesdb.open(served.url(1), timeout=60) as other:
         client.put("/halls/bern").raise_for_status()

@@ -93,7 +93,7 @@ def test_it_is_never_served_and_is_reported_and_removed(
 
     def is_reported() -> bool:
         scrubbing.scrub()
-        return "The log of store shop has lost entry" in caplog.text
+        return "the log of store shop has lost entry" in caplog.text
 
     until(is_reported)
     real = nodes.copies

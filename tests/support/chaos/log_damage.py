@@ -106,7 +106,7 @@ def _outcome(
         what = f"entry {after + max(missing)} of {store}"
         is_gone = nodes.first_entry(store) > after + max(missing)  # first: a report precedes that
         text = "".join(nodes.said(each)[start:] for each, start in said.items())
-        reported = re.findall(rf"The log of store {re.escape(store)} has lost entry (\d+)", text)
+        reported = re.findall(rf"the log of store {re.escape(store)} has lost entry (\d+)", text)
         is_reported = any(int(number) >= after + min(lost) for number in reported)
         if is_gone and is_reported:
             return f"{what} was reported, and the log shortened past it"
