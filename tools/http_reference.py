@@ -71,7 +71,7 @@ def _errors(failures: Sequence[Failure]) -> str:
     return "; ".join(
         f"{status} "
         + ", ".join(f"[{kind.code}](errors.md#{kind.__name__.lower()})" for kind in kinds)
-        for status, kinds in openapi.by_status(failures).items()
+        for status, kinds in openapi.group_by_status(failures).items()
     )
 
 

@@ -24,7 +24,7 @@ _DEFAULT_TIMEOUT = float("15")
 """Compared by identity, because for a server `timeout=15` differs from omitting the argument."""
 
 
-def target_of(target: Any) -> Any:
+def resolve_target(target: Any) -> Any:
     """Return the target, or the environment's target if it is None."""
     if target is None:
         return os.environ.get("PYESDB_URL") or os.environ.get("PYESDB_DATA_DIR") or None
@@ -36,7 +36,7 @@ def is_address(target: object) -> TypeGuard[str]:
     return isinstance(target, str) and target.lower().startswith("pyesdb://")
 
 
-def remote(
+def resolve_remote(
     target: str, exclusive: object, durability: object, config: object, timeout: Any
 ) -> tuple[Address, float | None]:
     """Return a server's address, and the timeout if the caller passed one.
@@ -83,10 +83,10 @@ def open(  # noqa: A001  (binding name)
     Raises DatabaseNotFound, NotADatabase, DatabaseLocked, InvalidTarget, NoTarget, NewerFormat,
     InvalidConfig.
     """
-    if is_address(target := target_of(target)):
+    if is_address(target := resolve_target(target)):
         from pyesdb.client.database import open_server
 
-        address, limit = remote(target, exclusive, durability, config, timeout)
+        address, limit = resolve_remote(target, exclusive, durability, config, timeout)
         return Database(open_server(address, limit, read_only=read_only))
     from pyesdb.embedded.database import open_directory
 
@@ -116,13 +116,13 @@ class Opening:
 
     async def _open(self) -> AsyncDatabase:
         arguments = self._arguments
-        target = target_of(arguments["target"])
+        target = resolve_target(arguments["target"])
         if is_address(target):
             from pyesdb.api.aio.database import AsyncDatabase
             from pyesdb.client.database import open_server_async
 
             names = "exclusive", "durability", "config", "timeout"
-            address, limit = remote(target, *[arguments[name] for name in names])
+            address, limit = resolve_remote(target, *[arguments[name] for name in names])
             read_only = bool(arguments["read_only"])
             return AsyncDatabase(await open_server_async(address, limit, read_only=read_only))
         return await self._open_directory()

@@ -13,7 +13,7 @@ import pyesdb
 from pyesdb import NewEvent, OutcomeUnknown, StoreFailed, Unavailable
 from pyesdb.cluster.admin.short_logs import ShortLogs
 from pyesdb.cluster.logs import stream_log
-from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.contract import State
@@ -92,9 +92,9 @@ def crash_and_cut(cluster: Cluster, nodes: dict[str, Node]) -> None:
     """Kill b and c with their log servers, and cut the logs of b where they have "lost-s"."""
     for name in "bc":
         nodes[name].stop(signal.SIGKILL)
-        if pid := process_of(cluster.folder / name / "log"):
+        if pid := find_server_pid(cluster.folder / name / "log"):
             os.kill(pid, signal.SIGKILL)
-    until(lambda: process_of(cluster.folder / "b" / "log") is None)
+    until(lambda: find_server_pid(cluster.folder / "b" / "log") is None)
     for block in (cluster.folder / "b" / "log").rglob("*.blk"):
         if (place := block.read_bytes().find(b"lost-s")) >= 0:
             os.truncate(block, place)

@@ -18,7 +18,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.nats.configuration import USER
 from pyesdb.cluster.nats.connection import NatsConnection
-from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.operations import finish_erasure
 from pyesdb.operations.cluster import describe
 from tests.support.cli.fixtures import run_here
@@ -73,7 +73,7 @@ class Running:
 
     def kill(self, name: str) -> None:
         """Kill a node and its log server."""
-        log_server = process_of(self.cluster.folder / name / "log")
+        log_server = find_server_pid(self.cluster.folder / name / "log")
         assert log_server is not None
         self.nodes[name].stop(signal.SIGKILL)
         os.kill(log_server, signal.SIGKILL)

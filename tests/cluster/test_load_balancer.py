@@ -15,7 +15,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.nats.process import find_server_pid
 from tests.support.chaos import machines
 from tests.support.cluster import protocol_clients as c
 from tests.support.cluster import sync_gate
@@ -94,7 +94,7 @@ class Deployment:
             time.sleep(c.PAUSE_S)
 
     def break_node_a(self, fault: str, repairs: ExitStack) -> None:
-        log_server = process_of(self._cluster.folder / "a" / "log")
+        log_server = find_server_pid(self._cluster.folder / "a" / "log")
         assert log_server is not None
         if self._network:
             for other in "bc":

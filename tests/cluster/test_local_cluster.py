@@ -18,7 +18,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.dev import LocalCluster
-from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.nats.process import find_server_pid
 from tests.support.cli.fixtures import run_here
 from tests.support.waiting import until
 
@@ -76,7 +76,7 @@ def test_nodes_can_be_killed_and_started_again(tmp_path: Path) -> None:
         assert types(nodes["c"]["url"]) == ["First", "Second"]
         process.terminate()
         assert process.wait(90) == 0
-    assert [process_of(folder / name / "log") for name in nodes] == [None] * 3
+    assert [find_server_pid(folder / name / "log") for name in nodes] == [None] * 3
 
     with running(folder) as (process, _, same):
         assert same == url

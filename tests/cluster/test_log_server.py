@@ -15,9 +15,9 @@ import pytest
 
 from pyesdb import DatabaseLocked, InvalidConfig, LeaderUnavailable
 from pyesdb.cluster.members import Member, cluster_of
-from pyesdb.cluster.nats.port_holder import holders_of
+from pyesdb.cluster.nats.port_holder import find_port_holders
 from pyesdb.cluster.nats.ports import LOOPBACK, OF_NODES
-from pyesdb.cluster.nats.process import end_process, process_of
+from pyesdb.cluster.nats.process import end_process, find_server_pid
 from pyesdb.cluster.nats.program import find_program
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.model.access import Secret
@@ -53,7 +53,7 @@ def left_by_a_killed_node(folder: Path, members: tuple[Member, ...]) -> tuple[st
         name = node.stdout.readline().strip()
         node.kill()
     assert name
-    pid = process_of(folder)
+    pid = find_server_pid(folder)
     assert pid is not None
     return name, pid
 
@@ -63,13 +63,13 @@ def test_a_server_of_one_node_is_ready_at_once_and_ends(make: Make) -> None:
     server.start()
     server.wait_until_formed(60)
     assert server.server_name.startswith("a-")
-    pid = process_of(server.folder)
+    pid = find_server_pid(server.folder)
     assert pid is not None
     assert os.getpgid(pid) == pid != os.getpgid(0)
     with_passwords = [path for path in server.folder.iterdir() if path.suffix in (".conf", ".json")]
     assert {path.stat().st_mode & 0o777 for path in with_passwords} == {0o600}
     server.stop()
-    assert process_of(server.folder) is None
+    assert find_server_pid(server.folder) is None
     with pytest.raises(OSError, match="refused"):
         socket.create_connection((LOOPBACK, int(server.url.rpartition(":")[2])), 5)
 
@@ -84,7 +84,7 @@ def test_a_server_collects_garbage_early_unless_the_environment_says_otherwise(
         monkeypatch.setenv("GOGC", own)
     server = make(one())
     server.start()
-    assert used in Path(f"/proc/{process_of(server.folder)}/environ").read_bytes().split(b"\0")
+    assert used in Path(f"/proc/{find_server_pid(server.folder)}/environ").read_bytes().split(b"\0")
 
 
 def test_a_restarted_server_has_its_name_and_address_again(make: Make) -> None:
@@ -103,10 +103,10 @@ def test_the_server_of_a_killed_node_goes_on(make: Make) -> None:
     name, pid = left_by_a_killed_node(server.folder, members)
     server.start()
     assert server.adopted
-    assert (server.server_name, process_of(server.folder)) == (name, pid)
+    assert (server.server_name, find_server_pid(server.folder)) == (name, pid)
     server.wait_until_formed(60)
     server.stop()
-    assert process_of(server.folder) is None
+    assert find_server_pid(server.folder) is None
 
 
 def test_copies_of_the_logs_that_an_administrator_has_made_stay(make: Make) -> None:
@@ -135,13 +135,13 @@ def test_a_server_that_is_killed_is_started_again(make: Make) -> None:
     server = make(one())
     server.start()
     for _ in range(2):
-        pid = process_of(server.folder)
+        pid = find_server_pid(server.folder)
         assert pid is not None
         os.kill(pid, signal.SIGKILL)
-        until(lambda pid=pid: process_of(server.folder) not in (None, pid))
+        until(lambda pid=pid: find_server_pid(server.folder) not in (None, pid))
         server.wait_until_formed(60)  # at the address that its node has
     server.stop()
-    assert process_of(server.folder) is None
+    assert find_server_pid(server.folder) is None
 
 
 def test_a_server_with_another_configuration_is_replaced(make: Make) -> None:
@@ -151,7 +151,7 @@ def test_a_server_with_another_configuration_is_replaced(make: Make) -> None:
     server.start()
     assert not server.adopted
     assert server.server_name == name
-    assert process_of(server.folder) != pid
+    assert find_server_pid(server.folder) != pid
 
 
 def test_a_paused_server_is_replaced(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -162,7 +162,7 @@ def test_a_paused_server_is_replaced(make: Make, monkeypatch: pytest.MonkeyPatch
     os.kill(pid, signal.SIGSTOP)
     server.start()
     assert not server.adopted
-    assert process_of(server.folder) != pid
+    assert find_server_pid(server.folder) != pid
 
 
 def test_a_pid_that_another_program_has_now_is_left_alone(make: Make) -> None:
@@ -218,7 +218,7 @@ def test_the_server_of_a_deleted_directory_is_named(make: Make) -> None:
     server = make(members)
     _, pid = left_by_a_killed_node(server.folder, members)
     try:
-        until(lambda: holders_of(LOOPBACK, members[0].log_port))
+        until(lambda: find_port_holders(LOOPBACK, members[0].log_port))
         shutil.rmtree(server.folder)
         with pytest.raises(Fault, match=rf"by process {pid} \(.*nats-server.*`kill {pid}`"):
             server.start()
@@ -232,9 +232,9 @@ def test_only_a_process_at_the_same_address_holds_a_port() -> None:
     with socket.create_server((LOOPBACK, 0)) as taken:
         port = taken.getsockname()[1]
         for host in (LOOPBACK, "localhost", "0.0.0.0", "::"):
-            assert os.getpid() in holders_of(host, port)
-        assert os.getpid() not in holders_of("127.0.0.2", port)
-    assert os.getpid() not in holders_of(LOOPBACK, port)
+            assert os.getpid() in find_port_holders(host, port)
+        assert os.getpid() not in find_port_holders("127.0.0.2", port)
+    assert os.getpid() not in find_port_holders(LOOPBACK, port)
 
 
 @pytest.mark.slow

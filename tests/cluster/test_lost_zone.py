@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.operations.cluster import describe
 from tests.support.cluster.serving import Cluster, wait_until_healthy
 
@@ -34,7 +34,7 @@ def test_all_stores_go_on_when_a_zone_is_lost(cluster: Cluster) -> None:
         homes = db._backend.connection.homes  # type: ignore[attr-defined]
         assert len({homes.of(store.id) for store in stores}) > 1
         for name in "ab":
-            log_server = process_of(cluster.folder / name / "log")
+            log_server = find_server_pid(cluster.folder / name / "log")
             assert log_server is not None
             nodes[name].stop(signal.SIGKILL)
             os.kill(log_server, signal.SIGKILL)

@@ -15,7 +15,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.ports import LOOPBACK
-from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.operations import add_token, backups_in
 from tests.support.cluster.commands import run
 from tests.support.cluster.ports import free_ports
@@ -88,7 +88,7 @@ def test_a_new_cluster_has_the_stores_of_the_backups(cluster: Cluster, tmp_path:
 def test_clients_leave_a_node_whose_log_server_hangs(cluster: Cluster, tmp_path: Path) -> None:
     cluster.start()
     hosts = ",".join(cluster.url(name).removeprefix("pyesdb://") for name in "abc")
-    pid = process_of(tmp_path / "a" / "log")
+    pid = find_server_pid(tmp_path / "a" / "log")
     assert pid is not None
     with pyesdb.open(f"pyesdb://{hosts}", timeout=60) as db:
         store = db.create_store("shop")

@@ -24,7 +24,7 @@ from pyesdb.cluster.admin import status
 from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.lifecycle.nodes import set_drained, set_zone
@@ -101,12 +101,12 @@ WRITERS = {
         "_print_status _format_status _upgrade_notes _problem_lines _replica_notes "
         "_summarize_health"
     ),
-    "cluster/admin/status.py": "describe _short_of_nodes _stores _node",
+    "cluster/admin/status.py": "describe _replica_count_warnings _describe_stores _node",
     "cluster/logs/comparison.py": "compare_replicas _problem_of _replica_status _remedy_for "
     "_remedy_for_history",
-    "cluster/admin/sharing_warnings.py": "stream_problems held_streams differing_defaults",
-    "cluster/placement.py": "warnings _weakness",
-    "cluster/logs/stream_log.py": "short_error diverged_error",
+    "cluster/admin/sharing_warnings.py": "stream_problems held_stream_warnings raft_group_warnings",
+    "cluster/placement.py": "warnings _zone_outage_warning",
+    "cluster/logs/stream_log.py": "short_log_error diverged_error",
     "cluster/upkeep/duplicates.py": "find_duplicates",
     "cluster/certificates.py": "certificate_problem certificate_warnings",
     "wire/certificates.py": "expiry_warning",
@@ -516,7 +516,7 @@ def test_a_node_is_started_and_one_is_restarted(cluster: Cluster) -> None:
     restart(shop, "b")
     status_when(url, "all is well")
 
-    pid = process_of(cluster.folder / "c" / "log")
+    pid = find_server_pid(cluster.folder / "c" / "log")
     assert pid is not None
     os.kill(pid, SIGSTOP)
     try:

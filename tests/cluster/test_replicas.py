@@ -119,7 +119,7 @@ def test_two_nodes_do_not_delete_their_copies_because_of_each_other(
     nodes.databases[0].update_store("shop", replicas=1)
     agree()
     record, end = by_name["a"].catalog.get("shop"), time.monotonic() + 120
-    home, second, third = nodes.replications[0].placement._ranking(record.incarnation)
+    home, second, third = nodes.replications[0].placement._rank_nodes(record.incarnation)
     until(lambda: replica_files.release(by_name[third], record, end))
     real = by_name[second].replication.is_kept
 

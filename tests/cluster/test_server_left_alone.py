@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.nats.process import find_server_pid
 from tests.support.cluster.fixtures import Make, three
 from tests.support.waiting import until
 
@@ -19,14 +19,14 @@ def test_it_waits_for_the_others_and_then_works_with_them(make: Make) -> None:
         server.start()
     alone.wait_until_formed(120)
     until(lambda: alone._had_others)
-    name, pid = alone.server_name, process_of(alone.folder)
+    name, pid = alone.server_name, find_server_pid(alone.folder)
     log = alone.folder / "nats-server.log"
     logged = log.stat().st_size
 
     for server in others:
         server.stop()
     until(lambda: b"Waiting for routing" in log.read_bytes()[logged:])
-    assert process_of(alone.folder) not in (pid, None)
+    assert find_server_pid(alone.folder) not in (pid, None)
 
     others[0].start()
     alone.wait_until_formed(120)

@@ -19,7 +19,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.operations import finish_erasure
 from pyesdb.operations.cluster import describe
 from tests.support.cluster.serving import Cluster, Node, wait_until_healthy
@@ -145,7 +145,7 @@ def test_an_erasure_ends_without_its_caller_when_a_paused_node_returns(tenants: 
 def test_a_node_is_killed_and_replaced_with_an_empty_one(tenants: Tenants) -> None:
     folder = tenants.cluster.folder / "a"
     with tenants.writing():
-        log_server = process_of(folder / "log")
+        log_server = find_server_pid(folder / "log")
         assert log_server is not None
         tenants.nodes["a"].stop(signal.SIGKILL)
         os.kill(log_server, signal.SIGKILL)

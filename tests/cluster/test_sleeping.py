@@ -480,11 +480,11 @@ def test_a_stream_that_can_no_longer_be_recorded_is_deleted(
     )
     for key in new | expired:
         logs.streams._ask("CREATE", f"{upgraded.prefix}-{key}", logs._new_streams.config(key, 3, 1))
-    unused_streams.sweep(node, logs)
+    unused_streams.delete_unused_streams(node, logs)
     assert set(logs.streams.stream_names()) == recorded | new
 
     monkeypatch.setattr(unused_streams, "recordable_until", lambda _: 0)  # as in two hours
-    unused_streams.sweep(node, logs)
+    unused_streams.delete_unused_streams(node, logs)
     assert set(logs.streams.stream_names()) == recorded
     assert record(upgraded, "shop").current.stream in recorded
 
@@ -505,7 +505,7 @@ def test_the_upkeep_deletes_a_stream_that_a_purge_could_not(
     for logs in nodes.replications:
         monkeypatch.setattr(logs, "delete", fail)
     nodes.databases[0].remove_store("shop", purge=True)
-    unused_streams.sweep(node_of(nodes.databases[0]), nodes.replications[0])
+    unused_streams.delete_unused_streams(node_of(nodes.databases[0]), nodes.replications[0])
     until(lambda: stream not in nodes.replications[0].streams.stream_names())
 
 

@@ -17,7 +17,7 @@ from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.nats import stopped_replicas
 from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.ports import LOOPBACK
-from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.cluster.nats.stopped_replicas import StoppedReplicas
 from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.nodes import start_log_servers
@@ -156,12 +156,12 @@ def test_a_replica_counts_for_the_majority_again_after_a_write_error() -> None:
         config = b'{"name": "log", "subjects": ["entries"], "num_replicas": 3}'
         until(lambda: answers("$JS.API.STREAM.CREATE.log", config))
         until(lambda: answers("entries", b"first"))
-        pid = process_of(a.folder)
+        pid = find_server_pid(a.folder)
         assert pid is not None
         resource.prlimit(pid, resource.RLIMIT_FSIZE, (1, 1))
         until(lambda: answers("entries", b"second"))
 
-        until(lambda: process_of(a.folder) not in (pid, None))
+        until(lambda: find_server_pid(a.folder) not in (pid, None))
         until(lambda: (a.monitor.ask("/healthz") or {}).get("status") == "ok")
         b.stop()
         until(lambda: answers("entries", b"third"))

@@ -14,7 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.client.credentials import tls_context
+from pyesdb.client.credentials import get_tls_context
 from pyesdb.cluster.certificates import (
     CheckedCopy,
     Tls,
@@ -23,7 +23,7 @@ from pyesdb.cluster.certificates import (
     check_tls,
 )
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.cluster.upkeep.checks import _is_reachable
 from pyesdb.model.errors import InvalidConfig, RequestError
 from pyesdb.model.results import CertificateState
@@ -93,7 +93,7 @@ def test_only_a_node_on_a_strict_python_refuses_what_that_python_refuses(
 
 
 def test_the_check_knows_whether_this_python_is_strict() -> None:
-    assert (ssl.VERIFY_X509_STRICT in tls_context(None).verify_flags) == certificates.IS_STRICT
+    assert (ssl.VERIFY_X509_STRICT in get_tls_context(None).verify_flags) == certificates.IS_STRICT
 
 
 def test_an_only_node_needs_no_certificate_for_nats_server(authority: Authority) -> None:
@@ -207,10 +207,10 @@ def test_a_log_server_that_starts_again_does_not_take_a_refused_certificate(
     server = make(members, tls=tls)
     server.start()
     authority.sign("a", "DNS:elsewhere")
-    pid = process_of(server.folder)
+    pid = find_server_pid(server.folder)
     assert pid is not None
     os.kill(pid, signal.SIGKILL)
-    until(lambda: process_of(server.folder) not in (None, pid) and _is_reachable(members[0]))
+    until(lambda: find_server_pid(server.folder) not in (None, pid) and _is_reachable(members[0]))
     assert certificate_of_log_port(members[0], Tls(*authority.sign("b"), authority.ca)) == first
 
 

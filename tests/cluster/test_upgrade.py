@@ -71,7 +71,7 @@ def versions(nodes: Nodes, store_id: str) -> set[int]:
     until(lambda: are_equal(nodes, store_id))
     found = [node_of(database) for database in nodes.databases]
     copies = [node.system if store_id == "$system" else node.runtime(store_id) for node in found]
-    return {copy.peek(answers.machine) for copy in copies}
+    return {copy.peek(answers.read_machine_version) for copy in copies}
 
 
 def test_nothing_is_raised_until_all_nodes_know_it_and_the_operator_says_so(
@@ -311,7 +311,7 @@ def test_nothing_of_version_4_is_used_before_the_upgrade(nodes: Nodes) -> None:
     database, node = nodes.databases[0], node_of(nodes.databases[0])
     node.system.submit(catalog_command(RaiseMachine, ("", 0), 3, 3), 60)
     database.create_store("before")
-    assert node.runtime("before").peek(answers.machine) == 2
+    assert node.runtime("before").peek(answers.read_machine_version) == 2
     keyed = with_keys(append_events(bytes(16), [], many=True), EventKeys("cloudevents", []))
     with pytest.raises(NewerFormat, match="follows machine version 3"):
         node.runtime("before").submit(keyed, 60)
@@ -320,6 +320,6 @@ def test_nothing_of_version_4_is_used_before_the_upgrade(nodes: Nodes) -> None:
     nodes.raise_machine()
     node.runtime("before").submit(keyed, 60)
     after = database.create_store("after")
-    assert node.runtime("after").peek(answers.machine) == TODAY
+    assert node.runtime("after").peek(answers.read_machine_version) == TODAY
     after.append("s", NewEvent("E"))
     assert versions(nodes, "before") == versions(nodes, "after") == {TODAY}

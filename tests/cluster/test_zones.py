@@ -15,7 +15,7 @@ from unittest.mock import Mock
 import pytest
 
 from pyesdb import NewEvent, RequestError, Unavailable
-from pyesdb.cluster.admin.drain import stores_left
+from pyesdb.cluster.admin.drain import count_stores_left
 from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.stream_info import incarnation_of, is_moving, key_of, nodes_of
@@ -175,7 +175,7 @@ def test_a_drain_waits_for_a_shared_stream_without_open_periods() -> None:
         [shared_log("abc", 3)],
     ]
     for count in 1, 1, 1, 0:
-        assert stores_left(node, logs, {"d": []}, {0: Mock(nodes="abc")}) == {"d": count}
+        assert count_stores_left(node, logs, {"d": []}, {0: Mock(nodes="abc")}) == {"d": count}
 
 
 # -- nodes

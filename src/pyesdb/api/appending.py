@@ -143,7 +143,7 @@ def _to_list(events: Any) -> list[Any]:
     return [events] if isinstance(events, NewEvent) else events
 
 
-def appends_of(appends: object) -> list[Append]:
+def validate_appends(appends: object) -> list[Append]:
     """Validate the argument of `append_many` and return it as a list."""
     if isinstance(appends, (Append, str, bytes, Mapping)) or not isinstance(appends, Iterable):
         name = type(appends).__name__  # pyright: ignore[reportUnknownArgumentType]

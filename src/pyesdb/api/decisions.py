@@ -86,7 +86,7 @@ def call_decide(decide: Callable[[S], Any], state: S) -> Any:
         raise RuntimeError("decide raised StopIteration.") from error
 
 
-def decision_of(answer: Any) -> list[Any]:
+def normalize_decision(answer: Any) -> list[Any]:
     """Return the result of `decide` as a list of events and Append objects."""
     if iscoroutine(answer) or isasyncgen(answer):
         if iscoroutine(answer):
@@ -233,7 +233,7 @@ def is_at_max_count(info: StreamInfo, config: StoreConfig) -> bool:
     return max_count is not None and info.count >= max_count
 
 
-def part_of(result: Result, stream: str) -> AppendResult | None:
+def result_for_stream(result: Result, stream: str) -> AppendResult | None:
     """Return the result of an append for one stream."""
     parts = (result,) if isinstance(result, AppendResult) else result.results
     return next((part for part in parts if part.stream == stream), None)
@@ -247,7 +247,7 @@ def stored_span(order: DecideCall[Any], result: Result) -> dict[str, Any] | None
         stored_parts = [part for part in parts if part.count]
         selector: Selector = target
     else:
-        part = part_of(result, target)
+        part = result_for_stream(result, target)
         stored_parts = [part] if part is not None and part.count else []
         selector = select.stream(target)
     firsts = [part.first_position for part in stored_parts if part.first_position is not None]

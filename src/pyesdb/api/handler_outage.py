@@ -28,7 +28,7 @@ class KnownOutage(ConnectionError):
     """The event's consecutive outage failures, including uncounted attempts."""
 
 
-def stray_cancellation() -> RuntimeError:
+def stray_cancellation_error() -> RuntimeError:
     """Build the error for a handler that raised CancelledError without being cancelled."""
     return RuntimeError(
         "The handler raised CancelledError. If it awaits a task that was cancelled, catch that "

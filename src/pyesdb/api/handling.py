@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeVar
 from msgspec.structs import replace
 
 from pyesdb.api import decisions, requests
-from pyesdb.api.decisions import Deadline, DecideCall, Result, part_of
+from pyesdb.api.decisions import Deadline, DecideCall, Result, result_for_stream
 from pyesdb.deciders.decider import CurrentState, Handled, codec_of
 from pyesdb.deciders.folding import Fold
 from pyesdb.deciders.queueing import Ticket
@@ -44,14 +44,14 @@ class DecisionRunner(ABC, Generic[S]):
         """Resolve the return value of a sync or async store method."""
 
     @abstractmethod
-    async def _decision(self, answer: Any) -> Any:
+    async def _resolve_decision(self, answer: Any) -> Any:
         """Resolve the return value of a sync or async `decide`."""
 
     @abstractmethod
     async def _for_each(self, events: Any, add: Callable[[RecordedEvent], None]) -> None: ...
 
     @abstractmethod
-    def _ticket(self, target: Hashable) -> Ticket: ...
+    def _create_ticket(self, target: Hashable) -> Ticket: ...
 
     @abstractmethod
     async def _wait(self, event: Any, limit_s: float) -> None: ...
@@ -78,7 +78,7 @@ class DecisionRunner(ABC, Generic[S]):
             self._codec = codec_of(order.decider, order.types)
         if order.repeated and (handled := await self._find_earlier_result()):
             return handled
-        ticket = self._ticket((self._store._place, order.target))
+        ticket = self._create_ticket((self._store._place, order.target))
         try:
             return await self._retry_conflicts(ticket)
         finally:
@@ -135,7 +135,7 @@ class DecisionRunner(ABC, Generic[S]):
 
     async def _decide(self, state: S) -> list[Any]:
         answer = decisions.call_decide(self._order.decide, state)
-        return decisions.decision_of(await self._decision(answer))
+        return decisions.normalize_decision(await self._resolve_decision(answer))
 
     def _append(self, events: list[Any], version: StreamVersion) -> Awaitable[Result]:
         place = self._store._place
@@ -224,7 +224,7 @@ class DecisionRunner(ABC, Generic[S]):
         codec, stream, every = self._codec, self._order.target, self._order.snapshot_every
         if codec is None or not every or not isinstance(stream, str):
             return
-        part = part_of(result, stream)
+        part = result_for_stream(result, stream)
         last = fold.base if fold.source == codec.source else -1
         if part is None or part.version is None or part.version - last < every:
             return
@@ -308,7 +308,7 @@ def _may_belong_to(result: Result, target: str | Selector) -> bool:
     streams. Its events need not match the selector.
     """
     if isinstance(target, str):
-        return part_of(result, target) is not None
+        return result_for_stream(result, target) is not None
     return isinstance(result, AppendManyResult) or result.stream == EVENTS
 
 

@@ -13,7 +13,7 @@ from pyesdb.model.redaction import DATA, METADATA, Replacements
 from pyesdb.model.selectors import Selector
 
 
-def redaction(
+def build_redaction_job(
     target: object,
     data: object,
     metadata: object,

@@ -30,17 +30,17 @@ def delete(
     stream: object, expected: object, *, tombstone: bool, missing_ok: object = False
 ) -> c.DeleteStream:
     """Build the command for `delete_stream` or `tombstone_stream`."""
-    code, missing = expected_code(expected), _optional_flag(missing_ok, "missing_ok")
+    code, missing = expected_code(expected), _check_optional_flag(missing_ok, "missing_ok")
     name = check_target(stream)
     return c.with_digest(c.DeleteStream, uuid7_bytes(), name, code, tombstone, missing)
 
 
-def _optional_flag(value: object, name: str) -> bool | UnsetType:
+def _check_optional_flag(value: object, name: str) -> bool | UnsetType:
     """Validate a flag. False becomes UNSET, because older releases do not know the field."""
     return check_bool(value, name) or UNSET
 
 
-def _optional_number(value: object, name: str) -> int | UnsetType:
+def _check_optional_number(value: object, name: str) -> int | UnsetType:
     """Validate a number. None becomes UNSET, because older releases do not know the field."""
     return UNSET if value is None else check_int(value, name)
 
@@ -59,7 +59,7 @@ def _check_retention_target(stream: object) -> str:
 UNCHANGED: Any = type("Unchanged", (), {"__repr__": lambda self: "unchanged"})()  # type: ignore[misc]
 
 
-def stream_metadata(
+def build_metadata_command(
     stream: object,
     max_age: object,
     max_count: object,
@@ -87,9 +87,9 @@ def stream_metadata(
         uuid7_bytes(),
         _check_retention_target(stream),
         changes,
-        _optional_number(before_version, "before_version"),
-        _optional_number(expected_revision, "expected_revision"),
-        _optional_flag(missing_ok, "missing_ok"),
+        _check_optional_number(before_version, "before_version"),
+        _check_optional_number(expected_revision, "expected_revision"),
+        _check_optional_flag(missing_ok, "missing_ok"),
     )
 
 
@@ -161,14 +161,14 @@ def snapshots(source: object, stream: object) -> q.Snapshots:
     )
 
 
-def snapshot_at(source: object, stream: object, version: object) -> q.SnapshotAt:
+def build_snapshot_query(source: object, stream: object, version: object) -> q.SnapshotAt:
     """Build the query for `read_snapshot`."""
     return q.SnapshotAt(
         check_label(source, "source"), check_stream(stream), check_optional_int(version, "version")
     )
 
 
-def snapshot_to_load(stream: object, source: object, to_version: object) -> q.SnapshotToLoad | None:
+def build_load_query(stream: object, source: object, to_version: object) -> q.SnapshotToLoad | None:
     """Build the query for the snapshot that `load` starts from. Return None without a `source`."""
     name, max_version = check_stream(stream), check_optional_int(to_version, "to_version")
     if source is None:
@@ -347,8 +347,8 @@ def save_subscription(
         _parse_start_position(after),
         check_settings(settings),
         check_bool(exist_ok, "exist_ok"),
-        _optional_flag(exclusive, "exclusive"),
-        _subscription_custom(custom) or UNSET,
+        _check_optional_flag(exclusive, "exclusive"),
+        _encode_subscription_custom(custom) or UNSET,
         check_replaces(name, replaces) or UNSET,
     )
 
@@ -358,13 +358,13 @@ def update_subscription(
 ) -> c.UpdateSubscription:
     """Build the command that changes a subscription's settings."""
     changes = check_settings(settings)
-    metadata = UNSET if custom is UNCHANGED else _subscription_custom(custom)
+    metadata = UNSET if custom is UNCHANGED else _encode_subscription_custom(custom)
     return c.with_digest(
         c.UpdateSubscription, uuid7_bytes(), check_subscription(name), changes, metadata
     )
 
 
-def _subscription_custom(custom: object) -> bytes:
+def _encode_subscription_custom(custom: object) -> bytes:
     encoded = encoding.encode_metadata(custom, "custom metadata")
     if len(encoded) > limits.SUBSCRIPTION_CUSTOM_BYTES_MAX:
         raise over_limit("subscription_custom", limits.SUBSCRIPTION_CUSTOM_BYTES_MAX, len(encoded))

@@ -16,7 +16,7 @@ from mcp.types import CallToolResult, InputRequiredResult, ToolAnnotations
 
 import pyesdb
 from pyesdb.cli.output.documents import Subscription
-from pyesdb.cli.output.show import base64_of, fields
+from pyesdb.cli.output.show import fields, to_base64
 from pyesdb.model import browsing as b
 from pyesdb.model.access import mask_secrets
 from pyesdb.model.encoding import is_json
@@ -227,7 +227,7 @@ def _event(event: b.Preview) -> dict[str, Any]:
 def _content(name: str, start: bytes, size: int, content_type: str) -> dict[str, Any]:
     """Return the fields for data or metadata of `size` bytes that begins with `start`."""
     is_text = is_json(content_type) or content_type.startswith("text/")
-    text = start.decode(errors="replace") if is_text else base64_of(start)
+    text = start.decode(errors="replace") if is_text else to_base64(start)
     suffix = "" if is_text else "_base64"
     if len(start) < size:
         return {f"{name}{suffix}_cut": text, f"{name}_size": size}

@@ -6,7 +6,7 @@ import ssl
 from typing import NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
-from pyesdb.client.credentials import check_token, read_token, tls_context
+from pyesdb.client.credentials import check_token, get_tls_context, read_token
 from pyesdb.model.access import Secret, has_token
 from pyesdb.model.errors import InvalidTarget
 from pyesdb.model.names import check_store_id
@@ -61,7 +61,7 @@ class Address(NamedTuple):
 
     def context(self) -> ssl.SSLContext | None:
         """Return the TLS context that verifies the server, if any. Raises InvalidTarget."""
-        return tls_context(self.tls_ca) if self.tls else None
+        return get_tls_context(self.tls_ca) if self.tls else None
 
 
 def parse(target: str) -> Address:
@@ -120,7 +120,7 @@ def _parse_tls(
     if not authority or "\0" in authority:
         raise InvalidTarget("tls_ca needs the path of a file with the authority's certificate.")
     authority = _make_absolute(authority)
-    tls_context(authority)  # fail early on a wrong path; later the client waits for the file
+    get_tls_context(authority)  # fail early on a wrong path; later the client waits for the file
     return True, authority
 
 

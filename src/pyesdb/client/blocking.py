@@ -30,7 +30,7 @@ from pyesdb.runtime.telemetry.log import logger
 from pyesdb.runtime.telemetry.tracing import traceparent
 from pyesdb.wire import messages as m
 from pyesdb.wire.errors import decode_error
-from pyesdb.wire.frames import binary
+from pyesdb.wire.frames import encode_binary
 
 if TYPE_CHECKING:
     from pyesdb.client.websocket import WebSocket
@@ -215,10 +215,10 @@ class BlockingConnection:
             self._close_socket()
 
     def _send(self, message: bytes) -> None:
-        self._send_frame(binary(m.frame([message]), masked=True))
+        self._send_frame(encode_binary(m.frame([message]), masked=True))
 
     def _send_pong(self, data: bytes) -> None:
-        self._send_frame(bytes([_PONG]) + binary(data, masked=True)[1:])
+        self._send_frame(bytes([_PONG]) + encode_binary(data, masked=True)[1:])
 
     def _send_frame(self, frame: bytes | memoryview) -> None:
         while (count := self._socket_io("send", frame)) < len(frame):

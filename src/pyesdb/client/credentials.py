@@ -41,7 +41,7 @@ def read_token(path: str) -> Secret:
     raise InvalidTarget(f"{origin} cannot be read: {reason}{advice}")
 
 
-def tls_context(authority: str | None) -> ssl.SSLContext:
+def get_tls_context(authority: str | None) -> ssl.SSLContext:
     """Return a context that trusts a CA file (None: the system's CAs). Raises InvalidTarget."""
     try:
         state = _system_ca_fingerprint() if authority is None else Path(authority).read_bytes()

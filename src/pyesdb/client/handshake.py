@@ -151,7 +151,7 @@ class Dialer:
         except InvalidTarget as error:  # the CA file may reappear in a moment
             return ConnectionLost(str(error))
         except InvalidStatus as error:
-            return _refusal(address, error.response, token)
+            return _upgrade_error(address, error.response, token)
         except (ssl.SSLError, ConnectionResetError, InvalidMessage, EOFError) as error:
             return ConnectionLost(_with_tls_advice(address, error))
         except (InvalidProxy, ValueError):  # their messages may contain the password
@@ -189,7 +189,7 @@ def _with_tls_advice(address: Address, error: Exception) -> str:
     )
 
 
-def _refusal(address: Address, response: Response, token: Secret) -> PyesdbError:
+def _upgrade_error(address: Address, response: Response, token: Secret) -> PyesdbError:
     """Build the error for an HTTP response that refuses the WebSocket upgrade."""
     body, status = bytes(response.body or b""), response.status_code
     is_own = m.REFUSAL_HEADER in response.headers or body.startswith(_UNMARKED_REFUSALS)

@@ -295,7 +295,7 @@ class Link:
                 continue
             self._waiting.append(call)
             if call.end < self._fires_at:
-                self._arm(call.end)
+                self._arm_timer(call.end)
             if not self.connected:
                 self._limit_connection_wait(call)
                 self.reconnector.resume()
@@ -356,7 +356,7 @@ class Link:
 
     # -- deadlines: one timer for all calls
 
-    def _arm(self, end: float) -> None:
+    def _arm_timer(self, end: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
         self._fires_at = end
@@ -382,7 +382,7 @@ class Link:
         self._send_waiting()
         ends = [call.end for call in (*self._waiting, *self._sent.values())]
         if ends:
-            self._arm(min(ends))
+            self._arm_timer(min(ends))
 
     # -- connections
 
@@ -472,7 +472,7 @@ class Link:
         self._waiting.append(call)
         self.loop.call_later(pause_s, resume)
         if call.end < self._fires_at:
-            self._arm(call.end)
+            self._arm_timer(call.end)
         if self._is_draining and not self._sent:
             self.reconnector.hang_up()
 

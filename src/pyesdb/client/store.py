@@ -89,9 +89,9 @@ class RemoteStore:
                 notify_consumers(self.changes.groups, [command])
             on_answer(outcome, error)
 
-        self.connection.call(self._command(command, self.timeout_s), on_done)
+        self.connection.call(self._call_command(command, self.timeout_s), on_done)
 
-    def _command(self, command: Command, timeout_s: float | None) -> OutgoingCall:
+    def _call_command(self, command: Command, timeout_s: float | None) -> OutgoingCall:
         self.connection.check_writable()
         limit = self.timeout_s if timeout_s is None else timeout_s
         return self._call("command", codec.encode_command(command), limit, command.id)
@@ -120,7 +120,7 @@ class RemoteStore:
         next_page = partial(q.ContinueRead, read, columns=True)
         return ReadAhead(self.connection, lambda state: self._query_call(next_page(state), None))
 
-    def _job(self, job: Job[Any]) -> OutgoingCall:
+    def _call_job(self, job: Job[Any]) -> OutgoingCall:
         if job.CHANGES:
             self.connection.check_writable()
         return self._call("job", codec.encode_job(job), JOB_S)
@@ -151,7 +151,7 @@ class RemoteStore:
         if applied > seen.entry:  # not max(): a function call would allow a thread switch
             seen.entry = applied
 
-    def _outcome(self, command: Command, value: Value) -> Outcome:
+    def _decode_outcome(self, command: Command, value: Value) -> Outcome:
         self._record_applied(value.applied)
         outcome = codec.decode_outcome(value.body)
         if isinstance(outcome, Appended):
@@ -187,7 +187,7 @@ class RemoteStore:
         if isinstance(answer, q.Examined) and answer.scanned_id:
             self.history.record_event(answer.scanned, answer.scanned_id)
 
-    def _job_result(self, job: Job[T], value: Value) -> T:
+    def _decode_job_result(self, job: Job[T], value: Value) -> T:
         """Decode a job's result, and correct `erased`, which older nodes set wrongly."""
         result, welcome = self._answer(job, value), self.connection.link.welcome
         if isinstance(result, ScavengeResult) and result.erased and welcome and welcome.shared:
@@ -201,7 +201,9 @@ class SyncRemoteStore(RemoteStore):
 
     def submit(self, command: Command, timeout_s: float | None = None) -> Outcome:
         """Submit a command and return its outcome. Raises an error if the command is refused."""
-        return self._outcome(command, call(self.connection, self._command(command, timeout_s)))
+        return self._decode_outcome(
+            command, call(self.connection, self._call_command(command, timeout_s))
+        )
 
     def ask(
         self, query: q.Query[T], timeout_s: float | None = None, ahead: ReadAhead | None = None
@@ -222,7 +224,7 @@ class SyncRemoteStore(RemoteStore):
     def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
         """Run a job on the server. If `on_progress` raises an error, the job is cancelled."""
         check_progress(on_progress)
-        return self._job_result(job, call(self.connection, self._job(job), on_progress))
+        return self._decode_job_result(job, call(self.connection, self._call_job(job), on_progress))
 
 
 R = TypeVar("R", SyncRemoteStore, "AsyncRemoteStore")
@@ -249,7 +251,7 @@ class _ReadPosition(Generic[R]):
         """The position up to which the read has examined the store."""
         return 0 if self._page is None else self._page.head
 
-    def _next(self) -> q.Query[q.Page]:
+    def _next_query(self) -> q.Query[q.Page]:
         if self._page is None or self._page.following is None:
             return self._query_call
         return q.ContinueRead(self._query_call, self._page.following, columns=True)
@@ -267,14 +269,14 @@ class PagedRead(_ReadPosition[SyncRemoteStore]):
 
     def open(self) -> list[RecordedEvent]:
         """Determine the read's end. Return the first page, empty only if the read is done."""
-        events = self._take(self._store.ask(self._next()))
+        events = self._take(self._store.ask(self._next_query()))
         return events if events or self.is_done else self.next_page()
 
     def next_page(self) -> list[RecordedEvent]:
         """Return the next page, or an empty list if the read is over."""
         events: list[RecordedEvent] = []
         while not events and not self.is_done:
-            events = self._take(self._store.ask(self._next(), ahead=self._ahead))
+            events = self._take(self._store.ask(self._next_query(), ahead=self._ahead))
         return events
 
 
@@ -283,11 +285,11 @@ class AsyncPagedRead(_ReadPosition["AsyncRemoteStore"]):
 
     async def begin(self) -> list[RecordedEvent]:
         """Determine where the read ends, and return the first page."""
-        return self._take(await self._store.ask(self._next()))
+        return self._take(await self._store.ask(self._next_query()))
 
     async def next_piece(self) -> list[RecordedEvent]:
         """Return the next page, which may be empty."""
-        return self._take(await self._store.ask(self._next(), ahead=self._ahead))
+        return self._take(await self._store.ask(self._next_query(), ahead=self._ahead))
 
 
 class AsyncRemoteStore(RemoteStore):
@@ -295,8 +297,8 @@ class AsyncRemoteStore(RemoteStore):
 
     async def submit(self, command: Command, timeout_s: float | None = None) -> Outcome:
         """Submit a command and return its outcome. Raises an error if the command is refused."""
-        return self._outcome(
-            command, await call_async(self.connection, self._command(command, timeout_s))
+        return self._decode_outcome(
+            command, await call_async(self.connection, self._call_command(command, timeout_s))
         )
 
     async def ask(
@@ -317,4 +319,6 @@ class AsyncRemoteStore(RemoteStore):
 
     async def run(self, job: Job[T], on_progress: OnProgress | None) -> T:
         """Run a job on the server. Cancelling stops the job."""
-        return self._job_result(job, await call_async(self.connection, self._job(job), on_progress))
+        return self._decode_job_result(
+            job, await call_async(self.connection, self._call_job(job), on_progress)
+        )

@@ -14,7 +14,7 @@ from websockets.asyncio.client import ClientConnection
 from websockets.frames import Frame, Opcode
 from websockets.protocol import Event, State
 
-from pyesdb.wire.frames import CONTROL_BYTES_MAX, Frames, binary
+from pyesdb.wire.frames import CONTROL_BYTES_MAX, Frames, encode_binary
 
 BytesLike = bytes | bytearray | memoryview
 TICK_S = 0.5
@@ -98,7 +98,7 @@ class WebSocket(ClientConnection):
         """Send messages without waiting for the network. A closing connection ignores them."""
         if self._is_open:  # otherwise `recv` raises the reason for the close
             for data in frames:
-                self.transport.write(binary(data, masked=True))
+                self.transport.write(encode_binary(data, masked=True))
 
     async def end(self) -> None:
         """Close the connection. If cancelled, abort it without waiting for the server's answer."""

@@ -25,7 +25,7 @@ from pyesdb.cluster.members import (
     in_url,
 )
 from pyesdb.cluster.nats.ports import LOOPBACK, free_ports
-from pyesdb.cluster.nats.process import PID, process_of
+from pyesdb.cluster.nats.process import PID, find_server_pid
 from pyesdb.cluster.nats.program import find_program
 from pyesdb.cluster.nats.supervisor import stop_orphaned_server
 from pyesdb.cluster.private_files import write_private
@@ -78,7 +78,7 @@ class LocalNode:
 
     def log_servers(self) -> list[int]:
         """Return the pid of the node's log server as a list; empty if it is not running."""
-        pids = [process_of(file.parent) for file in self.data.glob(f"*/{PID}")]
+        pids = [find_server_pid(file.parent) for file in self.data.glob(f"*/{PID}")]
         return [pid for pid in pids if pid is not None]
 
     def last_log_line(self) -> str:

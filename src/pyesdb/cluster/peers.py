@@ -91,7 +91,7 @@ class Peers:
 
     def catalogs(self) -> dict[str, CopyState]:
         """Return the catalog state of each peer that has a usable one and replies in time."""
-        answers = answers_of(self, self._cluster.others, ListCopies(SYSTEM), _SOON_S)
+        answers = gather_answers(self, self._cluster.others, ListCopies(SYSTEM), _SOON_S)
         return {
             name: copy for name, copies in answers.items() for copy in copies if not copy.problem
         }
@@ -245,7 +245,7 @@ class Peers:
             database.close()
 
 
-def answers_of(
+def gather_answers(
     peers: Peers, members: Sequence[Member], request: Request[T], timeout_s: float
 ) -> dict[str, T]:
     """Send a request to all given nodes concurrently. Omit the nodes that fail to answer."""

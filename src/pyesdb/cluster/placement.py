@@ -34,7 +34,7 @@ class Placement:
         """Place the stores by these rules from now on."""
         if rules != self.rules:
             self.rules = rules
-            self._rankings = {}  # must be assigned last: see `_ranking`
+            self._rankings = {}  # must be assigned last: see `_rank_nodes`
 
     def hosts(self, incarnation: int) -> tuple[str, ...]:
         """Return the nodes that host a store, in the order in which calls are routed to them.
@@ -44,7 +44,7 @@ class Placement:
         """
         if incarnation == 0:
             return self.nodes
-        return self._ranking(incarnation)[: self.replicas_of(incarnation)]
+        return self._rank_nodes(incarnation)[: self.replicas_of(incarnation)]
 
     def replicas_of(self, incarnation: int) -> int:
         """Return the number of replicas that a store should have. Not valid for the catalog."""
@@ -73,7 +73,7 @@ class Placement:
         """Whether this node hosts a store."""
         return self.own in self.hosts(incarnation)
 
-    def _ranking(self, incarnation: int) -> tuple[str, ...]:
+    def _rank_nodes(self, incarnation: int) -> tuple[str, ...]:
         """Rank the nodes that accept stores. A store with n replicas is placed on the first n."""
         cache = self._rankings  # read first, so that a stale ranking never enters the new cache
         ranking = cache.get(incarnation)
@@ -81,13 +81,13 @@ class Placement:
             ranked = sorted(
                 self.active_nodes, key=lambda node: _weight(node, incarnation), reverse=True
             )
-            ranking = self._spread(ranked)
+            ranking = self._interleave_zones(ranked)
             if len(cache) >= _RANKINGS_MAX:
                 cache.clear()
             cache[incarnation] = ranking
         return ranking
 
-    def _spread(self, nodes: Sequence[str]) -> tuple[str, ...]:
+    def _interleave_zones(self, nodes: Sequence[str]) -> tuple[str, ...]:
         """Interleave the nodes by zone: the first node of each zone, then the second, and so on."""
         counts: Counter[str] = Counter()
         turns: dict[str, int] = {}
@@ -135,8 +135,10 @@ class Placement:
 
         `order` is a sort key that overrides which nodes of each zone are preferred.
         """
-        ranked = self._ranking(incarnation)
-        return (ranked if order is None else self._spread(sorted(ranked, key=order)))[:count]
+        ranked = self._rank_nodes(incarnation)
+        return (ranked if order is None else self._interleave_zones(sorted(ranked, key=order)))[
+            :count
+        ]
 
     def is_crowded(self, nodes: Collection[str], count: int) -> bool:
         """Whether `nodes` are more concentrated in one zone than `count` replicas need to be."""

@@ -17,7 +17,7 @@ from pyesdb.model.durations import seconds, timeout_s
 from pyesdb.model.error_text import A_STR, message_of
 from pyesdb.model.errors import InvalidConfig, PyesdbError
 from pyesdb.model.names import check_tags
-from pyesdb.model.subscriptions import int_setting
+from pyesdb.model.subscriptions import check_int_setting
 
 
 class Setting(NamedTuple):
@@ -67,7 +67,7 @@ def _check_dedup_window(value: object) -> float:
 
 
 def _number(name: str, least: int, most: int) -> Callable[[object], int]:
-    return lambda value: int_setting(value, name, least, most)
+    return lambda value: check_int_setting(value, name, least, most)
 
 
 def _duration_check(name: str) -> Callable[[object], float]:

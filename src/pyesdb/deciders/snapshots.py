@@ -51,7 +51,7 @@ class SnapshotCodec(Generic[S]):
     ) -> None:
         initial_state = initial()
         self._evolve = evolve
-        self._kinds = _kinds(initial_state, evolve)
+        self._kinds = _state_classes(initial_state, evolve)
         self.data(initial_state)
         code = version is None
         self._base_digest = digest(
@@ -150,7 +150,7 @@ def _encodes_alike(decoded: object, state: object, encoded: bytes) -> bool:
     return encoding.encode(data, "the state") == encoded
 
 
-def _kinds(initial_state: object, evolve: Callable[..., Any]) -> dict[str, Any]:
+def _state_classes(initial_state: object, evolve: Callable[..., Any]) -> dict[str, Any]:
     """Return the classes in evolve's return annotation and the initial state's class, by name."""
     try:
         hint: Any = get_type_hints(function_of(evolve)).get("return")

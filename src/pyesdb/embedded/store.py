@@ -222,7 +222,7 @@ class EmbeddedStore(LocalStore):
                 lambda reader: checking.verify(reader, runtime.path, identity, report_progress)
             )
         except Corrupt as error:
-            return checking.unreadable(runtime.path, error, report_progress)
+            return checking.unreadable_result(runtime.path, error, report_progress)
         if result.ok:
             runtime.clear_failure()
         elif self.node.replication is not None:

@@ -119,7 +119,7 @@ def open_target(
     return OpenNode(node, keys, server, max_stores)
 
 
-def closed_target(
+def resolve_unopened(
     target: str | PathLike[str] | None, config: Config | None
 ) -> tuple[Path, KeySource | None]:
     """Resolve a directory and its keys without opening it. Raises InvalidTarget."""

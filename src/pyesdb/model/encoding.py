@@ -17,7 +17,7 @@ from pyesdb.model.error_text import A_STR, advice
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.json_keys import check_keys
 from pyesdb.model.json_text import explain_malformed
-from pyesdb.model.pydantic_models import dump, is_model, reader
+from pyesdb.model.pydantic_models import build_decoder, dump, is_model
 from pyesdb.model.refusals import over_limit
 
 JSON = "application/json"
@@ -121,7 +121,7 @@ _MASK = b'"**********"'
 def _has_masked_secret(data: object, encoded: bytes) -> bool:
     """Whether encoding changed a pydantic model because pydantic masks secrets."""
     try:
-        return is_model(type(data)) and reader(type(data))(encoded) != data
+        return is_model(type(data)) and build_decoder(type(data))(encoded) != data
     except ValueError:
         return True
 
@@ -229,7 +229,7 @@ def original_if_lossy(data: bytes, decoded: Any) -> bytes:
 def decode_hook(cls: Any, value: Any) -> Any:
     """Decode a pydantic model inside another object: msgspec calls this for unknown types."""
     if is_model(cls):
-        return reader(cls)(_encoder.encode(value))
+        return build_decoder(cls)(_encoder.encode(value))
     if isinstance(value, get_origin(cls) or cls):  # Iterable[int]
         return value
     raise TypeError(f"a {cls.__name__} has no JSON representation")
@@ -239,7 +239,7 @@ def decode_as(data: bytes, type_: type[Any], what: str, of: object = None) -> An
     """Decode `data` as a pydantic or msgspec type. For `what` and `of`, see `decode_json`."""
     try:
         if is_model(type_):
-            return reader(type_)(data)
+            return build_decoder(type_)(data)
         return msgspec.json.decode(data, type=type_, dec_hook=decode_hook)
     except (msgspec.MsgspecError, TypeError, ValueError, NameError, RuntimeError) as error:
         what = what if of is None else f"{what} of {of!r}"

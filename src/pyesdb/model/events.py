@@ -373,9 +373,9 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
 
     def to_cloudevent(self) -> dict[str, Any]:
         """This event as a CloudEvent 1.0 in JSON format. Its `data` has floats, like `json()`."""
-        return self._cloudevent(exact=False)
+        return self._render_cloudevent(exact=False)
 
-    def _cloudevent(self, *, exact: bool) -> dict[str, Any]:
+    def _render_cloudevent(self, *, exact: bool) -> dict[str, Any]:
         return cloudevents.render(
             id=self.id,
             source=self.store,
@@ -445,7 +445,7 @@ def raw_metadata(event: RecordedEvent | NewEvent) -> bytes:
 
 def exact_cloudevent(event: RecordedEvent) -> dict[str, Any]:
     """Convert an event to a CloudEvent without losing digits. Only msgspec can encode it."""
-    return event._cloudevent(exact=True)  # pyright: ignore[reportPrivateUsage]
+    return event._render_cloudevent(exact=True)  # pyright: ignore[reportPrivateUsage]
 
 
 def source_object(event: NewEvent) -> Any:

@@ -55,7 +55,7 @@ def reads_names(cls: Any) -> bool:
 
 
 @lru_cache(maxsize=1024)
-def reader(cls: Any) -> Callable[[bytes], Any]:
+def build_decoder(cls: Any) -> Callable[[bytes], Any]:
     """Return a function that decodes JSON into the model. pydantic's errors propagate."""
     validate = cls.model_validate_json
     if not reads_names(cls):

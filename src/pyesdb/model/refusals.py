@@ -171,7 +171,7 @@ def over_limit(setting: str, limit: int, value: int) -> LimitExceeded:
     return LimitExceeded(text_of(LimitExceeded.code, fields), **fields)
 
 
-def not_upgraded(action: str, version: int = 2) -> NewerFormat:
+def not_upgraded_error(action: str, version: int = 2) -> NewerFormat:
     """The error for a call that needs a later machine version than the store's `version`."""
     return NewerFormat(
         f"This store cannot {action} yet, because it follows machine version {version}. "

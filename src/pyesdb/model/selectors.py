@@ -53,8 +53,8 @@ class Clause(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
             (self.streams is None or stream in self.streams)
             and (self.types is None or type_ in self.types)
             and (not self.tags or set(self.tags).issubset(tags))
-            and all(glob(p).match(stream) for p in self.stream_patterns)
-            and all(glob(p).match(type_) for p in self.type_patterns)
+            and all(glob_to_regex(p).match(stream) for p in self.stream_patterns)
+            and all(glob_to_regex(p).match(type_) for p in self.type_patterns)
             and (not self.payload or self.matches_payload(document()))
         )
 
@@ -76,7 +76,7 @@ def _intersect(
 
 
 @lru_cache(maxsize=1024)
-def glob(pattern: str) -> re.Pattern[str]:
+def glob_to_regex(pattern: str) -> re.Pattern[str]:
     """Convert a glob pattern to a regular expression. * matches any run of characters."""
     first, *rest = map(re.escape, pattern.split("*"))
     if not rest:
@@ -94,14 +94,14 @@ class Selector(msgspec.Struct, frozen=True):
     def __and__(self, other: "Selector") -> "Selector":
         if not isinstance(other, Selector):  # pyright: ignore[reportUnnecessaryIsInstance]
             return NotImplemented
-        return _selector(a.and_(b) for a in self.clauses for b in other.clauses)
+        return _build_selector(a.and_(b) for a in self.clauses for b in other.clauses)
 
     def __or__(self, other: "Selector") -> "Selector":
         if not isinstance(other, Selector):  # pyright: ignore[reportUnnecessaryIsInstance]
             return NotImplemented
         if EVERYTHING in self.clauses or EVERYTHING in other.clauses:
             return select.everything
-        return _selector((*self.clauses, *other.clauses))
+        return _build_selector((*self.clauses, *other.clauses))
 
     def matches(
         self, stream: str, type_: str, tags: Iterable[str], document: Callable[[], Any]
@@ -113,7 +113,7 @@ class Selector(msgspec.Struct, frozen=True):
 EVERYTHING = Clause()
 
 
-def _selector(clauses: Iterable[Clause]) -> Selector:
+def _build_selector(clauses: Iterable[Clause]) -> Selector:
     unique: dict[Clause, None] = {}
     name_count = 0
     for clause in clauses:
@@ -226,7 +226,9 @@ def any_stream(names: Collection[str]) -> Selector:
     """Select events from any of these streams, in one clause. An empty list matches nothing."""
     if "$all" in names:
         return select.everything
-    return _selector([Clause(streams=_check_names(names, check_stream, "stream") if names else ())])
+    return _build_selector(
+        [Clause(streams=_check_names(names, check_stream, "stream") if names else ())]
+    )
 
 
 def QueryItem(*, types: Iterable[str] = (), tags: Iterable[str] = ()) -> Selector:  # noqa: N802
@@ -252,7 +254,7 @@ def Query(items: Iterable[Selector] = ()) -> Selector:  # noqa: N802
         if not isinstance(item, Selector):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise InvalidSelector(f"Query takes QueryItem objects, not {type(item).__name__}")
         clauses += item.clauses
-    return select.everything if not selectors or EVERYTHING in clauses else _selector(clauses)
+    return select.everything if not selectors or EVERYTHING in clauses else _build_selector(clauses)
 
 
 def check_selector(selector: object, what: str = "select=") -> Selector:

@@ -87,12 +87,12 @@ def _check_parameter(value: object) -> SqlValue:
 def json_rows(result: SqlResult) -> list[list[Any]]:
     """Return the rows for JSON: bytes as `{"base64": ...}`, and infinite numbers as text."""
     return [
-        [{"base64": as_text(cell)} if isinstance(cell, bytes) else _finite(cell) for cell in row]
+        [{"base64": as_text(cell)} if isinstance(cell, bytes) else _to_finite(cell) for cell in row]
         for row in result.rows
     ]
 
 
-def _finite(value: SqlValue) -> SqlValue:
+def _to_finite(value: SqlValue) -> SqlValue:
     if isinstance(value, float) and math.isinf(value):
         return "Infinity" if value > 0 else "-Infinity"
     return value
@@ -102,7 +102,7 @@ def as_text(value: SqlValue) -> str:
     """Return a value as text: bytes in base64, and NULL as an empty string."""
     if isinstance(value, bytes):
         return b64encode(value).decode()
-    return "" if value is None else str(_finite(value))
+    return "" if value is None else str(_to_finite(value))
 
 
 def csv_lines(columns: Iterable[str], rows: Iterable[Iterable[SqlValue]]) -> list[str]:
@@ -115,7 +115,7 @@ def csv_lines(columns: Iterable[str], rows: Iterable[Iterable[SqlValue]]) -> lis
 
 def _csv_cell(value: SqlValue) -> str:
     text = as_text(value)
-    if not isinstance(_finite(value), (str, bytes)):
+    if not isinstance(_to_finite(value), (str, bytes)):
         return text
     guard = "'" if _FORMULA.match(text) else ""
     return '"' + guard + text.replace('"', '""') + '"'

@@ -157,14 +157,14 @@ def to_delivered(event: RecordedEvent, attempt: int, reason: str, lease: Lease) 
 
 
 def _check_retries(value: object) -> int:
-    return int_setting(value, "max_retries", 0, limits.SUBSCRIPTION_RETRIES_MAX)
+    return check_int_setting(value, "max_retries", 0, limits.SUBSCRIPTION_RETRIES_MAX)
 
 
 def _check_window(value: object) -> int:
-    return int_setting(value, "window", 1, limits.SUBSCRIPTION_WINDOW_MAX)
+    return check_int_setting(value, "window", 1, limits.SUBSCRIPTION_WINDOW_MAX)
 
 
-def int_setting(value: object, name: str, least: int, most: int) -> int:
+def check_int_setting(value: object, name: str, least: int, most: int) -> int:
     """Check a setting that is an int within bounds. Raises InvalidConfig."""
     if type(value) is not int or not least <= value <= most:
         raise InvalidConfig(

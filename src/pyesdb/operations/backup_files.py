@@ -56,13 +56,13 @@ def new_name(store_id: str) -> str:
     return f"{store_id}.{to_datetime(now_us()).strftime(_TIME)}{SUFFIX}"
 
 
-def time_of(path: Path) -> float:
+def parse_start_time(path: Path) -> float:
     """Parse a backup's start time from its file name, in seconds since the epoch."""
     stamp = path.name.removesuffix(SUFFIX).rpartition(".")[2]
     return datetime.strptime(stamp, _TIME).replace(tzinfo=UTC).timestamp()
 
 
-def manifest_of(path: Path) -> Manifest | None:
+def try_read_manifest(path: Path) -> Manifest | None:
     """The manifest of a backup; None if it is not readable."""
     try:
         return read_manifest(path)

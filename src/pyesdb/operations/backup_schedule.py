@@ -15,7 +15,7 @@ from pyesdb.api.sync.database import backend_of
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.sqlite.archive import read_manifest
 from pyesdb.operations import stale_backups
-from pyesdb.operations.backup_files import backups_in, time_of
+from pyesdb.operations.backup_files import backups_in, parse_start_time
 from pyesdb.operations.backups import back_up_one, record_catalog, rotate_erased
 from pyesdb.runtime.concurrency.background import in_background
 from pyesdb.runtime.telemetry.clock import now_us
@@ -76,7 +76,7 @@ class BackupSchedule:
             if row.info is None or row.info.stale:
                 self._due[info.incarnation] = now_us() / 1e6 + min(RETRY_S, self._every_s)
             else:
-                self.newest[store_id] = time_of(Path(row.info.path))
+                self.newest[store_id] = parse_start_time(Path(row.info.path))
                 self._due[info.incarnation] = self.newest[store_id] + self._every_s
         if attempted:
             logger.info("%d stores were due for a backup.", len(attempted))
@@ -119,7 +119,7 @@ class BackupSchedule:
         now = now_us() / 1e6
         self.newest[info.store_id] = 0.0
         for path in reversed(backups_in(self._directory, info.store_id)):
-            if time_of(path) > now:  # the clock was wrong
+            if parse_start_time(path) > now:  # the clock was wrong
                 continue
             if stale_backups.is_marked(path):
                 continue
@@ -128,7 +128,7 @@ class BackupSchedule:
             except pyesdb.PyesdbError:
                 continue
             if (manifest.database, manifest.incarnation) == (self._identity, info.incarnation):
-                self.newest[info.store_id] = time_of(path)
+                self.newest[info.store_id] = parse_start_time(path)
             break
         return self.newest[info.store_id] + self._every_s
 

@@ -29,7 +29,7 @@ from pyesdb.engine.sqlite.archive import read_manifest, verified_sha256
 from pyesdb.model.administration import CompareBackup
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.operations import catalog_record, erased_backups, stale_backups
-from pyesdb.operations.backup_files import backups_in, ids_in, manifest_of, new_name
+from pyesdb.operations.backup_files import backups_in, ids_in, new_name, try_read_manifest
 from pyesdb.operations.cluster import catch_up_catalog, is_cluster, is_stopped_node
 from pyesdb.runtime.telemetry.log import logger
 
@@ -218,7 +218,7 @@ def _older_backups(directory: Path, new: Path, store_id: str) -> list[Path]:
 
 def _read_history(path: Path) -> tuple[str, set[int]]:
     """Return a backup's database and incarnations (several after a restore; none if unreadable)."""
-    manifest = manifest_of(path)
+    manifest = try_read_manifest(path)
     if manifest is None:
         return "", set()
     return manifest.database, {manifest.incarnation, *manifest.lives}

@@ -100,9 +100,9 @@ def measure(
             f"{os.fspath(directory)} is not a directory: specify one on the disk to measure."
         )
     others = ForeignCpuUsage()
-    with scratch(base) as folder, ExitStack() as stack:
+    with scratch_directory(base) as folder, ExitStack() as stack:
         _check_space(base, SPACE_PER_S * seconds)
-        cases = _take_turns(_steps(stack, folder), base, seconds, on_progress)
+        cases = _take_turns(_build_steps(stack, folder), base, seconds, on_progress)
     busy = others.cores()
     return Bench(
         str(base), kind_of_file_system(base), cpu(), cores(), system(),
@@ -142,7 +142,7 @@ class Step(NamedTuple):
     callers: int = 1
 
 
-def _steps(stack: ExitStack, folder: Path) -> list[Step]:
+def _build_steps(stack: ExitStack, folder: Path) -> list[Step]:
     """Set up the benchmark cases, each with its own store."""
     db = stack.enter_context(pyesdb.open(folder / "data", config={"durability": "fsync"}))
     file = stack.enter_context((folder / "file").open("wb", buffering=0))
@@ -188,7 +188,7 @@ def _take_turns(
         number, turn = divmod(done, len(steps))
         step = steps[(turn + number) % len(steps)]  # each round starts with another case
         _check_space(directory, SPACE_PER_S * seconds / ROUNDS)
-        sample = rate(step, seconds / ROUNDS)
+        sample = measure_rate(step, seconds / ROUNDS)
         if number:
             samples[step.case].append(sample)
         if on_progress is not None:
@@ -212,7 +212,7 @@ def _take_turns(
     return cases
 
 
-def rate(step: Step, seconds: float) -> tuple[float, float]:
+def measure_rate(step: Step, seconds: float) -> tuple[float, float]:
     """Return the total rate per second and the share of one CPU. Raises the error of a caller."""
     stop = threading.Event()
 
@@ -244,7 +244,7 @@ def _check_space(directory: Path, needed: float) -> None:
 
 
 @contextmanager
-def scratch(place: Path) -> Generator[Path]:
+def scratch_directory(place: Path) -> Generator[Path]:
     """Create a directory inside `place` for the duration of a block.
 
     The process has a lock on it, which the kernel releases when the process dies. Directories that

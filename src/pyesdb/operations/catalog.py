@@ -10,7 +10,7 @@ from typing import Any
 
 import pyesdb
 from pyesdb.api.sync.database import backend_of
-from pyesdb.embedded.target import closed_target
+from pyesdb.embedded.target import resolve_unopened
 from pyesdb.engine.node.rebuild import rebuild
 from pyesdb.engine.node.rebuild.rebuild import Rebuilt
 from pyesdb.model.administration import VerifyCatalog
@@ -41,5 +41,5 @@ def rebuild_catalog(
     (a key is missing), NewerFormat, Unavailable for a store that cannot be read now. Nothing is
     changed then.
     """
-    base, keys = closed_target(directory, config)
+    base, keys = resolve_unopened(directory, config)
     return rebuild.rebuild_catalog(base, keys)

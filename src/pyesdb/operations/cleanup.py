@@ -67,7 +67,7 @@ class Cleaned:
     error: str = ""
 
 
-def written_at(db: pyesdb.Database, info: pyesdb.StoreInfo) -> datetime:
+def last_write_time(db: pyesdb.Database, info: pyesdb.StoreInfo) -> datetime:
     """Return when a store's last event was written, or its creation time if it never had one.
 
     If that event was removed since, it is the time at which a stream was last truncated, deleted or
@@ -119,7 +119,7 @@ def _clean_up_store(
     written = info.created
     try:
         if policy.idle_for is not None:
-            written = written_at(db, info)
+            written = last_write_time(db, info)
             if moment - written < policy.idle_for:
                 return None
         done = not dry_run and _apply(db, policy, info, written)
@@ -138,7 +138,7 @@ def _apply(db: pyesdb.Database, policy: CleanUp, info: pyesdb.StoreInfo, written
     with with_reason(str(policy)):
         db.freeze_store(store_id)  # also if it is frozen: it may have been thawed meanwhile
         try:
-            if policy.idle_for is not None and written_at(db, info) != written:
+            if policy.idle_for is not None and last_write_time(db, info) != written:
                 if was_running:
                     db.thaw_store(store_id)
                 return False
@@ -151,7 +151,7 @@ def _apply(db: pyesdb.Database, policy: CleanUp, info: pyesdb.StoreInfo, written
     return True
 
 
-def idle_stores(
+def find_idle_stores(
     db: pyesdb.Database,
     infos: Iterable[pyesdb.StoreInfo],
     idle_for: timedelta,
@@ -162,7 +162,7 @@ def idle_stores(
     idle: list[tuple[pyesdb.StoreInfo, datetime]] = []
     for info in infos:
         try:
-            written = written_at(db, info)
+            written = last_write_time(db, info)
         except pyesdb.PyesdbError as error:
             on_error(error)
             continue

@@ -120,10 +120,10 @@ def open_stopped_node(
     They may be older than other nodes' replicas, so `pyesdb.open` refuses the directory. Raises
     AccessDenied while the node runs. The node cannot start until the database is closed.
     """
-    from pyesdb.embedded.target import OpenNode, closed_target, default_store
+    from pyesdb.embedded.target import OpenNode, default_store, resolve_unopened
     from pyesdb.engine.node.registry import open_node
 
-    base, keys = closed_target(directory, config)
+    base, keys = resolve_unopened(directory, config)
     default = default_store()
     try:
         node = open_node(

@@ -18,7 +18,7 @@ from pyesdb.opening import is_address
 from pyesdb.operations.catalog import verify_catalog
 from pyesdb.operations.continuous_backup import backup_status
 from pyesdb.operations.diagnosis import Diagnosis, Finding, name_list
-from pyesdb.operations.environment import disk, environment, permissions
+from pyesdb.operations.environment import check_disk, check_environment, check_permissions
 from pyesdb.operations.keys import check_keys
 
 WAL_LARGE = 256 << 20
@@ -53,7 +53,7 @@ def _run_checks(
     environ: Mapping[str, str],
     on_progress: Callable[[int, int], None] | None,
 ) -> Iterator[Finding]:
-    yield from environment(environ)
+    yield from check_environment(environ)
     if target is None:
         yield Finding(
             "database", "hint", "no database was checked",
@@ -68,8 +68,8 @@ def _run_checks(
         return
     base = Path(os.path.realpath(os.fspath(target)))
     if base.is_dir():
-        yield from disk(base)
-        yield from permissions(base)
+        yield from check_disk(base)
+        yield from check_permissions(base)
         yield from _check_foreign_files(base)
         yield from _check_litestream(base)
     try:

@@ -37,7 +37,7 @@ PLACES = (
 """PYESDB_* variables that are not settings."""
 
 
-def environment(environ: Mapping[str, str]) -> Iterator[Finding]:
+def check_environment(environ: Mapping[str, str]) -> Iterator[Finding]:
     """Check the interpreter, SQLite, the open-file limit and the environment variables."""
     version = ".".join(map(str, sys.version_info[:3]))
     yield Finding("environment", "ok", f"Python {version}, pyesdb {pyesdb.__version__}")
@@ -91,7 +91,7 @@ def _check_variables(environ: Mapping[str, str]) -> Iterator[Finding]:
             yield Finding("settings", "hint", f"{name} is not a setting of pyesdb", advice)
 
 
-def disk(base: Path) -> Iterator[Finding]:
+def check_disk(base: Path) -> Iterator[Finding]:
     """Check free space, the file system type and fsync latency."""
     space = shutil.disk_usage(base)
     free = f"{space.free / (1 << 30):,.1f} GiB are free on the disk ({kind_of_file_system(base)})"
@@ -122,7 +122,9 @@ def _check_fsync_latency(base: Path) -> Iterator[Finding]:
         yield Finding("disk", "hint", f"fsync was not tried: {error.strerror}")
         return
     try:
-        times_ms = [_timed_fsync(descriptor, write=tmpfile is not None) for _ in range(_FSYNCS)]
+        times_ms = [
+            _measure_fsync_ms(descriptor, write=tmpfile is not None) for _ in range(_FSYNCS)
+        ]
     except OSError as error:
         yield Finding(
             "disk", "problem", f"fsync fails: {error.strerror}",
@@ -144,7 +146,7 @@ def _check_fsync_latency(base: Path) -> Iterator[Finding]:
         yield Finding("disk", "ok", what)
 
 
-def _timed_fsync(descriptor: int, *, write: bool) -> float:
+def _measure_fsync_ms(descriptor: int, *, write: bool) -> float:
     if write:
         os.pwrite(descriptor, b"\0" * 4096, 0)
     start = time.perf_counter()
@@ -152,7 +154,7 @@ def _timed_fsync(descriptor: int, *, write: bool) -> float:
     return (time.perf_counter() - start) * 1000
 
 
-def permissions(base: Path) -> Iterator[Finding]:
+def check_permissions(base: Path) -> Iterator[Finding]:
     """Check that directories are 0700, files 0600, and everything belongs to this user."""
     open_to_others: list[str] = []
     owned_by_others: list[str] = []

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from pyesdb.engine.sqlite import files
-from pyesdb.operations.backup_files import SUFFIX, backups_in, files_of, ids_in, manifest_of
+from pyesdb.operations.backup_files import SUFFIX, backups_in, files_of, ids_in, try_read_manifest
 from pyesdb.operations.stale_backups import delete_unused_marks
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
@@ -50,7 +50,7 @@ def mark(directory: Path, database: str, erased: Mapping[str, Collection[int]]) 
 
 
 def _belongs_to(path: Path, database: str, incarnations: Collection[int]) -> bool:
-    manifest = manifest_of(path)
+    manifest = try_read_manifest(path)
     return (
         manifest is not None
         and manifest.database == database

@@ -18,7 +18,7 @@ from pyesdb.engine.sqlite.archive import Manifest
 from pyesdb.model.administration import RestoreCatalog
 from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
 from pyesdb.operations import catalog_record
-from pyesdb.operations.backup_files import backups_in, ids_in, manifest_of
+from pyesdb.operations.backup_files import backups_in, ids_in, try_read_manifest
 from pyesdb.operations.catalog_record import CatalogRecord
 from pyesdb.operations.erased_backups import is_erased
 
@@ -149,7 +149,7 @@ class CatalogRestore:
     ) -> pyesdb.Store:
         """Restore a backup, and give the store its template again."""
         store = self._db.restore_backup(path, on_progress=on_progress)
-        saved = manifest_of(path)
+        saved = try_read_manifest(path)
         if saved is None or self.record is None or saved.database != self.record.database:
             return store
         if saved.template in self._linkable:
@@ -181,7 +181,7 @@ class Restore(CatalogRestore):
             return
         # A new server may have backed up its unused default store before this restore.
         path = next((path for path in reversed(backups) if not self._is_unused(path)), backups[-1])
-        manifest = manifest_of(path)
+        manifest = try_read_manifest(path)
         if is_erased(path) or (manifest is not None and self._is_erased_here(manifest)):
             self.outcome.warnings.append(
                 f"The store {path.parent.name} is left out, because it was erased. To bring it "
@@ -195,7 +195,7 @@ class Restore(CatalogRestore):
     def _is_unused(self, path: Path) -> bool:
         """True for a backup of the target's own default store without events."""
         own = self._backend.identity, self._backend.default, 0
-        manifest = manifest_of(path)
+        manifest = try_read_manifest(path)
         return (
             manifest is not None
             and (manifest.database, manifest.store_id, manifest.position) == own

@@ -9,7 +9,7 @@ Invariant: a marked backup displaces only other marked backups.
 from pathlib import Path
 
 from pyesdb.engine.sqlite.archive import read_manifest
-from pyesdb.operations.backup_files import SUFFIX, backups_in, files_of, manifest_of
+from pyesdb.operations.backup_files import SUFFIX, backups_in, files_of, try_read_manifest
 
 MARK = ".stale"
 
@@ -21,7 +21,7 @@ def compare_with_newest(staged: Path) -> int:
     """
     new = read_manifest(staged)
     for path in reversed(backups_in(staged.parent.parent, new.store_id)):
-        old = manifest_of(path)
+        old = try_read_manifest(path)
         if old is not None and old.database == new.database:
             return new.incarnation - old.incarnation or new.seq - old.seq
     return 1

@@ -93,9 +93,9 @@ class Endpoint:
             host.encode("idna")
             is_valid = bool(host) and port != 0 and parts.scheme in ("http", "https")
         except ValueError:
-            raise _invalid_url() from None
+            raise _invalid_url_error() from None
         if not is_valid or not re.fullmatch("[!-~]+", url):
-            raise _invalid_url()
+            raise _invalid_url_error()
         if "@" in parts.netloc:
             raise InvalidConfig(
                 "The endpoint's URL contains credentials, which other users can see in the list of "
@@ -185,7 +185,7 @@ class Endpoint:
             self._idle.pop().close()
 
 
-def _invalid_url() -> InvalidConfig:
+def _invalid_url_error() -> InvalidConfig:
     return InvalidConfig(
         "The endpoint's URL must look like https://HOST/PATH or http://HOST:PORT/PATH. "
         "Percent-encode spaces and characters outside ASCII."

@@ -96,7 +96,7 @@ class ModelAccess:
         model, checkpoint = self._model, self._checkpoint
         await model.open(reading=False)
         if not await self._shield(model.lock(self._name, self._store_id)):
-            raise checkpoint.busy("another projector runs it", await self._owner())
+            raise checkpoint.busy("another projector runs it", await self._read_owner())
         if not await self._shield(model.begin(lambda: self.stopped)):
             return False
         try:
@@ -134,7 +134,7 @@ class ModelAccess:
         finally:
             await self._shield(self._model.rollback())
 
-    async def _owner(self) -> str:
+    async def _read_owner(self) -> str:
         """Return the owner, or "" if unreadable: without WAL, a SQLite rebuild blocks readers."""
         with suppress(Exception):
             row = await self._select_checkpoint()

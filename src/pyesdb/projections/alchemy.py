@@ -103,7 +103,7 @@ class AlchemyModel:
             usable = not (self._interrupted or connection.invalidated or connection.closed)
             if self._key is not None and usable:
                 in_callers_transaction = connection.in_transaction()
-                await resolve(connection.execute(_text(postgres.UNLOCK), {"key": self._key}))
+                await resolve(connection.execute(_text_clause(postgres.UNLOCK), {"key": self._key}))
                 if not in_callers_transaction:
                     await resolve(connection.commit())
         except SQLAlchemyError:  # a lost connection has no lock any more
@@ -130,9 +130,9 @@ class AlchemyModel:
         """See `ReadModel.lock`."""
         if self.dialect is SQLITE:
             file = (
-                _file(self._sync_connection)
+                _sqlite_path(self._sync_connection)
                 if self.blocking
-                else await self._connection.run_sync(_file)
+                else await self._connection.run_sync(_sqlite_path)
             )
             if not file:  # in memory
                 return True
@@ -269,11 +269,13 @@ class AlchemyModel:
 
     async def execute(self, statement: str, **values: Any) -> int:
         """See `ReadModel.execute`."""
-        return int((await resolve(self._connection.execute(_text(statement), values))).rowcount)
+        return int(
+            (await resolve(self._connection.execute(_text_clause(statement), values))).rowcount
+        )
 
     async def fetch(self, statement: str, **values: Any) -> Any:
         """See `ReadModel.fetch`."""
-        return (await resolve(self._connection.execute(_text(statement), values))).fetchone()
+        return (await resolve(self._connection.execute(_text_clause(statement), values))).fetchone()
 
     async def release_connection(self, *, idle: bool) -> None:
         """See `ReadModel.release_connection`. The connection is kept, because it holds the lock."""
@@ -308,7 +310,7 @@ class AlchemyModel:
         return ""
 
 
-def _file(connection: Any) -> str:
+def _sqlite_path(connection: Any) -> str:
     """Get the SQLite file's path from the driver, because the engine's own BEGIN may block."""
     cursor = connection.connection.cursor()
     try:
@@ -327,7 +329,7 @@ async def _pause(*, blocking: bool) -> None:
         await asyncio.sleep(sqlite.PAUSE_S)
 
 
-def _text(statement: str) -> Any:
+def _text_clause(statement: str) -> Any:
     from sqlalchemy import text
 
     return text(statement)

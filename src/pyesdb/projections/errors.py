@@ -29,7 +29,7 @@ class ProjectionGap(pyesdb.ConflictError):
     position: int
 
 
-def handler_failed(
+def handler_error(
     projection: str, event: pyesdb.RecordedEvent, error: BaseException, hint: str
 ) -> HandlerFailed:
     """Build the error for an event whose handler raised `error`."""

@@ -18,7 +18,7 @@ import pyesdb
 from pyesdb.projections.access import ModelAccess, StepRunner
 from pyesdb.projections.checkpoint import CheckpointRow, History, Release
 from pyesdb.projections.declaration import BaseProjection
-from pyesdb.projections.errors import ProjectionGap, handler_failed
+from pyesdb.projections.errors import ProjectionGap, handler_error
 from pyesdb.projections.readmodel import POSTGRES, ReadModel, is_retryable_conflict
 from pyesdb.projections.selections import Absence, find_absence, switch_selection
 from pyesdb.projections.status import ProjectionStatus
@@ -173,7 +173,7 @@ class Work(ModelAccess):
             while not self.stopped:
                 if self._model.dialect is POSTGRES and feed.caught_up:
                     await self._shield(self._model.release_connection(idle=wait > IDLE_S))
-                batch = await self._next_batch(feed, wait, waits=True)
+                batch = await self._read_next_batch(feed, wait, waits=True)
                 wait = IDLE_S if batch.upto > self._position else min(wait * 2, IDLE_MAX_S)
                 self._model.check_file()
                 await self._store_batch(batch)
@@ -248,7 +248,7 @@ class Work(ModelAccess):
             if row is not None:
                 self._check_history(row, self._history)
                 if row.position >= needed:
-                    missing = await self._first_missing(row.position, position)
+                    missing = await self._find_first_missing(row.position, position)
                     if missing is None:
                         return
                     needed = missing
@@ -263,7 +263,7 @@ class Work(ModelAccess):
             await self._origin.sleep(min(pause, remaining_s))
             pause = min(pause * 2, POLL_S[1])
 
-    async def _first_missing(self, checkpoint: int, position: int) -> int | None:
+    async def _find_first_missing(self, checkpoint: int, position: int) -> int | None:
         """The first selected event after the checkpoint and up to `position`, or None.
 
         Returns 0 if the store does not have that position yet. Comparing the checkpoint is not
@@ -305,7 +305,7 @@ class Work(ModelAccess):
         await model.open(reading=False)
         has_lock = await self._shield(model.lock(self._name, self._origin.id))
         if not has_lock and not rebuilding:
-            raise checkpoint.busy("another projector runs it", await self._owner())
+            raise checkpoint.busy("another projector runs it", await self._read_owner())
         if not await self._shield(model.begin(self._stop_if_overdue)):
             row = await self._select_checkpoint()
             self._position = 0 if row is None else row.position
@@ -461,7 +461,7 @@ class Work(ModelAccess):
             finally:
                 self._feed = None
 
-    async def _next_batch(
+    async def _read_next_batch(
         self, feed: Feed, timeout: float, *, waits: bool = False
     ) -> ProjectionBatch:
         """Wait for a selected event, then add the events that are available already.
@@ -486,7 +486,7 @@ class Work(ModelAccess):
         head = await self._origin.head()
         async with self._open_feed(self._position) as feed:
             while self._position < head and not self.stopped:
-                batch = await self._next_batch(feed, 0)
+                batch = await self._read_next_batch(feed, 0)
                 await self._store_batch(batch)
                 _report_progress(on_progress, self._position, head)
                 if not batch.events and feed.caught_up:
@@ -506,7 +506,7 @@ class Work(ModelAccess):
             while examined < head:
                 if self.stopped:
                     raise self._rebuild_stopped_error()
-                batch = await self._next_batch(feed, 0)
+                batch = await self._read_next_batch(feed, 0)
                 events = [event for event in batch.events if event.position <= head]
                 await self._do(self._handle_replayed(events))
                 examined = batch.upto
@@ -597,13 +597,13 @@ class Work(ModelAccess):
                 # this is not the handler's fault
                 if connection_error := model.connection_error(error):
                     raise connection_error from (None if connection_error is error else error)
-                raise handler_failed(self._name, event, error, model.refusal_hint()) from error
+                raise handler_error(self._name, event, error, model.refusal_hint()) from error
             self._check_not_forked()
             if problem := model.check():
                 if connection_error := model.connection_error(None):
                     raise connection_error
                 error = pyesdb.RequestError(problem)
-                raise handler_failed(self._name, event, error, "") from error
+                raise handler_error(self._name, event, error, "") from error
 
     def _check_not_forked(self) -> None:
         if os.getpid() != self._process:

@@ -20,7 +20,7 @@ from pyesdb.server.app import App
 from pyesdb.server.calls.shared import ServiceOptions
 from pyesdb.server.gateway.connection import KEEP_ALIVE_S, ServerLoop
 from pyesdb.server.listening import Listener
-from pyesdb.server.native.websocket import websockets_of
+from pyesdb.server.native.websocket import build_protocol_class
 from pyesdb.wire.messages import FRAME_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -182,7 +182,7 @@ def uvicorn_config(application: App, listener: Listener) -> uvicorn.Config:
         log_config=None,
         access_log=False,
         server_header=False,
-        ws=websockets_of(listener),
+        ws=build_protocol_class(listener),
         ws_max_size=FRAME_BYTES_MAX,
         ws_per_message_deflate=False,
         ws_ping_interval=20.0,

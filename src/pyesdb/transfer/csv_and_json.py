@@ -100,9 +100,9 @@ class Records:
         self._source = source
         try:
             row = self._read(item.raw, self._new_id)
-            stream = export_format.stream_of(row.stream)
+            stream = export_format.target_stream(row.stream)
         except UnicodeDecodeError as error:
-            raise self.lines.not_utf8(error) from None
+            raise self.lines.not_utf8_error(error) from None
         except (pyesdb.RequestError, msgspec.MsgspecError, RecursionError) as error:
             raise self._to_file_error(error, item.raw) from error
         if row.old_position is not None:
@@ -146,7 +146,7 @@ def detect_format(lines: Lines, first: bytes) -> Documents | None:
         if is_json_text(first):
             return _json_documents(lines, chain([(lines.number, first)], _number_lines(lines)))
         return _json_documents(lines, enumerate(lines.objects(first), 1))
-    return _csv_documents(lines, first)
+    return _read_csv_documents(lines, first)
 
 
 def _number_lines(lines: Lines) -> Iterator[tuple[int, bytes]]:
@@ -161,7 +161,7 @@ def _json_documents(lines: Lines, objects: Iterator[tuple[int, bytes]]) -> Docum
         return None
     objects = chain([first], objects)
     if _decode_fields(lines, first[1]).keys() == {"type", "payload"}:
-        return Documents(enumerate(_unwrap_eventsourcingdb(lines, objects), 1), cloudevent)
+        return Documents(enumerate(_unwrap_eventsourcingdb(lines, objects), 1), decode_cloudevent)
     return Documents(objects, _choose_reader(lines, first[1]))
 
 
@@ -175,7 +175,7 @@ def _decode_fields(lines: Lines, raw: bytes) -> dict[str, msgspec.Raw]:
 def _choose_reader(lines: Lines, raw: bytes) -> Read:
     fields = _decode_fields(lines, raw)
     if "specversion" in fields:
-        return cloudevent
+        return decode_cloudevent
     if fields.keys() == _PANDAS_SPLIT_FIELDS or bytes(fields.get("stream", b"")).startswith(b"{"):
         raise lines.invalid(
             "the file has columns, but events must be rows: in pandas, use "
@@ -262,7 +262,9 @@ def read_native_csv(raw: bytes, new: NewId) -> Row:
 
 
 def _to_row(line: export_format.Line, new_id: NewId) -> Row:
-    return Row(line.stream, export_format.event_of(line, line.id or new_id()), line.id is not None)
+    return Row(
+        line.stream, export_format.line_to_event(line, line.id or new_id()), line.id is not None
+    )
 
 
 _FIELDS = set(export_format.Line.__struct_fields__)
@@ -308,7 +310,7 @@ def _convert_query_row(cells: Cells, columns: Literal["json", "text"] | None) ->
     )
 
 
-def cloudevent(raw: bytes, _: NewId) -> Row:
+def decode_cloudevent(raw: bytes, _: NewId) -> Row:
     """Read a CloudEvent, using its `subject` as the stream."""
     event = pyesdb.NewEvent.from_cloudevent(raw)
     return Row(msgspec.json.decode(raw, type=_Subject).subject, event, own_id=True)
@@ -362,7 +364,7 @@ def _parse_header(text: str) -> _Header | None:
     return None
 
 
-def _csv_documents(lines: Lines, first: bytes) -> Documents:
+def _read_csv_documents(lines: Lines, first: bytes) -> Documents:
     """Read CSV rows, skipping lines above the header, such as a title or Excel metadata."""
     for line in chain([first], lines):
         if (header := _parse_header(_decode_utf8(lines, line))) is not None:
@@ -415,4 +417,4 @@ def _decode_utf8(lines: Lines, line: bytes) -> str:
     try:
         return line.decode()
     except UnicodeDecodeError as error:
-        raise lines.not_utf8(error) from None
+        raise lines.not_utf8_error(error) from None

@@ -83,7 +83,7 @@ class Writer:
 
     def __init__(self, store: pyesdb.Store, names: tuple[str, ...], after: int) -> None:
         self._store = store
-        self._head = _head(store)  # before the cursor is read: see `store`
+        self._head = _read_head(store)  # before the cursor is read: see `store`
         self.source, self.recorded = _read_cursor(store, names, after)
         self.events = self.duplicates = 0
 
@@ -118,7 +118,7 @@ class Writer:
 
     def _check_cursor(self) -> None:
         """After a conflicting append, raise if the other writer is importing the same source."""
-        self._head = _head(self._store)
+        self._head = _read_head(self._store)
         recorded = self._store.tracked(self.source) or 0
         if recorded > self.recorded:
             raise pyesdb.TrackingConflict(
@@ -203,7 +203,7 @@ def _check_last_skipped(store: pyesdb.Store, source: str, skipped: SkippedEvent)
     )
 
 
-def _head(store: pyesdb.Store) -> int:
+def _read_head(store: pyesdb.Store) -> int:
     return store.read_all(backwards=True, limit=1).head
 
 

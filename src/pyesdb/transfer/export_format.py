@@ -84,7 +84,7 @@ def source_of(store: pyesdb.Store, select: pyesdb.Selector | None) -> tuple[Head
     which differs between databases that use the same ids.
     """
     info = store.info()
-    clauses = selection(select)
+    clauses = selector_to_plain(select)
     identity = (info.store_id, info.incarnation, info.created, clauses)
     digest = blake2b(encode(identity), digest_size=12).hexdigest()
     name = f"store:{info.store_id}@{info.incarnation}:{digest}"
@@ -92,14 +92,14 @@ def source_of(store: pyesdb.Store, select: pyesdb.Selector | None) -> tuple[Head
     return header, name
 
 
-def selection(select: pyesdb.Selector | None) -> list[Any] | None:
+def selector_to_plain(select: pyesdb.Selector | None) -> list[Any] | None:
     """Convert a selector to canonical plain values (A | B equals B | A); None selects all."""
     if select is None or select == pyesdb.select.everything:
         return None
     return sorted(msgspec.to_builtins(select)["clauses"], key=encode)
 
 
-def line_of(event: pyesdb.RecordedEvent) -> Line:
+def event_to_line(event: pyesdb.RecordedEvent) -> Line:
     """Convert an event into a line."""
     line = Line(
         event.stream,
@@ -145,7 +145,7 @@ def is_json_text(data: bytes) -> bool:
     return True
 
 
-def event_of(line: Line, id_: UUID, *, recorded: bool = False) -> pyesdb.NewEvent:
+def line_to_event(line: Line, id_: UUID, *, recorded: bool = False) -> pyesdb.NewEvent:
     """Convert a line to an event with the id `id_`. Raises InvalidEvent or LimitExceeded.
 
     `recorded`: it was exported from a store, so it stays unchanged, even if it is declared as JSON
@@ -195,7 +195,7 @@ def copy_of(event: pyesdb.RecordedEvent, id_: UUID) -> pyesdb.NewEvent:
 
 
 @lru_cache(maxsize=65536)
-def stream_of(name: str | None) -> str | None:
+def target_stream(name: str | None) -> str | None:
     """Return the stream to append to, or None for `$events`. Raises InvalidStreamName."""
     stream = None if name == EVENTS else name
     pyesdb.Append(stream, ())

@@ -11,7 +11,7 @@ from pyesdb.model.json_text import escape_separators
 from pyesdb.transfer import export_format
 from pyesdb.transfer.files import PathOrFile, open_for_writing
 from pyesdb.transfer.results import ExportResult
-from pyesdb.transfer.visible import visible
+from pyesdb.transfer.visible import filter_visible
 
 FORMATS = ("jsonl", "cloudevents")
 _PROGRESS_EVENTS = 1_000
@@ -46,8 +46,12 @@ def export_events(
     all_events = store.read_all(after=after, before=before, select=select)
     head = max(all_events.head, after)
     header = msgspec.structs.replace(header, after=after, head=head)
-    visible_events = visible(store, all_events)
-    lines = _jsonl(header, visible_events) if format == "jsonl" else _cloudevents(visible_events)
+    visible_events = filter_visible(store, all_events)
+    lines = (
+        _encode_jsonl(header, visible_events)
+        if format == "jsonl"
+        else _encode_cloudevents(visible_events)
+    )
     digest = blake2b(digest_size=32)
     events = size = 0
     with open_for_writing(target, overwrite=overwrite) as file:
@@ -69,19 +73,19 @@ def _encode_line(document: object) -> bytes:
     return escape_separators(export_format.encode(document)) + b"\n"
 
 
-def _jsonl(
+def _encode_jsonl(
     header: export_format.Header, events: Iterable[pyesdb.RecordedEvent]
 ) -> Iterator[tuple[int, bytes]]:
     """Yield (position, encoded line) pairs. The header has position 0."""
     yield 0, _encode_line(header)
     for event in events:
-        yield event.position, _encode_line(export_format.line_of(event))
+        yield event.position, _encode_line(export_format.event_to_line(event))
 
 
-def _cloudevents(events: Iterable[pyesdb.RecordedEvent]) -> Iterator[tuple[int, bytes]]:
+def _encode_cloudevents(events: Iterable[pyesdb.RecordedEvent]) -> Iterator[tuple[int, bytes]]:
     for event in events:
         try:
-            document = event._cloudevent(exact=True)  # pyright: ignore[reportPrivateUsage]
+            document = event._render_cloudevent(exact=True)  # pyright: ignore[reportPrivateUsage]
         except pyesdb.InvalidEvent as error:
             raise pyesdb.InvalidEvent(f"{event!r} cannot be a CloudEvent: {error}") from error
         if isinstance(document.get("data"), msgspec.Raw):

@@ -14,7 +14,7 @@ from pyesdb.transfer.cells import Cells, NewId, Row, normalise
 from pyesdb.transfer.export_format import decode_metadata
 
 
-def _row(
+def _build_row(
     cells: Cells,
     stream: str,
     type_: str,
@@ -46,9 +46,9 @@ def _old_position(cells: Cells, position_field: str, version_field: str, stream:
     return version_field, cells.number(version_field), stream
 
 
-def _message_db(cells: Cells) -> Row:
+def _read_message_db(cells: Cells) -> Row:
     stream = cells.required_text("stream_name")
-    return _row(
+    return _build_row(
         cells,
         stream,
         cells.required_text("type"),
@@ -60,14 +60,14 @@ def _message_db(cells: Cells) -> Row:
     )
 
 
-def _marten(cells: Cells) -> Row:
+def _read_marten(cells: Cells) -> Row:
     stream = cells.required_text("stream_id")
     metadata = cells.mapping("headers")
     for name in ("correlation_id", "causation_id", "user_name", "tenant_id"):
         value = cells.text(name)
         if value and value != "*DEFAULT*":
             metadata[name] = value
-    return _row(
+    return _build_row(
         cells,
         stream,
         cells.required_text("type"),
@@ -79,7 +79,7 @@ def _marten(cells: Cells) -> Row:
     )
 
 
-def _axon(cells: Cells) -> Row:
+def _read_axon(cells: Cells) -> Row:
     stream = cells.required_text("aggregate_identifier")
     payload = cells.value("payload")
     if isinstance(payload, int) or (isinstance(payload, str) and payload.isdecimal()):
@@ -96,7 +96,7 @@ def _axon(cells: Cells) -> Row:
     for name, key in (("payload_revision", "payload_revision"), ("type", "aggregate_type")):
         if value := cells.text(name):
             metadata[key] = value
-    return _row(
+    return _build_row(
         cells,
         stream,
         cells.required_text("payload_type"),
@@ -108,7 +108,7 @@ def _axon(cells: Cells) -> Row:
     )
 
 
-def _eventsourcing(cells: Cells) -> Row:
+def _read_eventsourcing(cells: Cells) -> Row:
     """Convert a row to the format of `pyesdb.eventsourcing`, so its application can continue."""
     stream = cells.required_text("originator_id")
     try:
@@ -118,7 +118,7 @@ def _eventsourcing(cells: Cells) -> Row:
     version = cells.number("originator_version")
     if version is None:
         raise pyesdb.InvalidEvent("originator_version is missing.")
-    return _row(
+    return _build_row(
         cells,
         stream,
         cells.required_text("topic"),
@@ -128,7 +128,7 @@ def _eventsourcing(cells: Cells) -> Row:
     )
 
 
-def _kurrent(cells: Cells) -> Row:
+def _read_kurrent(cells: Cells) -> Row:
     stream = cells.required_text("stream_id", "event_stream_id", "stream_name")
     type_ = cells.required_text("event_type", "type")
     if stream.startswith("$") or type_.startswith("$"):
@@ -153,7 +153,7 @@ def _kurrent(cells: Cells) -> Row:
     if commit is None:
         version_fields = ("event_number", "revision", "stream_position")
         place = ("event_number", cells.number(*version_fields), stream)
-    return _row(
+    return _build_row(
         cells,
         stream,
         type_,
@@ -183,16 +183,18 @@ def _foreign_format(name: str, fields: str, read: Callable[[Cells], Row]) -> For
 
 FOREIGN_FORMATS = (
     _foreign_format(
-        "eventsourcing", "originator_id originator_version topic state", _eventsourcing
+        "eventsourcing", "originator_id originator_version topic state", _read_eventsourcing
     ),
-    _foreign_format("Axon", "aggregate_identifier sequence_number payload_type payload", _axon),
-    _foreign_format("Marten", "seq_id stream_id type data", _marten),
-    _foreign_format("KurrentDB", "stream_id event_type event_number data", _kurrent),
-    _foreign_format("KurrentDB", "event_stream_id event_type event_number data", _kurrent),
-    _foreign_format("KurrentDB", "stream_id type revision data", _kurrent),
-    _foreign_format("KurrentDB", "stream_name type stream_position data", _kurrent),
-    _foreign_format("message-db", "stream_name type position data", _message_db),
-    _foreign_format("message-db", "stream_name type global_position data", _message_db),
+    _foreign_format(
+        "Axon", "aggregate_identifier sequence_number payload_type payload", _read_axon
+    ),
+    _foreign_format("Marten", "seq_id stream_id type data", _read_marten),
+    _foreign_format("KurrentDB", "stream_id event_type event_number data", _read_kurrent),
+    _foreign_format("KurrentDB", "event_stream_id event_type event_number data", _read_kurrent),
+    _foreign_format("KurrentDB", "stream_id type revision data", _read_kurrent),
+    _foreign_format("KurrentDB", "stream_name type stream_position data", _read_kurrent),
+    _foreign_format("message-db", "stream_name type position data", _read_message_db),
+    _foreign_format("message-db", "stream_name type global_position data", _read_message_db),
 )
 
 

@@ -271,7 +271,7 @@ class Lines(Iterator[bytes]):
         number = number or self.number
         return InvalidExport(f"{self.name}, line {number}: {why}", file=self.name, line=number)
 
-    def not_utf8(self, error: UnicodeDecodeError) -> InvalidExport:
+    def not_utf8_error(self, error: UnicodeDecodeError) -> InvalidExport:
         """Build the error for a file that is not UTF-8."""
         byte = error.object[error.start]
         return self.invalid(
@@ -310,7 +310,7 @@ class _JsonScanner:
         try:
             text = self._decoder.decode(block, final=not block)
         except UnicodeDecodeError as error:
-            raise self._lines.not_utf8(error) from None
+            raise self._lines.not_utf8_error(error) from None
         self._text, self._offset, self._ended = self._text[self._offset :] + text, 0, not block
 
     def next(self) -> str:

@@ -297,19 +297,21 @@ class _LookUp:
         """Raise SourceConflict unless all added events are stored."""
         self._look_up()
         if self._lost is not None and not self._has_match:
-            raise self._conflict(self._lost, "cannot be found, and its stream was truncated since")
+            raise self._conflict_error(
+                self._lost, "cannot be found, and its stream was truncated since"
+            )
 
     def _look_up(self) -> None:
         missing = [record for name, records in self._pending.items()
-                   if (record := self._first_missing(name, records)) is not None]  # fmt: skip
+                   if (record := self._find_first_missing(name, records)) is not None]  # fmt: skip
         if missing:
-            raise self._conflict(min(missing), "was never stored")
+            raise self._conflict_error(min(missing), "was never stored")
         self._pending.clear()
         self._events = self._bytes = 0
         if len(self._versions) > _CURSORS_MAX:
             self._versions.clear()
 
-    def _first_missing(self, name: str, records: list[_FileEvent]) -> _FileEvent | None:
+    def _find_first_missing(self, name: str, records: list[_FileEvent]) -> _FileEvent | None:
         missing: dict[UUID, list[_FileEvent]] = {}
         for record in records:
             missing.setdefault(record.row.event.id, []).append(record)
@@ -325,7 +327,7 @@ class _LookUp:
                     None,
                 )
                 if match is None:
-                    raise self._conflict(
+                    raise self._conflict_error(
                         missing[id_][0], "was stored with this id but other content"
                     )
                 missing[id_].remove(match)
@@ -357,7 +359,7 @@ class _LookUp:
             return False
         return info.state != "active" or info.first_version > 0
 
-    def _conflict(self, sought: _FileEvent, problem: str) -> SourceConflict:
+    def _conflict_error(self, sought: _FileEvent, problem: str) -> SourceConflict:
         return conflict(
             self._source,
             self._last,

@@ -11,7 +11,7 @@ import pyesdb
 from pyesdb.transfer import export_format
 from pyesdb.transfer.errors import InvalidExport, TruncatedExport
 from pyesdb.transfer.reading import Lines
-from pyesdb.transfer.visible import visible
+from pyesdb.transfer.visible import filter_visible
 
 _TOO_OLD = "it was written by a newer version of pyesdb: upgrade pyesdb"
 
@@ -109,12 +109,14 @@ class ExportFile:
             last = self._check_position(line, last)
             if line.id is None:
                 raise self.lines.invalid("every event of an export must have an id")
-            stream = self._stream(line.stream)
+            stream = self._decode_stream(line.stream)
             if last <= past:
                 self.skipped += 1
                 self.last_skipped = SkippedEvent(last, stream or export_format.EVENTS, line.id)
                 continue
-            yield SourceEvent(last, stream, self._event(line, line.id), len(raw), line.version)
+            yield SourceEvent(
+                last, stream, self._decode_event(line, line.id), len(raw), line.version
+            )
 
     def _read_lines(self) -> Iterator[bytes]:
         """Yield the event lines, then check their count and digest against the trailer."""
@@ -135,15 +137,15 @@ class ExportFile:
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise self._to_file_error(error) from None
 
-    def _event(self, line: export_format.Line, id_: UUID) -> pyesdb.NewEvent:
+    def _decode_event(self, line: export_format.Line, id_: UUID) -> pyesdb.NewEvent:
         try:
-            return export_format.event_of(line, id_, recorded=True)
+            return export_format.line_to_event(line, id_, recorded=True)
         except pyesdb.RequestError as error:
             raise self.lines.invalid(str(error)) from error
 
-    def _stream(self, name: str | None) -> str | None:
+    def _decode_stream(self, name: str | None) -> str | None:
         try:
-            return export_format.stream_of(name)
+            return export_format.target_stream(name)
         except pyesdb.RequestError as error:
             raise self.lines.invalid(str(error)) from error
 
@@ -204,17 +206,17 @@ class StoreEvents:
             after=max(past, self.after), before=self._before, select=self._select
         )
         self._head = events.head
-        for event in visible(self._store, events):
+        for event in filter_visible(self._store, events):
             self._last_position = event.position
             copy = export_format.copy_of(event, event.id)
-            stream = export_format.stream_of(event.stream)
+            stream = export_format.target_stream(event.stream)
             yield SourceEvent(event.position, stream, copy, _estimate_size(event), event.version)
 
     def _find_last_stored(self, past: int) -> None:
         """Find the last event that an earlier run stored. An event visible now was visible then."""
         events = self._store.read_all(before=past + 1, select=self._select, backwards=True)
         with events:
-            last = next(visible(self._store, events), None)
+            last = next(filter_visible(self._store, events), None)
         if last is not None:
             self.last_skipped = SkippedEvent(last.position, last.stream, last.id)
 

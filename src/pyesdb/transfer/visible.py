@@ -11,7 +11,7 @@ import pyesdb
 _CACHED_STREAMS_MAX = 65_536
 
 
-def visible(
+def filter_visible(
     store: pyesdb.Store, events: Iterable[pyesdb.RecordedEvent]
 ) -> Iterator[pyesdb.RecordedEvent]:
     """The events of a `read_all` that are not hidden in their streams.

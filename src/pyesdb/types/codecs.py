@@ -14,7 +14,7 @@ from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.event_classes import kind_of, name_of
 from pyesdb.model.events import NewEvent, Origin, RecordedEvent, raw_metadata, to_recorded
 from pyesdb.model.fingerprints import digest, of_shape, of_value
-from pyesdb.model.pydantic_models import reader, reads_names
+from pyesdb.model.pydantic_models import build_decoder, reads_names
 from pyesdb.types.comparing import difference
 from pyesdb.types.numbers import Numbers
 
@@ -35,7 +35,7 @@ _UNSTORED = Origin("", 0)
 _metadata_decoder = msgspec.json.Decoder(_Metadata)
 
 
-def version_in(metadata: bytes) -> int | None:
+def read_schema_version(metadata: bytes) -> int | None:
     """Return the `schema_version` in encoded metadata, or None. Raises InvalidEvent."""
     if b'"schema_version"' not in metadata:
         return None
@@ -126,11 +126,11 @@ class Codec:
 
     def _read_version(self, event: RecordedEvent, metadata: bytes) -> int:
         try:
-            version = version_in(metadata) or 1
+            version = read_schema_version(metadata) or 1
         except InvalidEvent as error:
             raise self._read_error(event, None, error) from error
         if version > self.version:
-            raise _invalid_event(
+            raise _invalid_event_error(
                 event,
                 version,
                 f"{_describe(event)} has schema_version {version}, and {name_of(self.cls)} is "
@@ -157,7 +157,7 @@ class Codec:
     ) -> InvalidEvent:
         reason = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
         version = "" if stored_version is None else f" with schema_version {stored_version}"
-        return _invalid_event(
+        return _invalid_event_error(
             event,
             stored_version,
             f"{_describe(event)}{version} cannot be decoded as a {name_of(self.cls)} of version "
@@ -173,7 +173,9 @@ def _describe(event: RecordedEvent) -> str:
     )
 
 
-def _invalid_event(event: RecordedEvent, stored_version: int | None, message: str) -> InvalidEvent:
+def _invalid_event_error(
+    event: RecordedEvent, stored_version: int | None, message: str
+) -> InvalidEvent:
     return InvalidEvent(
         message,
         store=event.store,
@@ -204,7 +206,7 @@ def _pydantic_decoder(cls: Any) -> Callable[[bytes], Any]:
             f"{name_of(cls)} has aliases ({', '.join(aliased)}) and is stored by field names: set "
             "populate_by_name=True"
         )
-    return reader(cls)
+    return build_decoder(cls)
 
 
 def _msgspec_decoder(cls: type) -> Callable[[bytes], Any]:

@@ -178,27 +178,29 @@ class _Resolver:
                     if is_redefined
                     else ""
                 )
-                self._problem(
+                self._add_problem(
                     f"event type {name!r} is registered more than once ({listing}): "
                     f"{advice or 'keep one'}"
                 )
-        chains = self._chains({name: entries[-1][1] for name, entries in self._classes.items()})
+        chains = self._build_upcaster_chains(
+            {name: entries[-1][1] for name, entries in self._classes.items()}
+        )
         codecs: list[Codec] = []
         for name, ((cls, version), *_) in self._classes.items():
             try:
                 codecs.append(Codec(name, cls, version, chains[name]))
             except NoCodec as error:
-                self._problem(f"event type {name!r}: {error}")
+                self._add_problem(f"event type {name!r}: {error}")
         if self._problems:
             count = len(self._problems)
             summary = "a problem" if count == 1 else f"{count} problems"
             raise RequestError(f"These EventTypes have {summary}: {'; '.join(self._problems)}")
         return ResolvedTypes(codecs, partial(_pickle_types, self._types.__reduce__()[1]))
 
-    def _problem(self, text: str) -> None:
+    def _add_problem(self, text: str) -> None:
         self._problems.append(text)
 
-    def _chains(self, versions: dict[str, int]) -> dict[str, tuple[Upcaster, ...]]:
+    def _build_upcaster_chains(self, versions: dict[str, int]) -> dict[str, tuple[Upcaster, ...]]:
         """Return the upcasters of each event type, from version 1 on."""
         from difflib import get_close_matches
 
@@ -208,14 +210,14 @@ class _Resolver:
             if name not in versions:
                 matches = get_close_matches(name, versions, 1)
                 hint = f" (did you mean {matches[0]!r}?)" if matches else ""
-                self._problem(f"{label}: no class is registered for {name!r}{hint}")
+                self._add_problem(f"{label}: no class is registered for {name!r}{hint}")
             elif start >= versions[name]:
-                self._problem(
+                self._add_problem(
                     f"{label} leads beyond version {versions[name]}, which is registered: "
                     f"register the class at version {start + 1}"
                 )
             elif start in chains[name]:
-                self._problem(
+                self._add_problem(
                     f"{label}: {function_name(chains[name][start])} converts the same version: "
                     "keep only one of the two upcasters"
                 )
@@ -223,7 +225,7 @@ class _Resolver:
                 chains[name][start] = function
         for name, chain in chains.items():
             if missing := [n for n in range(1, versions[name]) if n not in chain]:
-                self._problem(
+                self._add_problem(
                     f"event type {name!r} is at version {versions[name]} and has no upcaster from "
                     f"version {', '.join(map(str, missing))}"
                 )

@@ -9,7 +9,7 @@ from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.event_classes import kind_of, name_of, not_an_event, to_event_list
 from pyesdb.model.events import NewEvent, RecordedEvent, raw_metadata, source_object, with_metadata
 from pyesdb.model.ids import derived_id
-from pyesdb.types.codecs import Codec, version_in
+from pyesdb.types.codecs import Codec, read_schema_version
 
 
 class ResolvedTypes:
@@ -84,7 +84,7 @@ class ResolvedTypes:
         Past version 1, plain data must state its version. A guessed version could fail years later.
         """
         metadata = raw_metadata(event)
-        stated = version_in(metadata)
+        stated = read_schema_version(metadata)
         source = source_object(event)
         cls: Any = None if source is None else source.__class__
         if cls is codec.cls:

@@ -155,7 +155,7 @@ def _load_authorities(context: ssl.SSLContext, ca: Path | None) -> None:
 
 def _read_chain(cert: Path, ca: Path | None = None) -> list[x509.X509]:
     leaf, *others = x509.parse(cert.read_bytes())
-    return x509.chain_of(leaf, others if ca is None else others + x509.parse(ca.read_bytes()))
+    return x509.build_chain(leaf, others if ca is None else others + x509.parse(ca.read_bytes()))
 
 
 def _check_dates(cert: Path, leaf: x509.X509) -> None:

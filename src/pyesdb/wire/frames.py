@@ -19,7 +19,7 @@ CONTROL_BYTES_MAX = 131
 _short, _medium, _long = Struct("!BB"), Struct("!BBH"), Struct("!BBQ")
 
 
-def binary(data: bytes, *, masked: bool) -> bytes:
+def encode_binary(data: bytes, *, masked: bool) -> bytes:
     """Encode a binary message as one frame. A client must mask its frames."""
     length, bit = len(data), _MASKED if masked else 0
     if length < 126:

@@ -59,7 +59,7 @@ def parse(pem: bytes) -> list[X509]:
         raise ValueError("a certificate is incomplete") from None
 
 
-def chain_of(leaf: X509, others: Sequence[X509]) -> list[X509]:
+def build_chain(leaf: X509, others: Sequence[X509]) -> list[X509]:
     """Build a certificate's chain from `others`. A renewed issuer replaces the old one."""
     chain = [leaf]
     while not chain[-1].is_self_issued:
@@ -71,13 +71,15 @@ def chain_of(leaf: X509, others: Sequence[X509]) -> list[X509]:
 
 
 def _parse_certificate(der: bytes) -> X509:
-    signed = _values(_values(der)[0])[0]
+    signed = _parse_values(_parse_values(der)[0])[0]
     fields = [(tag, value) for tag, value in _iter_der(signed) if tag != _VERSION]
     serial, _, issuer, validity, subject, public_key = [value for _, value in fields[:6]]
     not_before, not_after = [_parse_time(tag, value) for tag, value in _iter_der(validity)]
-    oids = [value for tag, value in _iter_der(_values(public_key)[0]) if tag == _OID]
-    sequences = [_values(value)[0] for tag, value in fields[6:] if tag == _EXTENSIONS]
-    extensions = {parts[0]: parts[-1] for parts in map(_values, _values(b"".join(sequences)))}
+    oids = [value for tag, value in _iter_der(_parse_values(public_key)[0]) if tag == _OID]
+    sequences = [_parse_values(value)[0] for tag, value in fields[6:] if tag == _EXTENSIONS]
+    extensions = {
+        parts[0]: parts[-1] for parts in map(_parse_values, _parse_values(b"".join(sequences)))
+    }
     return X509(
         int.from_bytes(serial, signed=True),
         issuer,
@@ -86,7 +88,7 @@ def _parse_certificate(der: bytes) -> X509:
         not_after,
         _KEYS.get(oids[-1], ""),
         _ALT_NAMES in extensions,
-        b"".join(_values(extensions.get(_SUBJECT_KEY_ID, b""))),
+        b"".join(_parse_values(extensions.get(_SUBJECT_KEY_ID, b""))),
         extensions.get(_AUTHORITY_KEY_ID, b""),
     )
 
@@ -98,7 +100,7 @@ def _parse_time(tag: int, value: bytes) -> datetime:
     return datetime.strptime(text, "%Y%m%d%H%M%S%z").astimezone(UTC)
 
 
-def _values(der: bytes) -> list[bytes]:
+def _parse_values(der: bytes) -> list[bytes]:
     return [value for _, value in _iter_der(der)]
 
 

@@ -17,7 +17,7 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
-from pyesdb.api.handler_outage import stray_cancellation
+from pyesdb.api.handler_outage import stray_cancellation_error
 from pyesdb.model.errors import DeadlineExceeded
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.worker.schedule import Job
@@ -63,7 +63,7 @@ class Calls:
                 return self._call_on_thread(job, handler, timeout_s)
             result = handler()
         except asyncio.CancelledError as error:
-            raise stray_cancellation() from error
+            raise stray_cancellation_error() from error
         if self._is_async and inspect.isawaitable(result):
             return await self._await_in_task(job, result, timeout_s)
         return result
@@ -80,7 +80,7 @@ class Calls:
         while not wait([future], min(timeout_s, threading.TIMEOUT_MAX)).done:
             if self._abandon(future, job, start):
                 requests.put(None)
-                return _timed_out(timeout_s)
+                return _timeout_error(timeout_s)
         self._idle_threads.append(requests)
         return future.result()
 
@@ -93,7 +93,7 @@ class Calls:
                 await asyncio.wait([task], timeout=CANCEL_S)
                 while not (task.done() or self._abandon(task, job, start)):
                     await asyncio.wait([task], timeout=CANCEL_S)
-                return _timed_out(timeout_s)
+                return _timeout_error(timeout_s)
         except asyncio.CancelledError:  # the worker itself is cancelled
             task.cancel()
             await asyncio.wait([task], timeout=None if timeout_s is None else CANCEL_S)
@@ -101,7 +101,7 @@ class Calls:
         try:
             return task.result()
         except asyncio.CancelledError as error:
-            raise stray_cancellation() from error
+            raise stray_cancellation_error() from error
 
     def _abandon(self, call: Future[Any] | asyncio.Future[Any], job: Job, start: float) -> bool:
         """List a call as abandoned until it ends. Return False if the limit is reached."""
@@ -142,5 +142,5 @@ def _serve(requests: _Requests) -> None:
             future.set_exception(error)
 
 
-def _timed_out(timeout_s: float) -> Overdue:
+def _timeout_error(timeout_s: float) -> Overdue:
     return Overdue(DeadlineExceeded(f"The handler did not return within {timeout_s:g} s."))

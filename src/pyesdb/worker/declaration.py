@@ -14,7 +14,7 @@ from pyesdb.api.typed import resolve_types
 from pyesdb.model.durations import seconds
 from pyesdb.model.errors import RequestError
 from pyesdb.model.names import check_tags
-from pyesdb.model.subscriptions import check_replaces, int_setting
+from pyesdb.model.subscriptions import check_int_setting, check_replaces
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.target import Target, read_model
 
@@ -101,7 +101,7 @@ class Declaration:
         self.prefix = prefix
         self.tags = tuple(check_tags(tags))
         self.types = types
-        self.concurrency = int_setting(concurrency, "concurrency", 1, CONCURRENCY_MAX)
+        self.concurrency = check_int_setting(concurrency, "concurrency", 1, CONCURRENCY_MAX)
         self.plans: dict[str, Plan] = {}
 
     def __repr__(self) -> str:

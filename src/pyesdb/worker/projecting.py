@@ -8,7 +8,7 @@ from math import inf
 from typing import Any
 
 from pyesdb.api.aio.consumer import is_cancelling
-from pyesdb.api.handler_outage import stray_cancellation
+from pyesdb.api.handler_outage import stray_cancellation_error
 from pyesdb.model import queries as q
 from pyesdb.model.errors import ProjectionBusy
 from pyesdb.model.mutexes import new_lock
@@ -102,7 +102,7 @@ class ProjectionTurns:
         except asyncio.CancelledError as error:
             if plan.projection.is_async and is_cancelling():
                 raise
-            raise stray_cancellation() from error
+            raise stray_cancellation_error() from error
         finally:
             self._projectors.discard(projector)
             job.tenant.history = source, turn.history

@@ -169,7 +169,7 @@ def test_a_mismatch_is_told_and_exits_1(
 
 
 def test_departures_before_a_moment_are_compared(ran: Ran, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(independent_count, "departures_before", lambda *_: Counter())
+    monkeypatch.setattr(independent_count, "count_departures_before", lambda *_: Counter())
     monkeypatch.setattr(story, "STEPS", (load_a_year.count_everything, look_back.world_as_of))
     assert [step["ok"] for step in steps(ran.data, ran.sample, code=1)] == [True, False, False]
 

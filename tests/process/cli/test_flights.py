@@ -105,7 +105,7 @@ def test_batches_keep_the_order_of_time_in_streams_and_of_days_in_the_store(
             wanted.setdefault(one.stream, []).append((flights.KINDS[one.kind], one.minute))
         found: dict[str, list[tuple[str, int]]] = {}
         last, days = 0, []
-        for batch in loader.batches(january[carrier], 0):
+        for batch in loader.iter_batches(january[carrier], 0):
             assert batch.size == sum(map(len, batch.streams.values())) <= loader.EVENTS_MAX
             last += batch.size
             assert batch.last == last
@@ -131,7 +131,7 @@ def test_batches_go_on_behind_any_position(january: dict[str, list[flights.Fligh
     hawaiian = january["HA"]
     whole = flights.in_order(hawaiian)
     for after in range(len(whole) + 1):
-        rest = list(loader.batches(hawaiian, after))
+        rest = list(loader.iter_batches(hawaiian, after))
         assert sum(batch.size for batch in rest) == len(whole) - after
         assert not rest or rest[-1].last == len(whole)
 

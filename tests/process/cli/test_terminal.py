@@ -83,7 +83,9 @@ def test_a_table_at_a_terminal(
     monkeypatch.setenv("FORCE_COLOR", "1")
     monkeypatch.setenv("TERM", "xterm-256color")
     monkeypatch.delenv("NO_COLOR", raising=False)
-    show.table(("store", "status", "events"), [("a", "running", 1234567), ("b[x]", "failed", 3)])
+    show.print_table(
+        ("store", "status", "events"), [("a", "running", 1234567), ("b[x]", "failed", 3)]
+    )
     text = capsys.readouterr().out
     assert "\x1b[32mrunning" in text
     plain = [line.rstrip() for line in re.sub(r"\x1b\[[\d;]*m", "", text).splitlines()]
@@ -92,7 +94,7 @@ def test_a_table_at_a_terminal(
         "a      running  1,234,567",
         "b[x]   failed           3",
     ]
-    show.table(("store", "status"), [])
+    show.print_table(("store", "status"), [])
     assert re.sub(r"\x1b\[[\d;]*m", "", capsys.readouterr().out) == "none\n"
 
 
@@ -103,7 +105,7 @@ def test_a_narrow_table_breaks_what_is_long(
     monkeypatch.setenv("FORCE_COLOR", "1")
     monkeypatch.setenv("COLUMNS", "50")
     moment = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
-    show.table(("when", "with"), [(moment, {"text": "wordy " * 20})])
+    show.print_table(("when", "with"), [(moment, {"text": "wordy " * 20})])
     text = capsys.readouterr().out
     assert "2026-01-02 03:04:05" in text
     assert text.count("wordy") == 20
@@ -120,8 +122,8 @@ def test_a_word_has_its_colour(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_a_table_for_a_pipe(capsys: pytest.CaptureFixture[str]) -> None:
     moment = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
-    show.table(("store", "events", "when"), [("a", 1234, moment), ("b", None, moment)])
-    show.table(("store", "events"), [])
+    show.print_table(("store", "events", "when"), [("a", 1234, moment), ("b", None, moment)])
+    show.print_table(("store", "events"), [])
     assert capsys.readouterr().out.splitlines() == [
         "STORE  EVENTS  WHEN",
         "a       1,234  2026-01-02 03:04:05",

@@ -16,7 +16,7 @@ from pyesdb.engine.store.reading import read
 from pyesdb.model.events import with_metadata
 from pyesdb.server.http import paging
 from pyesdb.server.http.routes import reading
-from pyesdb.server.http.selectors import Select, alternatives_of, selector_of
+from pyesdb.server.http.selectors import Select, selector_to_json, to_selector
 from tests.support.server.api import Api, Shop, api, messages, ok, positions, problem, shop
 
 __all__ = ["api", "shop"]
@@ -155,8 +155,8 @@ def test_filters_and_selectors(shop: Shop) -> None:
     ],
 )
 def test_a_selector_survives_its_json(selector: Any) -> None:
-    text = msgspec.json.encode(alternatives_of(selector))
-    assert selector_of(msgspec.json.decode(text, type=Select)) == selector
+    text = msgspec.json.encode(selector_to_json(selector))
+    assert to_selector(msgspec.json.decode(text, type=Select)) == selector
 
 
 def test_ndjson_has_all_pages_and_a_last_line(shop: Shop, monkeypatch: Any) -> None:

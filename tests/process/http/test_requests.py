@@ -209,7 +209,7 @@ def test_a_defect_is_logged_and_not_shown(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     shop.append("s", "E")
-    monkeypatch.setattr(streams, "stream_of", lambda _: {}["a secret"])
+    monkeypatch.setattr(streams, "to_api_stream", lambda _: {}["a secret"])
     response = shop.send("GET", "/stream", stream="s")
     problem(response, 500, "internal")
     assert "a secret" not in response.text

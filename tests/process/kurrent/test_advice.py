@@ -2,9 +2,9 @@
 
 import pyesdb
 from pyesdb.model.error_text import advice, literal
-from pyesdb.server.kurrent.status import failure_of
+from pyesdb.server.kurrent.status import to_failure
 
 
 def test_the_advice_names_a_command() -> None:
     error = pyesdb.StoreFrozen(literal(None) + advice(": any words", "thaw_store"))
-    assert failure_of(error).text == "None: it is read-only until you run `pyesdb store thaw`"
+    assert to_failure(error).text == "None: it is read-only until you run `pyesdb store thaw`"

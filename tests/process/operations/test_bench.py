@@ -43,7 +43,7 @@ def test_each_round_starts_with_another_case_and_a_ratio_is_the_median_of_the_ro
         turns.append(step.case)
         return speeds[step.case][turns.count(step.case) - 1], 0.5
 
-    monkeypatch.setattr(bench, "rate", rate)
+    monkeypatch.setattr(bench, "measure_rate", rate)
     steps = [Step(SYNC, "", lambda _: 1), Step("a", "", lambda _: 1)]
     sync, case = bench._take_turns(steps, tmp_path, 1, None)
     assert turns == [SYNC, "a", "a", SYNC] * 3
@@ -56,13 +56,13 @@ def test_a_database_is_not_touched(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         db.store().append("s", pyesdb.NewEvent("E"))
     before = {path: path.stat().st_mtime_ns for path in tmp_path.rglob("*") if path.is_file()}
     names: set[str] = set()
-    rate = bench.rate
+    rate = bench.measure_rate
 
     def listing(step: Step, seconds: float) -> tuple[float, float]:
         names.update(os.listdir(tmp_path))
         return rate(step, seconds)
 
-    monkeypatch.setattr(bench, "rate", listing)
+    monkeypatch.setattr(bench, "measure_rate", listing)
     bench.measure(tmp_path, seconds=TINY)
     [made] = [name for name in names if name.startswith(bench.PREFIX)]
     assert not (tmp_path / made).exists()
@@ -76,7 +76,7 @@ def test_everything_is_durable_whatever_the_environment_says(
 ) -> None:
     monkeypatch.setenv("PYESDB_DURABILITY", "os")
     with ExitStack() as stack:
-        bench._steps(stack, tmp_path)
+        bench._build_steps(stack, tmp_path)
     with pyesdb.open(tmp_path / "data", read_only=True) as db:
         stores = {name: info.config.durability for name, info in db.list_stores().items()}
     made = [name for name in stores if name.startswith("store-")]
@@ -118,7 +118,7 @@ def test_space_is_checked_first_and_before_each_turn(
     left = iter([usage] * checks)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: next(left, usage._replace(free=1 << 20)))
     if not checks:
-        monkeypatch.setattr(bench, "_steps", None)
+        monkeypatch.setattr(bench, "_build_steps", None)
     turns: list[int] = []
     with pytest.raises(pyesdb.DiskFull, match="1 MiB are free"):
         bench.measure(tmp_path, seconds=TINY, on_progress=lambda done, _: turns.append(done))
@@ -133,7 +133,7 @@ def test_what_a_killed_one_has_left_goes_and_what_is_in_use_stays(tmp_path: Path
     (tmp_path / "mine").mkdir()
     elsewhere = tmp_path / f"{bench.PREFIX}link"
     elsewhere.symlink_to(tmp_path / "mine")
-    with bench.scratch(tmp_path) as one, bench.scratch(tmp_path) as other:
+    with bench.scratch_directory(tmp_path) as one, bench.scratch_directory(tmp_path) as other:
         assert {path.name for path in tmp_path.iterdir()} == {
             "mine", elsewhere.name, one.name, other.name
         }  # fmt: skip
@@ -159,7 +159,7 @@ def test_an_error_of_a_caller_ends_the_measurement() -> None:
         return 1
 
     with pytest.raises(pyesdb.Unavailable):
-        bench.rate(Step("a", "calls/s", fail, 4), 600)
+        bench.measure_rate(Step("a", "calls/s", fail, 4), 600)
 
 
 def cases(alone: float, many: float, syncs: float = 2000) -> list[Case]:

@@ -17,7 +17,7 @@ import pytest
 import pyesdb
 from pyesdb.cli.demo import flights, independent_count
 from pyesdb.cli.demo.airline_delays import Updater
-from pyesdb.cli.demo.loader import batches
+from pyesdb.cli.demo.loader import iter_batches
 from pyesdb.cli.demo.source import JANUARY, store_id
 from pyesdb.projections import Projection
 
@@ -74,7 +74,7 @@ def test_delays_per_airline_rebuilt_while_flights_arrive(tmp_path: Path) -> None
             try:
                 for number, (code, rows) in enumerate(planned.items()):
                     assert number > 1 or rebuilds.acquire(timeout=60)
-                    for batch in batches(rows, 0):
+                    for batch in iter_batches(rows, 0):
                         db.store(store_id(code)).append_many(
                             [pyesdb.Append(*one) for one in batch.streams.items()]
                         )

@@ -20,7 +20,7 @@ import pyesdb
 from pyesdb.cluster.dev import LocalCluster, LocalNode
 from pyesdb.cluster.members import Cluster, Member, check_members
 from pyesdb.cluster.nats.ports import LOOPBACK
-from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.model.administration import ListCopies, Request, VerifyCatalog
 from pyesdb.model.results import CopyState, Problem, ReplicatedStore
@@ -235,7 +235,7 @@ class Nodes:
         """Send a signal to the process of a node, or that of its nats-server, or both."""
         if number is not signal.SIGCONT:
             self._changed(name, healthy=False)
-        if log and (pid := process_of(self.data(name) / "log")) is not None:
+        if log and (pid := find_server_pid(self.data(name) / "log")) is not None:
             os.kill(pid, number)
         if node:
             self._node(name).process.send_signal(number)
@@ -248,10 +248,10 @@ class Nodes:
     def kill_log(self, name: str) -> None:
         """Kill the nats-server of a node, and wait until the node has started it again."""
         folder = self.data(name) / "log"
-        killed = process_of(folder)
+        killed = find_server_pid(folder)
         self.signal(name, signal.SIGKILL, node=False, log=True)
         end = time.monotonic() + START_S
-        while process_of(folder) in (None, killed):
+        while find_server_pid(folder) in (None, killed):
             if time.monotonic() > end:
                 raise TimeoutError(f"{name} has no nats-server after {START_S:.0f} s")
             time.sleep(0.05)
@@ -347,7 +347,7 @@ class Nodes:
     @contextmanager
     def stalling(self, name: str) -> Generator[None]:
         """Let every sync of a node and its nats-server hang, for the duration of a block."""
-        pids = self._node(name).process.pid, process_of(self.data(name) / "log")
+        pids = self._node(name).process.pid, find_server_pid(self.data(name) / "log")
         self._changed(name, healthy=False)
         with stalled_disk(*filter(None, pids)):
             yield

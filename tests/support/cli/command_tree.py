@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import click
 
 from pyesdb.cli import main
-from pyesdb.cli.commands.schema import documents_of
+from pyesdb.cli.commands.schema import json_output_types
 
-ANSWERS = documents_of(main)
+ANSWERS = json_output_types(main)
 
 
 def commands(group: click.Group, path: tuple[str, ...] = ()) -> Iterator[tuple[str, click.Command]]:

@@ -15,7 +15,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.cluster.nats.process import process_of
+from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.cluster.nats.supervisor import stop_orphaned_server
 from tests.support.cluster.monitoring import monitor_of
 from tests.support.cluster.serving import Cluster, Node
@@ -83,7 +83,7 @@ class Shop:
             for name in "ab":
                 self.nodes[name].process.send_signal(SIGSTOP)
             self.start("c")
-            until(lambda: process_of(self.cluster.folder / "c" / "log") is not None)
+            until(lambda: find_server_pid(self.cluster.folder / "c" / "log") is not None)
             self.nodes["c"].process.send_signal(SIGSTOP)
             until(lambda: self.group().get("cluster_size") == 4)
             self.nodes["b"].stop(SIGKILL)

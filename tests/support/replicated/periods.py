@@ -146,7 +146,7 @@ class SimulatedNode:
     def copies(self, wanted: ListCopies) -> list[CopyState]:
         if wanted.durable:
             self.synced = self.entry
-        marks = self.store.peek(progress.marks)
+        marks = self.store.peek(progress.read_marks)
         return [CopyState("shop", STORE, self.entry, marks[self.entry].hex(), marks=marks)]
 
     # -- as a context

@@ -122,7 +122,7 @@ class SharingNode:
     def copies(self, wanted: ListCopies) -> list[CopyState]:
         copies: list[CopyState] = []
         for store in map(int, wanted.store_ids or ()):
-            entry, marks = self.entries()[store], self.stores[store].peek(progress.marks)
+            entry, marks = self.entries()[store], self.stores[store].peek(progress.read_marks)
             self.synced[store] = entry if wanted.durable else self.synced[store]
             copies.append(CopyState(str(store), store, entry, marks[entry].hex(), marks=marks))
         return copies

@@ -44,7 +44,7 @@ class World:
         self.placement = Placement("abc", "a", 3)
         self.nodes: list[Any] = [self._node(name) for name in "abc"]
         patch.setattr(abandoning, "_state_of", self._state_of)
-        patch.setattr(lost_shared_streams, "answers_of", self._answers_of)
+        patch.setattr(lost_shared_streams, "gather_answers", self._answers_of)
         patch.setattr(lost_shared_streams, "list_copies", lambda *_: ())
         world: Any = self
         self.upkeep = LostSharedStreams(self.nodes[0], world, world, self.nodes[1:])

@@ -29,7 +29,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
     node.catalog.records.return_value = records
     node.layout.file = tmp_path.joinpath
     node.replication.keeps = lambda incarnation: incarnation == 1
-    monkeypatch.setattr(missing_replicas, "answers_of", lambda *_: node.answers)
+    monkeypatch.setattr(missing_replicas, "gather_answers", lambda *_: node.answers)
     return node
 
 

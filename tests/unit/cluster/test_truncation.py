@@ -3,7 +3,7 @@
 import pytest
 
 from pyesdb.cluster.logs.streams import LogSize
-from pyesdb.cluster.upkeep.truncation import FULL_BYTES, STUCK_BYTES, needed_from
+from pyesdb.cluster.upkeep.truncation import FULL_BYTES, STUCK_BYTES, first_needed_entry
 
 
 @pytest.mark.parametrize(
@@ -28,4 +28,4 @@ def test_a_majority_has_what_is_removed(
     """`entries`: of the nodes that run; None: it has no copy that can be used."""
     log = LogSize("shop", 7, first=1, last=100, bytes=size, began=0, leader="a")
     applied = {node: {} if entry is None else {7: entry} for node, entry in entries.items()}
-    assert needed_from(log, ("a", "b", "c"), applied) == first
+    assert first_needed_entry(log, ("a", "b", "c"), applied) == first

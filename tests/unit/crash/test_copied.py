@@ -23,13 +23,13 @@ LOG = Path("stores", "acme", "store.db-wal")
 def verified(monkeypatch: pytest.MonkeyPatch) -> list[Path]:
     """The stores that were verified because they were copied."""
     found: list[Path] = []
-    real = copied_directory.CopyCheck._problem
+    real = copied_directory.CopyCheck._find_problem
 
     def problem(place: copied_directory.CopyCheck) -> str:
         found.append(place._path)
         return real(place)
 
-    monkeypatch.setattr(copied_directory.CopyCheck, "_problem", problem)
+    monkeypatch.setattr(copied_directory.CopyCheck, "_find_problem", problem)
     return found
 
 

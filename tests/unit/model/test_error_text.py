@@ -9,7 +9,7 @@ import pytest
 import pyesdb
 from pyesdb.cli import failures
 from pyesdb.model.error_text import advice, literal, message_of, private
-from pyesdb.server.http.problems import problem_of
+from pyesdb.server.http.problems import to_problem
 from pyesdb.wire import codec
 from pyesdb.wire.errors import decode_error, encode_error
 from pyesdb.wire.messages import Failed
@@ -31,7 +31,7 @@ def test_marks_survive_pickling_and_the_wire(kind: type[pyesdb.PyesdbError]) -> 
 
 def test_each_interface_gives_its_own_advice(capsys: pytest.CaptureFixture[str]) -> None:
     error = pyesdb.StoreFrozen(literal(None) + advice(": any words", "thaw_store"))
-    assert problem_of(error).detail == "null: it is read-only until you POST /stores/{store}/thaw"
+    assert to_problem(error).detail == "null: it is read-only until you POST /stores/{store}/thaw"
     failures.report(error, as_json=False)
     assert capsys.readouterr().err.startswith("StoreFrozen: None. Next: `pyesdb store thaw`")
 

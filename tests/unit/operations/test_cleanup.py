@@ -77,7 +77,7 @@ def test_what_is_asked_for_must_all_be_true(aged: Any) -> None:
 
 def test_a_store_written_to_meanwhile_stays(aged: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """A write between the look and the freeze: the second look sees it."""
-    looked = module.written_at
+    looked = module.last_write_time
 
     def late(db: Any, info: Any) -> Any:
         found = looked(db, info)
@@ -86,7 +86,7 @@ def test_a_store_written_to_meanwhile_stays(aged: Any, monkeypatch: pytest.Monke
         return found
 
     writes: list[Any] = []
-    monkeypatch.setattr(module, "written_at", late)
+    monkeypatch.setattr(module, "last_write_time", late)
     rows = clean_up(aged, CleanUp(action="remove", idle_for=30 * DAY), now=aged.now)
     assert ids(rows) == ["empty"]
     assert len(writes) == 1
@@ -135,7 +135,7 @@ def test_a_frozen_store_that_was_thawed_and_written_to_stays(
     aged: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Somebody thaws it after the first look, writes, and goes on."""
-    looked, writes = module.written_at, []
+    looked, writes = module.last_write_time, []
 
     def late(db: Any, info: Any) -> Any:
         found = looked(db, info)
@@ -145,7 +145,7 @@ def test_a_frozen_store_that_was_thawed_and_written_to_stays(
         return found
 
     aged.freeze_store("old")
-    monkeypatch.setattr(module, "written_at", late)
+    monkeypatch.setattr(module, "last_write_time", late)
     rows = clean_up(aged, CleanUp(action="remove", idle_for=30 * DAY), now=aged.now)
     assert ids(rows) == ["empty"]
     assert aged.get_store_status("old") == "running"
@@ -168,13 +168,13 @@ def test_now_is_a_moment(aged: Any) -> None:
 def test_a_store_that_stays_keeps_its_latest_status(
     aged: Any, monkeypatch: pytest.MonkeyPatch, listed: str, status: str, fails: bool
 ) -> None:
-    written_at = module.written_at
+    written_at = module.last_write_time
 
     def fail(*_: object) -> None:
         raise pyesdb.Unavailable
 
     def change_after_the_check(db: Any, info: Any) -> Any:
-        monkeypatch.setattr(module, "written_at", fail if fails else written_at)
+        monkeypatch.setattr(module, "last_write_time", fail if fails else written_at)
         written = written_at(db, info)
         db.thaw_store("old")
         db.store("old").append("s", NewEvent("Late"))
@@ -184,6 +184,6 @@ def test_a_store_that_stays_keeps_its_latest_status(
 
     if listed == "frozen":
         aged.freeze_store("old")
-    monkeypatch.setattr(module, "written_at", change_after_the_check)
+    monkeypatch.setattr(module, "last_write_time", change_after_the_check)
     clean_up(aged, CleanUp(action="remove", idle_for=30 * DAY, prefix="old"), now=aged.now)
     assert aged.get_store_status("old") == status

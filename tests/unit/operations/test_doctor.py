@@ -225,7 +225,7 @@ def test_a_large_log(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_every_variable_that_pyesdb_reads_is_known() -> None:
     environ = dict.fromkeys([*load.OTHER_VARIABLES, *map(load.variable, SETTINGS)], "x")
-    findings = environment.environment(environ)
+    findings = environment.check_environment(environ)
     assert [one for one in findings if one.area == "settings"] == []
 
 
@@ -259,7 +259,7 @@ def test_files_that_cannot_be_written(data: Path, monkeypatch: pytest.MonkeyPatc
     """Root may write all of them, so the system's answer is played."""
     locked = data / "stores" / "acme" / "store.db"
     monkeypatch.setattr(os, "access", lambda path, *_, **__: Path(path) != locked)
-    (finding,) = environment.permissions(data)
+    (finding,) = environment.check_permissions(data)
     assert (finding.level, finding.what) == ("problem", f"this user cannot write {locked}")
 
 
@@ -281,7 +281,7 @@ def test_what_cannot_be_told(data: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     with monkeypatch.context() as patch:
         patch.delattr(os, "O_TMPFILE", raising=False)  # as on a system without them, or mounts
         patch.setattr(Path, "read_text", failing)
-        findings = list(environment.disk(data))
+        findings = list(environment.check_disk(data))
     assert [one.level for one in findings] == ["ok", "ok"]
     assert "unknown file system" in findings[0].what
     with monkeypatch.context() as patch:

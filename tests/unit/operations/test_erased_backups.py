@@ -14,7 +14,7 @@ from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import reconcile
 from pyesdb.operations import back_up, backups_in, erased_backups, newest_backups, rebuild_catalog
-from pyesdb.operations.backup_files import manifest_of
+from pyesdb.operations.backup_files import try_read_manifest
 from pyesdb.operations.backup_schedule import BackupSchedule
 from tests.support.cli.fixtures import run_here
 from tests.support.clock import Clock
@@ -148,7 +148,7 @@ def test_erasing_from_the_trash_marks_only_the_removed_store(shop: Any, folder: 
     shop.erase_from_trash("acme")
     erased = node_of(shop).catalog.purged_by_id()
     old, new = backups_in(folder, "acme")
-    erased_backups.mark(folder, manifest_of(old).database, erased)
+    erased_backups.mark(folder, try_read_manifest(old).database, erased)
     assert (erased_backups.is_erased(old), erased_backups.is_erased(new)) == (True, False)
 
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from websockets.frames import Frame, Opcode
 from websockets.protocol import CLIENT, SERVER, Protocol, Side, State
 
-from pyesdb.wire.frames import Frames, binary
+from pyesdb.wire.frames import Frames, encode_binary
 
 HANDSHAKE = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\r\n"
 PAYLOADS = st.sampled_from([0, 1, 125, 126, 300, 65535, 65536]).map(lambda size: b"\r\n" * size)
@@ -66,5 +66,5 @@ def test_messages_arrive_whole(messages: list[list[Frame]], cuts: list[int], sid
 @given(PAYLOADS, st.sampled_from([SERVER, CLIENT]))
 def test_the_library_understands_what_is_sent(data: bytes, side: Side) -> None:
     peer = Protocol(side, state=State.OPEN)
-    peer.receive_data(binary(data, masked=side is SERVER))
+    peer.receive_data(encode_binary(data, masked=side is SERVER))
     assert peer.events_received() == [Frame(Opcode.BINARY, data)]

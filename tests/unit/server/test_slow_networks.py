@@ -20,7 +20,7 @@ from pyesdb.client import blocking, websocket
 from pyesdb.model import limits
 from pyesdb.server.native import websocket as server_websocket
 from pyesdb.wire import messages as m
-from pyesdb.wire.frames import binary
+from pyesdb.wire.frames import encode_binary
 from tests.support.server.proxy import Proxy, through_proxy
 from tests.support.server.raw_client import HELLO, raw
 from tests.support.server.reading import SOON_S
@@ -81,7 +81,7 @@ def test_a_server_shows_life_while_a_long_message_arrives(
     peer = "127.0.0.1", served.port
     with blocking.open_socket(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
         connection_of(served)
-        frame = binary(LARGE, masked=True)
+        frame = encode_binary(LARGE, masked=True)
         client.settimeout(10)  # less than the interval of the keepalive
         for part in (frame[:1000], frame[1000:2000]):
             client.sendall(part)
@@ -93,7 +93,7 @@ def test_a_server_takes_any_byte_for_a_pong(served: Serving) -> None:
     with blocking.open_socket(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
         connection = connection_of(served)
         on_loop(connection, connection.send_keepalive_ping)
-        client.sendall(binary(LARGE, masked=True)[:1000])
+        client.sendall(encode_binary(LARGE, masked=True)[:1000])
         until(lambda: connection._has_received)
         on_loop(connection, connection.keepalive_timeout)
         assert not connection.transport.is_closing()

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 from pyesdb.api.consuming.claims import Ask, Step, Submit
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.consuming.in_flight import Owner
-from pyesdb.api.handler_outage import stray_cancellation
+from pyesdb.api.handler_outage import stray_cancellation_error
 from pyesdb.api.sync.consumer import Handler, check_run, settle_after_handler, warn_if_unclosed
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import RequestError
@@ -118,7 +118,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         finally:
             steps.close()
 
-    async def _next(self, timeout_s: float | None) -> DeliveredEvent | None:
+    async def _next_event(self, timeout_s: float | None) -> DeliveredEvent | None:
         if self._stopped:
             return None
         steps = self._steps or await self._start()
@@ -137,14 +137,14 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         return self
 
     async def __anext__(self) -> DeliveredEvent:
-        event = await self._next(None)
+        event = await self._next_event(None)
         if event is None:
             raise StopAsyncIteration
         return event
 
     async def get(self, timeout: Duration | None = None) -> DeliveredEvent | None:
         """See `Consumer.get`. If the call is cancelled, the next call returns the event."""
-        return await self._next(wait_s(timeout))
+        return await self._next_event(wait_s(timeout))
 
     def handling(self, event: DeliveredEvent) -> AsyncHandling:
         """See `Consumer.handling`. Use the result with `async with`."""
@@ -211,7 +211,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
                 except asyncio.CancelledError as error:
                     if is_cancelling():
                         raise
-                    raise stray_cancellation() from error
+                    raise stray_cancellation_error() from error
 
     async def _run_workers(self, handler: Handler, count: int) -> None:
         try:

@@ -52,7 +52,7 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
     async def to_list(self) -> list[RecordedEvent]:
         """Return the remaining events as a list."""
         events = self._page[self._next :]
-        while await self._next_page():
+        while await self._fetch_next_page():
             events += self._page
         return events
 
@@ -73,13 +73,13 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
     async def __anext__(self) -> RecordedEvent:
         index = self._next
         if index >= len(self._page):
-            if not await self._next_page():
+            if not await self._fetch_next_page():
                 raise StopAsyncIteration
             index = 0
         self._next = index + 1
         return self._page[index]
 
-    async def _next_page(self) -> bool:
+    async def _fetch_next_page(self) -> bool:
         """Fetch the next page. Return False if there are no more pages."""
         if self._read is None:
             await self._start()

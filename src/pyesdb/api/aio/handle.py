@@ -18,14 +18,14 @@ class AsyncRunner(DecisionRunner[S]):
     def _result(self, answer: Any) -> Awaitable[Any]:
         return answer
 
-    async def _decision(self, answer: Any) -> Any:
+    async def _resolve_decision(self, answer: Any) -> Any:
         return [item async for item in answer] if isasyncgen(answer) else await resolve(answer)
 
     async def _for_each(self, events: Any, add: Callable[[RecordedEvent], None]) -> None:
         async for event in events:
             add(event)
 
-    def _ticket(self, target: Hashable) -> Ticket:
+    def _create_ticket(self, target: Hashable) -> Ticket:
         return Ticket((target, asyncio.get_running_loop()), asyncio.Event)
 
     async def _wait(self, event: Any, limit_s: float) -> None:

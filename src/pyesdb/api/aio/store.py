@@ -16,7 +16,7 @@ from pyesdb.api.aio.follower import AsyncFollower
 from pyesdb.api.binding import Binding
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.following import FollowState, check_not_past, is_past
-from pyesdb.api.redacting import redaction
+from pyesdb.api.redacting import build_redaction_job
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, UnparkSteps
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
@@ -298,7 +298,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         timeout: Duration | None = None,
     ) -> AppendManyResult:
         """See `Store.append_many`."""
-        place, parts = self._place, appending.appends_of(appends)
+        place, parts = self._place, appending.validate_appends(appends)
         command = appending.append_many(place, parts, condition, command_id, tracking, self._types)
         try:
             outcome = await self._submit(command, timeout)
@@ -408,9 +408,9 @@ class AsyncStore(AsyncSubscriptionCalls):
         system: bool = False,
     ) -> AsyncIterator[str]:
         """See `Store.streams`. Call it without `await`."""
-        return self._streams(prefix, after, limit, system=system)
+        return self._iter_streams(prefix, after, limit, system=system)
 
-    async def _streams(
+    async def _iter_streams(
         self, prefix: str | None, after: str | None, remaining: int | None, *, system: bool
     ) -> AsyncIterator[str]:
         query = requests.stream_names(prefix, after, remaining, system=system)
@@ -470,7 +470,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         missing_ok: bool = False,
     ) -> StreamInfo:
         """See `Store.set_stream_metadata`."""
-        command = requests.stream_metadata(
+        command = requests.build_metadata_command(
             stream,
             max_age,
             max_count,
@@ -498,7 +498,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         self._database.check_writable()
         check_progress(on_progress)
         options = {"keep_snapshots": keep_snapshots, "dry_run": dry_run}
-        job = redaction(target, data, metadata, whole_data, reason, **options)
+        job = build_redaction_job(target, data, metadata, whole_data, reason, **options)
         return await self._run(job, on_progress)
 
     async def scavenge(
@@ -524,7 +524,7 @@ class AsyncStore(AsyncSubscriptionCalls):
 
     async def read_snapshot(self, source: str, stream: str, version: int | None = None) -> Snapshot:
         """See `Store.read_snapshot`."""
-        return await self._ask(requests.snapshot_at(source, stream, version))
+        return await self._ask(requests.build_snapshot_query(source, stream, version))
 
     async def list_snapshots(
         self, source: str | None = None, stream: str | None = None
@@ -540,7 +540,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         self, stream: str, *, source: str | None = None, to_version: int | None = None
     ) -> AsyncLoaded:
         """See `Store.load`. The read in the result's `events` has already started."""
-        query = requests.snapshot_to_load(stream, source, to_version)
+        query = requests.build_load_query(stream, source, to_version)
         snapshot = None if query is None else await self._ask(query)
         while True:
             start = None if snapshot is None else snapshot.version + 1

@@ -40,7 +40,7 @@ from pyesdb.model.errors import (
     WindowFull,
 )
 from pyesdb.model.ids import uuid7_bytes
-from pyesdb.model.refusals import not_upgraded
+from pyesdb.model.refusals import not_upgraded_error
 from pyesdb.model.selectors import restriction
 from pyesdb.model.subscriptions import DeliveredEvent
 from pyesdb.runtime.concurrency.signals import Signal, Waiter
@@ -201,9 +201,9 @@ class ConsumerSteps(Claims):
     def _check_window(self) -> None:
         """Raise WindowFull if the waiting callers hold the whole window, which would deadlock."""
         in_flight = self.in_flight
-        if self._capacity() <= 0:
+        if self._free_capacity() <= 0:
             in_flight.check_leases()  # events with an expired lease do not count
-        full = self._capacity() <= 0 and not in_flight.ready and not in_flight.unsent_count
+        full = self._free_capacity() <= 0 and not in_flight.ready and not in_flight.unsent_count
         if full and in_flight.held and in_flight.all_held_by(self._waiting_owners):
             raise WindowFull(
                 f"All {len(in_flight.held)} events of this consumer's window are unsettled, and "
@@ -214,12 +214,12 @@ class ConsumerSteps(Claims):
     def set_window(self, share: int | None) -> None:
         """Change the maximum number of events to hold. Delivered events stay with the consumer."""
         self._share = share
-        if self._capacity() < 0 and self.in_flight.ready:
+        if self._free_capacity() < 0 and self.in_flight.ready:
             self.in_flight.release_undelivered()
             self.background.arm()
         self.wake()
 
-    def _capacity(self) -> int:
+    def _free_capacity(self) -> int:
         share = (
             self.settings.window if self._share is None else min(self._share, self.settings.window)
         )
@@ -269,7 +269,7 @@ class ConsumerSteps(Claims):
         in_flight.check_leases()
         if not in_flight.ready:
             self.page.on_delivered(in_flight.lease_s)
-        capacity = self._capacity()
+        capacity = self._free_capacity()
         if capacity <= 0 and not in_flight.unsent_count:
             self._wake_on_settle = True
             return max(0.001, in_flight.next_lease_end - time.monotonic())
@@ -406,7 +406,7 @@ class ConsumerSteps(Claims):
         self.check_delivered(event)
         until_us = time_us(until, "until", now_us())
         if not self._can_defer:  # an older server would refuse the whole batch, with its acks
-            raise not_upgraded("defer events")
+            raise not_upgraded_error("defer events")
         self.in_flight.defer(event, until_us)
         self._on_settled()
 

@@ -251,7 +251,7 @@ class Consumer(Iterator[DeliveredEvent]):
         finally:
             steps.close()
 
-    def _next(self, timeout_s: float | None) -> DeliveredEvent | None:
+    def _next_event(self, timeout_s: float | None) -> DeliveredEvent | None:
         if self._steps.stopped:
             return None
         owner = current_thread()  # use the Thread object, because thread ids are reused
@@ -268,7 +268,7 @@ class Consumer(Iterator[DeliveredEvent]):
         return self
 
     def __next__(self) -> DeliveredEvent:
-        event = self._next(None)
+        event = self._next_event(None)
         if event is None:
             raise StopIteration
         return event
@@ -279,7 +279,7 @@ class Consumer(Iterator[DeliveredEvent]):
         The timeout limits the wait for new events. Claiming a stored event may take up to a second
         longer, if other writes are queued or another process has locked the store.
         """
-        return self._next(wait_s(timeout))
+        return self._next_event(wait_s(timeout))
 
     def handling(self, event: DeliveredEvent) -> Handling:
         """Return a context manager that settles `event` at the end of its block.

@@ -16,14 +16,14 @@ class BlockingRunner(DecisionRunner[S]):
     async def _result(self, answer: Any) -> Any:
         return answer
 
-    async def _decision(self, answer: Any) -> Any:
+    async def _resolve_decision(self, answer: Any) -> Any:
         return answer
 
     async def _for_each(self, events: Any, add: Callable[[RecordedEvent], None]) -> None:
         for event in events:
             add(event)
 
-    def _ticket(self, target: Hashable) -> Ticket:
+    def _create_ticket(self, target: Hashable) -> Ticket:
         return Ticket((target, None), threading.Event)
 
     async def _wait(self, event: Any, limit_s: float) -> None:

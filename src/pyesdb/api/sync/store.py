@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from pyesdb.api import appending, requests
 from pyesdb.api.binding import Binding
 from pyesdb.api.following import FollowState, check_not_past, is_past
-from pyesdb.api.redacting import redaction
+from pyesdb.api.redacting import build_redaction_job
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, UnparkSteps
 from pyesdb.api.sync.events import Events, Loaded
 from pyesdb.api.sync.follower import Follower
@@ -335,7 +335,7 @@ class Store(SubscriptionCalls):
 
         Raises the same errors as `append`. If one append is refused, no stream is changed.
         """
-        place, parts = self._place, appending.appends_of(appends)
+        place, parts = self._place, appending.validate_appends(appends)
         command = appending.append_many(place, parts, condition, command_id, tracking, self._types)
         try:
             outcome = self._submit(command, timeout)
@@ -446,9 +446,9 @@ class Store(SubscriptionCalls):
         """Iterate over the names of the existing streams, sorted by code point."""
         query = requests.stream_names(prefix, after, limit, system=system)
         self._store()
-        return self._streams(query, limit)
+        return self._iter_streams(query, limit)
 
-    def _streams(self, query: q.StreamNames, remaining: int | None) -> Iterator[str]:
+    def _iter_streams(self, query: q.StreamNames, remaining: int | None) -> Iterator[str]:
         while remaining != 0:
             names, next_after = self._ask(query)
             yield from names if remaining is None else names[:remaining]
@@ -521,7 +521,7 @@ class Store(SubscriptionCalls):
         `revision` (0 for a stream that never existed). With `missing_ok`, the stream may be deleted
         or may never have existed. The metadata then applies to the events that are appended later.
         """
-        command = requests.stream_metadata(
+        command = requests.build_metadata_command(
             stream,
             max_age,
             max_count,
@@ -561,7 +561,7 @@ class Store(SubscriptionCalls):
         self._database.check_writable()
         check_progress(on_progress)
         options = {"keep_snapshots": keep_snapshots, "dry_run": dry_run}
-        job = redaction(target, data, metadata, whole_data, reason, **options)
+        job = build_redaction_job(target, data, metadata, whole_data, reason, **options)
         return self._run(job, on_progress)
 
     def scavenge(
@@ -596,7 +596,7 @@ class Store(SubscriptionCalls):
 
     def read_snapshot(self, source: str, stream: str, version: int | None = None) -> Snapshot:
         """Return the snapshot at `version`, or the newest snapshot. Raises SnapshotNotFound."""
-        return self._ask(requests.snapshot_at(source, stream, version))
+        return self._ask(requests.build_snapshot_query(source, stream, version))
 
     def list_snapshots(
         self, source: str | None = None, stream: str | None = None
@@ -618,7 +618,7 @@ class Store(SubscriptionCalls):
         aggregate is not an error. A snapshot is ignored if the events directly after it are hidden,
         for example by retention, because the loaded history would have a gap.
         """
-        query = requests.snapshot_to_load(stream, source, to_version)
+        query = requests.build_load_query(stream, source, to_version)
         snapshot = None if query is None else self._ask(query)
         while True:
             start = None if snapshot is None else snapshot.version + 1

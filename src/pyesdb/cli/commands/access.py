@@ -68,7 +68,7 @@ def list_() -> None:
             show.line(Token.of(token))
         return
     rows = [(t.name, " ".join(t.stores), ",".join(t.may), t.created) for t in tokens]
-    show.table(("name", "stores", "may", "created"), rows)
+    show.print_table(("name", "stores", "may", "created"), rows)
 
 
 @access.command(cls=show.JsonCommand, prints=TokenSecret)

@@ -11,7 +11,7 @@ import click
 from click.shell_completion import CompletionItem
 
 import pyesdb
-from pyesdb.cli.options.completion import stream_names
+from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import TIME, ParamType, json_fields, json_object, json_text
 from pyesdb.cli.output import show, text
@@ -135,7 +135,7 @@ def _parse_events(
 
 
 @click.command(cls=show.JsonCommand, prints=Appended)
-@click.argument("stream", shell_complete=stream_names)
+@click.argument("stream", shell_complete=complete_stream_names)
 @click.argument("event_type", metavar="TYPE")
 @click.argument("payload", metavar="[DATA]", required=False)
 @click.option("--expected", type=Expected(), default="any", metavar="STATE", help=EXPECTED)

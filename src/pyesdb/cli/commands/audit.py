@@ -47,4 +47,4 @@ def audit(after: int, limit: int | None) -> None:
                     )
                 )
     if not settings.json:
-        show.table(("position", "when", "who", "what", "of", "with"), rows)
+        show.print_table(("position", "when", "who", "what", "of", "with"), rows)

@@ -122,7 +122,7 @@ def list_(store_id: str | None, bucket: str | None, database_id: str | None) -> 
         with database(read_only=True) as db:
             windows = operations.backup_windows(db, store_id, database=database_id)
     if current().json:
-        show.documents(BackupWindow.of(window, store=window.store_id) for window in windows)
+        show.print_documents(BackupWindow.of(window, store=window.store_id) for window in windows)
         return
     rows: list[tuple[object, ...]] = []
     for window in windows:
@@ -134,7 +134,7 @@ def list_(store_id: str | None, bucket: str | None, database_id: str | None) -> 
         ]
         times = since, window.until, ", ".join(gaps), window.removed
         rows.append((window.store_id, *times, window.problem))
-    show.table(("store", "since", "last change", "gaps", "removed", "problem"), rows)
+    show.print_table(("store", "since", "last change", "gaps", "removed", "problem"), rows)
 
 
 @backup.command("test", cls=show.JsonCommand, prints=BackupTested)

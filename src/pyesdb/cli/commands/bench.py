@@ -64,7 +64,7 @@ def bench(seconds: float) -> None:
         show.line(result)
         return
     medians = {case.case: round(case.median) for case in result.cases}
-    show.table(
+    show.print_table(
         ("case", "median", "lowest", "highest", "unit", "limit", "ratio"),
         [
             (

@@ -58,7 +58,7 @@ def _to_document(log: NewLog, *, made: bool) -> LostLog:
 def _print_plan(plan: LogRecovery) -> None:
     """Print the recovery plan, and the events that it would lose."""
     click.echo(f"{text.plural(len(plan.logs), 'store')} without a log:\n")
-    show.table(
+    show.print_table(
         ("store", "newest copy", "entries", "differences"),
         [
             (log.store_id, log.node or "none", log.entry, _describe_other_nodes(log))

@@ -99,13 +99,13 @@ def _print_status(report: ClusterStatus, limit: int) -> None:
         f"{text.plural(len(stores), 'store')}{awake}{sharing}\n"
     )
     columns = 5 if any(node.zone for node in nodes) else 4
-    show.table(
+    show.print_table(
         ("node", "address", "status", "version", "zone")[:columns],
         ((n.node, n.address, _format_status(n), n.version, n.zone)[:columns] for n in nodes),
     )
     click.echo()
     names = [node.node for node in nodes]
-    show.table(
+    show.print_table(
         ("store", "leader", "entries", "log KiB", *[f"on {name}" for name in names]),
         (
             (store.store, _leader(store), store.last, store.log_bytes >> 10, *_cells(store, names))

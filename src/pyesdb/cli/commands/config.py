@@ -57,7 +57,7 @@ def _print_settings(head: dict[str, Any], rows: dict[str, tuple[Any, ...]]) -> N
         }
         output.line(Settings(**head, settings=settings))
         return
-    output.table(
+    output.print_table(
         ("setting", "value", "origin"),
         ((name, text.setting(name, value), origin) for name, (value, origin) in rows.items()),
     )

@@ -9,18 +9,18 @@ import click
 
 import pyesdb
 from pyesdb.cli import exits
-from pyesdb.cli.options.completion import directories
+from pyesdb.cli.options.completion import complete_directories
 from pyesdb.cli.options.settings import current, directory_options, local_directory
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Serving
 from pyesdb.model.access import new_secret
-from pyesdb.opening import target_of
+from pyesdb.opening import resolve_target
 
 _HOST = "127.0.0.1"
 
 
 @click.command(cls=show.JsonCommand, prints=Serving)
-@click.argument("directory", metavar="[DIR]", required=False, shell_complete=directories)
+@click.argument("directory", metavar="[DIR]", required=False, shell_complete=complete_directories)
 @click.option("--write", is_flag=True, help="Allow changes. By default the console only reads.")
 @click.option(
     "--port",
@@ -55,7 +55,7 @@ def console(directory: str | None, port: int, *, write: bool) -> int:
 
 def title_of(directory: str | None) -> str:
     """Return the console's title for a directory. None means the directory in the environment."""
-    return Path(target_of(directory)).resolve().name
+    return Path(resolve_target(directory)).resolve().name
 
 
 def serve_console(

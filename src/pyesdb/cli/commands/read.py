@@ -6,8 +6,8 @@ from typing import Any
 import click
 
 import pyesdb
-from pyesdb.cli.options.completion import stream_names
-from pyesdb.cli.options.selection import filter_values, selection, selection_options
+from pyesdb.cli.options.completion import complete_stream_names
+from pyesdb.cli.options.selection import build_selector, filter_values, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import AsOf, warn_of_position
 from pyesdb.cli.output import show, text
@@ -29,7 +29,7 @@ def _check(stream: str | None, everything: bool, for_stream: Options, for_all: O
 
 
 @click.command(cls=show.JsonCommand, prints=Event)
-@click.argument("name", metavar="[STREAM]", required=False, shell_complete=stream_names)
+@click.argument("name", metavar="[STREAM]", required=False, shell_complete=complete_stream_names)
 @click.option("--all", "everything", is_flag=True, help="All events of the store, by position.")
 @selection_options
 @click.option("--after", type=NUMBER, metavar="N", help="With --all: only positions above N.")
@@ -63,7 +63,7 @@ def read(
 
     --stream, --prefix, --type, --tag and --payload filter --all; an event must match all of them.
     """
-    selector = selection()
+    selector = build_selector()
     stream_options: Options = {"--from": first, "--to": last}
     all_options: Options = {**filter_values(), "--after": after, "--before": before}
     all_options["--no-hidden"] = no_hidden or None
@@ -88,9 +88,9 @@ def _print_events(events: pyesdb.Events, *, as_json: bool) -> None:
         for event in events:
             show.event(event)
         return
-    console = show.terminal()
+    console = show.rich_console()
     for event in events:
-        show.event_line(event, console)
+        show.print_event_line(event, console)
 
 
 @click.command(cls=show.JsonCommand, prints=StreamName)

@@ -8,7 +8,7 @@ import click
 import msgspec
 
 import pyesdb
-from pyesdb.cli.options.selection import selection, selection_options
+from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Redacted
@@ -63,7 +63,7 @@ def redact(
     A PATH has dots between its keys, and * matches every key or element. The store needs the
     setting allow_redaction. Afterwards, `pyesdb store scavenge --rewrite` erases the old bytes.
     """
-    selector = selection()
+    selector = build_selector()
     if bool(positions) + (selector is not None) + everything != 1:
         raise click.UsageError("Specify either positions, or filters such as --tag, or --all.")
     if not (data_pairs or metadata_pairs or whole_data):
@@ -82,7 +82,7 @@ def redact(
             reason=reason,
             keep_snapshots=keep_snapshots,
         )
-        if not dry_run and show.asks(yes=yes) and (preview := run(dry_run=True)).events:
+        if not dry_run and show.will_prompt(yes=yes) and (preview := run(dry_run=True)).events:
             _print_result(store.id, preview, dry_run=True)
             show.confirm("Replace these values permanently?", yes=yes)
         with progress(f"redacting {store.id}") as bar:

@@ -24,7 +24,7 @@ from pyesdb.config.load import LoadedConfig, load
 from pyesdb.config.paths import expand_home
 from pyesdb.config.settings import SETTINGS
 from pyesdb.model.continuous_backup import is_bucket_url
-from pyesdb.opening import target_of
+from pyesdb.opening import resolve_target
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.wire.local import is_loopback, local_token
 
@@ -163,7 +163,7 @@ def serve(
         def on_ready() -> None:
             tls = certificate is not None
             example = _kurrent_url(is_open=access["open_to_all"], tls=tls) if kurrent else None
-            _announce(db, address, port, form, link, example, tls=tls)
+            _print_addresses(db, address, port, form, link, example, tls=tls)
             notify("READY=1")
 
         if schedule is not None:
@@ -174,7 +174,7 @@ def serve(
     return exits.OK
 
 
-def _announce(
+def _print_addresses(
     db: pyesdb.Database,
     address: str,
     port: int,
@@ -329,7 +329,7 @@ def _join_cluster(cluster: "Cluster") -> Generator["JoinedNode"]:
         )
     from pyesdb.cluster.join import join
 
-    directory = target_of(local_directory())
+    directory = resolve_target(local_directory())
     if directory is None:
         raise click.UsageError(
             "--data is missing: specify the directory for this node's copies of the stores."

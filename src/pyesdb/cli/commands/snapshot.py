@@ -4,7 +4,7 @@ import sys
 
 import click
 
-from pyesdb.cli.options.completion import stream_names
+from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import json_fields, json_text
 from pyesdb.cli.output import show
@@ -20,7 +20,7 @@ def snapshot() -> None:
 
 @snapshot.command(cls=show.JsonCommand, prints=Snapshot)
 @click.argument("source")
-@click.argument("stream", shell_complete=stream_names)
+@click.argument("stream", shell_complete=complete_stream_names)
 @click.argument("version", type=_VERSION)
 @click.argument("payload", metavar="DATA")
 @click.option("--metadata", default="{}", metavar="JSON", help="Metadata, a JSON object.")
@@ -41,7 +41,7 @@ def record(source: str, stream: str, version: int, payload: str, metadata: str) 
 
 @snapshot.command("show", cls=show.JsonCommand, prints=Snapshot)
 @click.argument("source")
-@click.argument("stream", shell_complete=stream_names)
+@click.argument("stream", shell_complete=complete_stream_names)
 @click.option(
     "--version",
     type=_VERSION,
@@ -57,7 +57,7 @@ def show_one(source: str, stream: str, version: int | None) -> None:
     if current().json:
         show.line(document)
     else:
-        show.table(("field", "value"), list(show.fields(document).items()))
+        show.print_table(("field", "value"), list(show.fields(document).items()))
 
 
 @snapshot.command("list", cls=show.JsonCommand, prints=Snapshot)
@@ -72,7 +72,7 @@ def list_snapshots(source: str | None, stream: str | None) -> None:
         for stored in snapshots:
             show.line(show.snapshot(stored))
         return
-    show.table(
+    show.print_table(
         ("source", "stream", "version", "created", "bytes"),
         ((s.source, s.stream, s.version, s.created, len(s.data)) for s in snapshots),
     )
@@ -80,7 +80,7 @@ def list_snapshots(source: str | None, stream: str | None) -> None:
 
 @snapshot.command(cls=show.JsonCommand, prints=SnapshotDeleted)
 @click.argument("source")
-@click.argument("stream", shell_complete=stream_names)
+@click.argument("stream", shell_complete=complete_stream_names)
 @click.option(
     "--version",
     type=_VERSION,

@@ -50,7 +50,7 @@ def sql(statement: str, pairs: tuple[str, ...], as_csv: bool) -> None:
         _print_csv(result)
     else:
         headers = [text.printable(name) for name in result.columns]
-        show.table(headers, ([_format_cell(value) for value in row] for row in result.rows))
+        show.print_table(headers, ([_format_cell(value) for value in row] for row in result.rows))
     if result.truncated:
         warnings.warn(
             f"Only the first {text.plural(len(result.rows), 'row')} fit in a result: aggregate, "

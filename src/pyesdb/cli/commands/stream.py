@@ -6,7 +6,7 @@ import click
 
 import pyesdb
 from pyesdb.cli.commands.append import EXPECTED, Expected
-from pyesdb.cli.options.completion import stream_names
+from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import json_fields, json_value
 from pyesdb.cli.output import show
@@ -15,7 +15,7 @@ from pyesdb.cli.output.documents import StreamInfo
 from pyesdb.config import text
 from pyesdb.model.results import stored_metadata
 
-_stream_argument = click.argument("name", metavar="STREAM", shell_complete=stream_names)
+_stream_argument = click.argument("name", metavar="STREAM", shell_complete=complete_stream_names)
 
 
 @click.group()
@@ -32,7 +32,7 @@ def _print_info(info: pyesdb.StreamInfo) -> None:
         rows = show.fields(document)
         for name in ("max_age", "max_count"):
             rows[name] = formats.setting(name, rows[name])
-        show.table(("field", "value"), list(rows.items()))
+        show.print_table(("field", "value"), list(rows.items()))
 
 
 @stream.command(cls=show.JsonCommand, prints=StreamInfo)

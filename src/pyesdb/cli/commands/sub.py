@@ -9,8 +9,8 @@ import click
 
 import pyesdb
 from pyesdb import select
-from pyesdb.cli.options.completion import one_of, subscription_names
-from pyesdb.cli.options.selection import selection, selection_options
+from pyesdb.cli.options.completion import complete_subscription_names, one_of
+from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import DURATION, Start, json_fields
 from pyesdb.cli.output import show
@@ -21,7 +21,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 _ORDERS, _POISON = ("stream", "none"), ("park_stream", "park_event")
 _WATCH_S = 1.0
 
-name_argument = click.argument("name", shell_complete=subscription_names)
+name_argument = click.argument("name", shell_complete=complete_subscription_names)
 positions_argument = click.argument(
     "positions", nargs=-1, type=click.IntRange(min=1), metavar="[POSITION]..."
 )
@@ -123,7 +123,7 @@ def create(
 
     It receives all events, or the events that the options select.
     """
-    selector = selection() or select.everything
+    selector = build_selector() or select.everything
     with database() as db:
         info = db.store(current().store).save_subscription(
             name,
@@ -155,7 +155,7 @@ def list_subscriptions() -> None:
     """List the subscriptions of a store."""
     with database(read_only=True) as db:
         infos = db.store(current().store).subscriptions()
-    show.documents(
+    show.print_documents(
         map(_to_document, infos),
         "subscription", "position", "lag", "in_flight", "parked", "consumers", "deferred",
     )  # fmt: skip
@@ -174,7 +174,7 @@ def status(name: str) -> None:
     else:
         rows = show.fields(document)
         settings = rows.pop("settings")
-        show.table(("field", "value"), [*rows.items(), *settings.items()])
+        show.print_table(("field", "value"), [*rows.items(), *settings.items()])
 
 
 @sub.command(cls=show.JsonCommand, prints=Subscription)
@@ -276,7 +276,7 @@ def parked(name: str, after: int, limit: int | None) -> None:
                     )
                 )
             return
-        show.table(
+        show.print_table(
             ("position", "stream", "type", "attempts", "parked", "reason"),
             (
                 (

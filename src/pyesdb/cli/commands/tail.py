@@ -5,8 +5,8 @@ import click
 import pyesdb
 from pyesdb import select
 from pyesdb.cli.commands.read import NUMBER
-from pyesdb.cli.options.completion import stream_names
-from pyesdb.cli.options.selection import selection, selection_options
+from pyesdb.cli.options.completion import complete_stream_names
+from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Event
@@ -16,7 +16,7 @@ LINES_DEFAULT = 10
 
 
 @click.command(cls=show.JsonCommand, prints=Event)
-@click.argument("name", metavar="[STREAM]", required=False, shell_complete=stream_names)
+@click.argument("name", metavar="[STREAM]", required=False, shell_complete=complete_stream_names)
 @selection_options
 @click.option(
     "-n",
@@ -38,7 +38,7 @@ def tail(name: str | None, lines: int | None, after: int | None, limit: int | No
     """
     if lines is not None and after is not None:
         raise click.UsageError("Use --lines or --after, not both.")
-    selector = selection()
+    selector = build_selector()
     if name is not None:
         selector = select.stream(name) if selector is None else select.stream(name) & selector
     settings = current()
@@ -70,7 +70,7 @@ def _print_events(
     *,
     as_json: bool,
 ) -> None:
-    console = None if as_json else show.terminal()
+    console = None if as_json else show.rich_console()
     count = 0
     try:
         for events in (stored, follower):
@@ -78,7 +78,7 @@ def _print_events(
                 if as_json:
                     show.event(event)
                 else:
-                    show.event_line(event, console)
+                    show.print_event_line(event, console)
                 count += 1
                 if count == limit:
                     return

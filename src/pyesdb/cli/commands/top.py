@@ -117,7 +117,7 @@ def _print_activity(activity: Activity) -> None:
         f"{text.plural(events, 'event')}, {rate:,.0f} per second{clients}\n"
     )
     if activity.clients:
-        show.table(
+        show.print_table(
             ("client", "address", "version", "connected", "calls", "per second"),
             (
                 (
@@ -132,7 +132,7 @@ def _print_activity(activity: Activity) -> None:
             ),
         )
         click.echo()
-    show.table(
+    show.print_table(
         ("store", "status", "events", "per second", "KiB", "lag", "in flight", "parked"),
         (
             (

@@ -12,7 +12,7 @@ import click
 import msgspec
 
 import pyesdb
-from pyesdb.cli.options.selection import selection, selection_options
+from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
@@ -75,7 +75,7 @@ def export(
             f"{file}: an export is JSON Lines, not {other_format}: use a name that ends in .jsonl, "
             ".jsonl.gz or .jsonl.zst, or pipe it (-) into a program that converts it."
         )
-    selector = selection()
+    selector = build_selector()
     target: Any = sys.stdout.buffer if file == STD else file
     settings = current()
     with database(read_only=True) as db, _translate_file_errors(file), progress("exporting") as bar:

@@ -56,7 +56,7 @@ def count(path: Path) -> ExpectedCounts:
     return expected
 
 
-def departures_before(path: Path, moment: datetime) -> Counter[str]:
+def count_departures_before(path: Path, moment: datetime) -> Counter[str]:
     """Count departures before a moment, by carrier."""
     departures: Counter[str] = Counter()
     for row in _rows(path):

@@ -40,7 +40,7 @@ def load_flights(run: Run) -> Step:
     todo = total - before
     watch = Stopwatch()
     with run.reporter.progress(todo) as bar:
-        loaders = load.until_killed(run.data, run.source.path, todo // 2, bar.at)
+        loaders = load.load_until_killed(run.data, run.source.path, todo // 2, bar.at)
         killed = run.stored_count()
         with airline_delays.project_in_background(run):
             resumed = load.to_the_end(

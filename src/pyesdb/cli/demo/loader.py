@@ -31,7 +31,7 @@ class FlightBatch(NamedTuple):
     last: int
 
 
-def batches(planned: list[flights.Flight], after: int, days: int = 1) -> Iterator[FlightBatch]:
+def iter_batches(planned: list[flights.Flight], after: int, days: int = 1) -> Iterator[FlightBatch]:
     """Yield the events after number `after`, in batches that each cover `days` days.
 
     Each stream appears once in a batch, with all its events in a row. So the store has every
@@ -65,7 +65,7 @@ def _pending_batches(
 ) -> Iterator[tuple[pyesdb.Store, FlightBatch]]:
     for code in codes:
         store = db.store(store_id(code))
-        for batch in batches(planned[code], store.tracked(source) or 0, days):
+        for batch in iter_batches(planned[code], store.tracked(source) or 0, days):
             yield store, batch
 
 

@@ -25,13 +25,13 @@ class LoaderFailed(click.ClickException):
     exit_code = 1
 
 
-def until_killed(data: Path, source: Path, half: int, report: Callable[[int], None]) -> int:
+def load_until_killed(data: Path, source: Path, half: int, report: Callable[[int], None]) -> int:
     """Run the loaders and kill them (SIGKILL) once they have reported `half` events.
 
     Returns how many were killed. A loader without work ends by itself.
     """
     with _running_loaders(data, source, "--hold-last") as processes:
-        for stored, idle in _reports(processes):
+        for stored, idle in _iter_progress(processes):
             report(stored)
             if stored >= half or idle == len(processes):
                 for process in processes:
@@ -47,7 +47,7 @@ def to_the_end(data: Path | str, source: Path, report: Callable[[int], None], *f
     """Run the loaders on a directory or server until done. Return how many events they stored."""
     stored = 0
     with _running_loaders(data, source, *flags) as processes:
-        for stored, _ in _reports(processes):
+        for stored, _ in _iter_progress(processes):
             report(stored)
         codes = [process.wait() for process in processes]
     if any(codes):
@@ -70,7 +70,7 @@ def _running_loaders(data: Path | str, source: Path, *flags: str) -> Generator[l
         yield processes
 
 
-def _reports(processes: list[Process]) -> Iterator[tuple[int, int]]:
+def _iter_progress(processes: list[Process]) -> Iterator[tuple[int, int]]:
     """Yield the number of stored events, and of loaders that ended or hold their last append."""
     queue: SimpleQueue[tuple[int, dict[str, Any] | None]] = SimpleQueue()
     for number, process in enumerate(processes):

@@ -93,7 +93,7 @@ def delays_by_tag(run: Run) -> Step:
     destination = max(destinations, key=lambda name: (destinations[name], name))
     selector = select.tags(f"destination:{destination}") & select.event_type("FlightArrived")
     watch = Stopwatch()
-    delays = {carrier: _delays(run.store(carrier), selector) for carrier in run.airline_codes}
+    delays = {carrier: _sum_delays(run.store(carrier), selector) for carrier in run.airline_codes}
     count = sum(number for number, _ in delays.values())
     figure = watch.rate(count, "arrivals")
     lines = [
@@ -120,7 +120,7 @@ def delays_by_tag(run: Run) -> Step:
     )
 
 
-def _delays(store: Store, selector: Selector) -> tuple[int, int]:
+def _sum_delays(store: Store, selector: Selector) -> tuple[int, int]:
     delays = [event.json()["delay_minutes"] for event in store.read_all(select=selector)]
     return len(delays), sum(delays)
 
@@ -138,7 +138,7 @@ def world_as_of(run: Run) -> Step:
         departed[carrier] = store_counts["FlightDeparted"]
         counts += store_counts
     seconds = watch.seconds
-    csv = independent_count.departures_before(run.source.path, moment)
+    csv = independent_count.count_departures_before(run.source.path, moment)
     airborne = counts["FlightDeparted"] - counts["FlightArrived"] - counts["FlightDiverted"]
     return Step(
         f"See the world as of {moment:%d %B %Y, %H:%M} UTC",

@@ -76,13 +76,13 @@ class Airline:
                 occurrence = self._ordered[self.done % len(self._ordered)]
                 if occurrence.row in batch:
                     break
-                batch[occurrence.row] = occurrence.stream, self._event(occurrence)
+                batch[occurrence.row] = occurrence.stream, self._build_event(occurrence)
                 self.done += 1
             # If the user has frozen or removed the store, these flights are left out.
             with suppress(pyesdb.StoreFrozen, pyesdb.NotFound, pyesdb.Ended):
                 self._append(batch)
 
-    def _event(self, occurrence: Occurrence) -> pyesdb.NewEvent:
+    def _build_event(self, occurrence: Occurrence) -> pyesdb.NewEvent:
         flight, shift = self._planned[occurrence.row], self.minute_of(self.done) - occurrence.minute
         event = flights.event(
             flight._replace(scheduled=flight.scheduled + shift),

@@ -88,7 +88,7 @@ def run_demo(path: Path | None, *, year: bool, keep: bool) -> int:
                 again = claim(db, dataset)
                 airlines = {code: code for code in expected.types} | source.airlines()
                 run = Run(db, data, dataset, expected, airlines, reporter, data, again)
-                mismatches = reporter.steps(_steps(run, cluster, seconds))
+                mismatches = reporter.steps(_run_steps(run, cluster, seconds))
         finally:
             cluster.stop()
     kept_dir = data if settings.data or keep else None
@@ -96,7 +96,7 @@ def run_demo(path: Path | None, *, year: bool, keep: bool) -> int:
     return exits.FAILED if mismatches else exits.OK
 
 
-def _steps(run: Run, cluster: LocalCluster, seconds: float) -> Iterator[Step]:
+def _run_steps(run: Run, cluster: LocalCluster, seconds: float) -> Iterator[Step]:
     yield _create_stores(run, cluster, seconds)
     yield _load(run, cluster)
     yield _compare_nodes(run, cluster)

@@ -20,19 +20,25 @@ def store_ids(context: click.Context, _: click.Parameter, word: str) -> list[Com
     return _read_candidates(context, lambda db, _: list(db.list_stores(prefix=word)))
 
 
-def removed_ids(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
+def complete_removed_ids(
+    context: click.Context, _: click.Parameter, word: str
+) -> list[CompletionItem]:
     """Complete the id of a store in the trash."""
     items = _read_candidates(context, lambda db, _: sorted({row.store_id for row in db.trash()}))
     return [item for item in items if item.value.startswith(word)]
 
 
-def template_names(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
+def complete_template_names(
+    context: click.Context, _: click.Parameter, word: str
+) -> list[CompletionItem]:
     """Complete a template name."""
     items = _read_candidates(context, lambda db, _: list(db.templates()))
     return [item for item in items if item.value.startswith(word)]
 
 
-def stream_names(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
+def complete_stream_names(
+    context: click.Context, _: click.Parameter, word: str
+) -> list[CompletionItem]:
     """Complete a stream name from the store selected by --store."""
 
     def names(db: pyesdb.Database, store_id: str | None) -> list[str]:
@@ -41,7 +47,7 @@ def stream_names(context: click.Context, _: click.Parameter, word: str) -> list[
     return _read_candidates(context, names)
 
 
-def subscription_names(
+def complete_subscription_names(
     context: click.Context, _: click.Parameter, word: str
 ) -> list[CompletionItem]:
     """Complete a subscription name from the store selected by --store."""
@@ -61,7 +67,7 @@ def one_of(words: Sequence[str]) -> Callable[[click.Context, click.Parameter, st
     return complete
 
 
-def directories(_: click.Context, __: click.Parameter, word: str) -> list[CompletionItem]:
+def complete_directories(_: click.Context, __: click.Parameter, word: str) -> list[CompletionItem]:
     """Let the shell complete directories."""
     return [CompletionItem(word, type="dir")]
 

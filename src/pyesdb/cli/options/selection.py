@@ -13,7 +13,7 @@ _META_KEY = "pyesdb.selection"
 
 
 def selection_options(command: F) -> F:
-    """Add the event filter options. The command reads them with `selection`, not as parameters."""
+    """Add the event filter options. Commands read them with `build_selector`, not as parameters."""
     for name, metavar, text in reversed(OPTIONS):
         command = click.option(
             name,
@@ -50,7 +50,7 @@ def filter_values() -> dict[str, Sequence[str]]:
     return {f"--{name}": values for name, values in filters.items()}
 
 
-def selection() -> pyesdb.Selector | None:
+def build_selector() -> pyesdb.Selector | None:
     """Build a selector that requires all given filters to match; None if there are no filters."""
     filters = click.get_current_context().meta.get(_META_KEY, {})
     return filter_selector(filters, lambda why: click.UsageError(f"--{why}"))

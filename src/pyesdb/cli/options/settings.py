@@ -13,11 +13,11 @@ from typing import Any, TypeVar
 import click
 
 import pyesdb
-from pyesdb.cli.options.completion import directories, files, one_of, store_ids
+from pyesdb.cli.options.completion import complete_directories, files, one_of, store_ids
 from pyesdb.config import text
 from pyesdb.config.mistyped_addresses import check_not_an_address
 from pyesdb.config.settings import TABLE, Setting, check_settings
-from pyesdb.opening import is_address, target_of
+from pyesdb.opening import is_address, resolve_target
 
 F = TypeVar("F", bound=Callable[..., Any])
 _JSON_WORDS = ("null", "true", "false")
@@ -109,7 +109,12 @@ def refuse_url(why: str) -> Callable[[F], F]:
 
 def _data_option(text: str, *aliases: str, **attributes: Any) -> Callable[[F], F]:
     return _option(
-        "--data", *aliases, metavar="DIRECTORY", help=text, shell_complete=directories, **attributes
+        "--data",
+        *aliases,
+        metavar="DIRECTORY",
+        help=text,
+        shell_complete=complete_directories,
+        **attributes,
     )
 
 
@@ -167,13 +172,13 @@ def directory_options(command: F) -> F:
 def is_remote() -> bool:
     """Whether this command line works on the database of a server."""
     settings = current()
-    return is_address(target_of(settings.url or settings.data))
+    return is_address(resolve_target(settings.url or settings.data))
 
 
 def local_directory(path: str | None = None) -> str | None:
     """Return the database directory, or None if the environment decides. Reject a server."""
     directory = path or current().data
-    target = target_of(directory)
+    target = resolve_target(directory)
     if directory is None and is_address(target):
         raise click.UsageError(f"PYESDB_URL names a server, but {ON_ITS_MACHINE} DIRECTORY.")
     if target is not None:

@@ -46,7 +46,7 @@ def to_json(document: object) -> str:
         parts: list[str] = []
         for stored, pairs in groupby(fields(document).items(), _is_raw_json):
             if stored:
-                parts += [f'"{name}": {text.one_line(bytes(value))}' for name, value in pairs]
+                parts += [f'"{name}": {text.to_one_line(bytes(value))}' for name, value in pairs]
             else:
                 parts.append(_dumps(dict(pairs))[1:-1])
         json_text = f"{{{', '.join(parts)}}}"
@@ -82,48 +82,48 @@ def print_result(words: str, document: Document) -> None:
         click.echo(text.printable(words))
 
 
-def asks(*, yes: bool) -> bool:
+def will_prompt(*, yes: bool) -> bool:
     """True if `confirm` would ask its question."""
     return not (yes or current().json) and sys.stdin.isatty() and sys.stdout.isatty()
 
 
 def confirm(question: str, *, yes: bool) -> None:
     """Ask before an action that cannot be undone, if stdin and stdout are a terminal."""
-    if not asks(yes=yes):
+    if not will_prompt(yes=yes):
         return
     if not click.confirm(text.printable(question)):
         click.echo("nothing was changed", err=True)
         click.get_current_context().exit(exits.INTERRUPTED)
 
 
-def base64_of(data: bytes) -> str:
+def to_base64(data: bytes) -> str:
     """Encode bytes for JSON."""
     return base64.b64encode(data).decode()
 
 
-def table(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
+def print_table(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     """Print a human-readable table, using `rich` if it is installed and stdout is a terminal.
 
-    Numbers are aligned to the right. `text.cell` formats times and escapes control characters.
+    Numbers are right-aligned. `text.format_cell` formats times and escapes control characters.
     """
     values = [list(row) for row in rows]
-    texts = [[text.cell(value) for value in row] for row in values]
+    texts = [[text.format_cell(value) for value in row] for row in values]
     right_aligned = [all(map(text.is_number, column)) for column in zip(*values, strict=True)]
-    console = terminal()
+    console = rich_console()
     if console is None:
         _print_columns(headers, texts, right_aligned or [False] * len(headers))
     else:
         _draw(console, headers, texts, right_aligned)
 
 
-def documents(items: Iterable[Document], *columns: str) -> None:
+def print_documents(items: Iterable[Document], *columns: str) -> None:
     """Print a list: JSON Lines, or a table that has these fields as columns."""
     if current().json:
         for document in items:
             line(document)
         return
     headers = [_HEADERS.get(column, column.replace("_", " ")) for column in columns]
-    table(headers, ([getattr(document, column) for column in columns] for document in items))
+    print_table(headers, ([getattr(document, column) for column in columns] for document in items))
 
 
 def _draw(
@@ -157,12 +157,12 @@ def _print_stacked(console: Any, headers: Sequence[str], rows: list[list[str]]) 
     for first, *others in rows:
         console.print(_apply_style(first), soft_wrap=True)
         for header, word in zip(headers[1:], others, strict=True):
-            parts = "  ", (f"{header:<{width}}", "bold"), "  ", (word, text.style(word))
+            parts = "  ", (f"{header:<{width}}", "bold"), "  ", (word, text.cell_colour(word))
             console.print(_literal_text(*parts), soft_wrap=True)
 
 
 def _apply_style(word: str) -> Any:
-    return _literal_text((word, text.style(word)))
+    return _literal_text((word, text.cell_colour(word)))
 
 
 def _literal_text(*parts: str | tuple[str, str]) -> Any:
@@ -172,7 +172,7 @@ def _literal_text(*parts: str | tuple[str, str]) -> Any:
     return Text.assemble(*parts)
 
 
-def terminal() -> Any:
+def rich_console() -> Any:
     """Return a rich console if rich is installed and stdout is a terminal, else None."""
     try:
         from rich.console import Console
@@ -199,7 +199,7 @@ def event(recorded: pyesdb.RecordedEvent) -> None:
     if is_json(recorded.content_type) and _is_valid_json(recorded):
         document.data = msgspec.Raw(recorded.data)
     else:
-        document.data_base64 = base64_of(recorded.data)
+        document.data_base64 = to_base64(recorded.data)
     line(document)
 
 
@@ -208,7 +208,7 @@ def snapshot(stored: pyesdb.Snapshot) -> Snapshot:
     metadata = format_metadata(stored_metadata(stored))
     if _is_valid_json(stored):
         return Snapshot.of(stored, metadata=metadata, data=msgspec.Raw(stored.data))
-    return Snapshot.of(stored, metadata=metadata, data=UNSET, data_base64=base64_of(stored.data))
+    return Snapshot.of(stored, metadata=metadata, data=UNSET, data_base64=to_base64(stored.data))
 
 
 def format_metadata(metadata: bytes) -> Any:
@@ -225,14 +225,14 @@ def _is_valid_json(record: pyesdb.RecordedEvent | pyesdb.Snapshot) -> bool:
     return True
 
 
-def event_line(recorded: pyesdb.RecordedEvent, console: Any) -> None:
+def print_event_line(recorded: pyesdb.RecordedEvent, console: Any) -> None:
     """Print an event as one human-readable line."""
     moment = text.when(recorded.time)
     stream = text.printable(recorded.stream)
     place = f"{recorded.position:>8}  {moment}  {stream}@{recorded.version}"
     data = f"<{len(recorded.data):,} bytes of {recorded.content_type}>"
     if is_json(recorded.content_type) and _is_valid_json(recorded):
-        data = text.readable(recorded.data)
+        data = text.prettify_json(recorded.data)
     tags = text.printable("".join(f" #{tag}" for tag in recorded.tags))
     kind = text.printable(recorded.type)
     if console is None:

@@ -28,7 +28,7 @@ _STYLES = {
 STILL_IN_BUCKET = "The bucket has the data until the shipper erases it. See `pyesdb backup status`."
 
 
-def not_erased(store_id: str) -> str:
+def pending_erasure_note(store_id: str) -> str:
     """Return the message suffix for a purge that some cluster nodes have not confirmed."""
     return (
         "a node may still have its data. When all nodes run, check with "
@@ -36,14 +36,14 @@ def not_erased(store_id: str) -> str:
     )
 
 
-def one_line(stored: bytes) -> str:
+def to_one_line(stored: bytes) -> str:
     """Return stored JSON as one line, reformatting it only if it has line breaks or tabs."""
     if b"\n" in stored or b"\r" in stored or b"\t" in stored:
         stored = msgspec.json.format(stored, indent=0)
     return stored.decode()
 
 
-def readable(stored: bytes) -> str:
+def prettify_json(stored: bytes) -> str:
     """Format stored JSON for people. Numbers keep their digits; Unicode escapes are decoded."""
     if b"\\u" in stored:
         stored = msgspec.json.encode(decode_exactly(stored, "data"))
@@ -64,7 +64,7 @@ def setting(name: str, value: Any) -> str:
     return json.dumps(value, ensure_ascii=False)
 
 
-def cell(value: object) -> str:
+def format_cell(value: object) -> str:
     """Format the cell of a table."""
     match value:
         case None:
@@ -74,7 +74,7 @@ def cell(value: object) -> str:
         case int() if not isinstance(value, bool):
             return f"{value:,}"
         case msgspec.Raw():
-            return readable(bytes(value))
+            return prettify_json(bytes(value))
         case dict() | list():
             return printable(json.dumps(value, ensure_ascii=False))
         case _:
@@ -83,13 +83,13 @@ def cell(value: object) -> str:
 
 def colourise(word: str, width: int = 0) -> str:
     """Pad and colour a status word. `click.echo` strips the colour outside a terminal."""
-    padded, style_name = f"{word:<{width}}", style(word)
+    padded, style_name = f"{word:<{width}}", cell_colour(word)
     if not style_name or os.environ.get("NO_COLOR"):
         return padded
     return click.style(padded, fg=style_name.split()[-1], bold="bold" in style_name)
 
 
-def style(word: str) -> str:
+def cell_colour(word: str) -> str:
     """Return the colour of a cell, "" for none."""
     return _STYLES.get(word, "")
 

@@ -33,7 +33,7 @@ def drain(node: Node, cluster: Cluster, placement: Placement, name: str, *, drai
     set_drained(node, name, drained=drained)
 
 
-def stores_left(
+def count_stores_left(
     node: Node,
     replication: Replication,
     answers: Mapping[str, list[CopyState] | PyesdbError],

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from pyesdb.cluster.logs.record_changes import retire_streams
 from pyesdb.cluster.nats import leftovers
-from pyesdb.cluster.peers import answers_of, ask_each
+from pyesdb.cluster.peers import ask_each, gather_answers
 from pyesdb.cluster.upkeep.catalog_periods import CatalogPeriods
 from pyesdb.cluster.upkeep.unused_streams import unused_streams
 from pyesdb.engine.log.periods import Period
@@ -131,7 +131,7 @@ class Erasure:
     def _check_all_answer(self) -> None:
         others = self._server.cluster.others
         self._peers.stop_skipping()
-        answers = answers_of(self._peers, others, DescribeServer(), _ANSWER_S)
+        answers = gather_answers(self._peers, others, DescribeServer(), _ANSWER_S)
         if away := [member.name for member in others if member.name not in answers]:
             raise Unavailable(f"No answer from node {' and '.join(away)}.")
 

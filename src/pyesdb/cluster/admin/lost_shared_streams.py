@@ -24,7 +24,7 @@ from pyesdb.cluster.logs.comparison import choose_history, ended_record
 from pyesdb.cluster.logs.record_changes import retire_streams, write_records
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.peers import Peers, answers_of
+from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.parts import PartIndex
 from pyesdb.engine.log.periods import LogRecord
@@ -146,7 +146,7 @@ class LostSharedStreams:
 
     def _ask_others(self, request: Request[T]) -> dict[str, T]:
         """Return the answers of all other nodes. Raises Unavailable."""
-        answers = answers_of(self._peers, self._others, request, _ASK_S)
+        answers = gather_answers(self._peers, self._others, request, _ASK_S)
         if silent := [member.name for member in self._others if member.name not in answers]:
             raise Unavailable(f"They resume when {' and '.join(silent)} can report on its copies.")
         return answers

@@ -20,7 +20,7 @@ def stream_problems(stores: Iterable[ReplicatedStore]) -> Iterator[str]:
             yield f"each store in shared stream {stream} ({count:,} in all): {problem}"
 
 
-def held_streams(records: LogRecords, replicas: Iterable[CopyState]) -> Iterator[str]:
+def held_stream_warnings(records: LogRecords, replicas: Iterable[CopyState]) -> Iterator[str]:
     """Yield a warning for each retired stream whose deletion is blocked by failed replicas."""
     failed = {replica.incarnation: replica.store_id for replica in replicas if replica.problem}
     for stream in sorted(records.shared_streams().difference(records.listed.streams)):
@@ -36,7 +36,7 @@ def held_streams(records: LogRecords, replicas: Iterable[CopyState]) -> Iterator
             )
 
 
-def differing_defaults(defaults: Mapping[str, str]) -> Iterator[str]:
+def raft_group_warnings(defaults: Mapping[str, str]) -> Iterator[str]:
     """Warn if the nodes' `raft_group` differs, because they would end each other's periods.
 
     `defaults` maps each node to its `raft_group`, or to "" if its release lacks the setting.

@@ -13,15 +13,19 @@ import msgspec
 
 from pyesdb.api.backend import DatabaseBackend, OnProgress
 from pyesdb.api.sync.database import Database, backend_of
-from pyesdb.cluster.admin.drain import drain, stores_left
-from pyesdb.cluster.admin.sharing_warnings import differing_defaults, held_streams, stream_problems
+from pyesdb.cluster.admin.drain import count_stores_left, drain
+from pyesdb.cluster.admin.sharing_warnings import (
+    held_stream_warnings,
+    raft_group_warnings,
+    stream_problems,
+)
 from pyesdb.cluster.admin.upgrade import upgrade
 from pyesdb.cluster.certificates import certificate_problem, certificate_warnings
 from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.streams import LogSize
 from pyesdb.cluster.members import Cluster, Member, in_url
-from pyesdb.cluster.peers import SILENT, Peers, answers_of, ask_each
+from pyesdb.cluster.peers import SILENT, Peers, ask_each, gather_answers
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upkeep.checks import CLOCK_S
 from pyesdb.cluster.upkeep.duplicates import find_duplicates
@@ -132,7 +136,7 @@ class Overview:
         """Merge the statistics of visible stores from this node (`own`) and the other nodes."""
         by_id = {statistics.store_id: statistics for statistics in own}
         if min(self._replication.placement.counts()) < len(self._cluster.members):
-            answers = answers_of(self._peers, self._cluster.others, ListFigures(), ASK_S)
+            answers = gather_answers(self._peers, self._cluster.others, ListFigures(), ASK_S)
             for answer in answers.values():
                 for statistics in answer:
                     if visible(statistics.store_id):
@@ -142,7 +146,7 @@ class Overview:
     def samples(self, first_reads_s: float) -> list[StoreSample]:
         """Collect store samples from the other reachable nodes."""
         request = ListSamples(first_reads_s)
-        answers = answers_of(self._peers, self._cluster.others, request, COPIES_S)
+        answers = gather_answers(self._peers, self._cluster.others, request, COPIES_S)
         return [sample for answer in answers.values() for sample in answer]
 
     def verify(self, node: str, store_id: str, on_progress: OnProgress | None) -> VerifyResult:
@@ -188,13 +192,13 @@ class Overview:
                 f"they do, and this lasts for a minute, the logs are lost: {remedy}"
             )
         copies = self._list_replicas(running)
-        logs |= self._sleeping_logs(periods, logs)
+        logs |= self._describe_sleeping_logs(periods, logs)
         stores = self._describe_stores(pattern, copies, logs, missing)
         trash = self._missing_in_trash(running)
         if any(trash.values()) or any(copy.problem for store in stores for copy in store.copies):
             time.sleep(RETRY_S)  # give lagging replicas time to catch up
             copies = self._list_replicas(running)
-            logs |= self._sleeping_logs(periods, logs)
+            logs |= self._describe_sleeping_logs(periods, logs)
             stores = self._describe_stores(pattern, copies, logs, missing)
             trash = self._missing_in_trash(running)
         if not problem:  # the list of logs may lack stores that were created or removed meanwhile
@@ -203,7 +207,7 @@ class Overview:
         stores = tuple([_with_stream(store, periods.get(store.incarnation)) for store in stores])
         nodes = [self._node(member, reports.get(member.name)) for member in self._cluster.members]
         placement = self._replication.placement
-        remaining = stores_left(node_of(self._database), self._replication, copies, logs)
+        remaining = count_stores_left(node_of(self._database), self._replication, copies, logs)
         remaining = {
             name: count + len(set[int]().union(*trash.values()))
             for name, count in remaining.items()
@@ -252,11 +256,11 @@ class Overview:
         }
         answers = [answer for answer in copies.values() if isinstance(answer, list)]
         return [
-            *held_streams(periods.records, chain.from_iterable(answers)),
-            *differing_defaults(defaults | {self._cluster.node: periods.raft_group}),
+            *held_stream_warnings(periods.records, chain.from_iterable(answers)),
+            *raft_group_warnings(defaults | {self._cluster.node: periods.raft_group}),
         ]
 
-    def _sleeping_logs(
+    def _describe_sleeping_logs(
         self, periods: Mapping[int, Period | None], logs: Mapping[int, LogSize]
     ) -> dict[int, LogSize]:
         """Describe the logs that had no open period, or whose period has ended since."""

@@ -27,7 +27,7 @@ from pyesdb.cluster.logs.catalog_log import (
     DATABASE,
     delete_logs,
     find_catalog,
-    leftover_logs,
+    find_leftover_logs,
 )
 from pyesdb.cluster.logs.presence import others_with_stores
 from pyesdb.cluster.logs.replication import Replication
@@ -287,7 +287,7 @@ def check_new(
             f"There are stores on {' and '.join(others)}, too, and a cluster can take over the "
             "stores of only one directory: start the other nodes with empty directories."
         )
-    delete_logs(replication, leftover_logs(replication))
+    delete_logs(replication, find_leftover_logs(replication))
 
 
 def _has_stores_error(base: Path) -> InvalidConfig:

@@ -13,7 +13,7 @@ from pyesdb.api.sync.database import Database, backend_of
 from pyesdb.cluster.logs.catalog_log import MACHINE, find_catalog
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Cluster
-from pyesdb.cluster.peers import Peers, answers_of
+from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.node import Node
 from pyesdb.model.administration import DescribeServer
@@ -69,7 +69,7 @@ def _raise_version(node: Node, version: int) -> None:
 
 def _ask_all(cluster: Cluster, peers: Peers, database: Database) -> dict[str, ServerState]:
     """Ask every node for its current state; a cached answer may be from another release."""
-    answers = answers_of(peers, cluster.others, DescribeServer(), _ASK_S)
+    answers = gather_answers(peers, cluster.others, DescribeServer(), _ASK_S)
     if silent := [member.name for member in cluster.others if member.name not in answers]:
         raise Unavailable(
             f"There is no answer from {' and '.join(f'node {name}' for name in silent)}, so it "

@@ -19,7 +19,7 @@ from pyesdb.cluster.admin.short_logs import ShortLogs
 from pyesdb.cluster.logs.comparison import ended_record
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.peers import Peers, answers_of
+from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period
 from pyesdb.engine.log.sharing import is_shared
@@ -117,7 +117,7 @@ class VanishedStreams:
         """Ask the catalog to record that the open period has ended. Raises Unavailable."""
         until = self._records.now() + ANSWER_US
         request = AbandonStream(store_id, incarnation, record.periods[-1].stream)
-        answers = answers_of(self._peers, self._others, request, _ASK_S)
+        answers = gather_answers(self._peers, self._others, request, _ASK_S)
         answers[self._replication.placement.own] = abandon_stream(self._node, request)
         if silent := [peer.name for peer in self._others if peer.name not in answers]:
             raise Unavailable(f"It resumes when {' and '.join(silent)} can report on its copy.")

@@ -52,7 +52,7 @@ def find_catalog(replication: Replication) -> dict[str, str] | None:
     return None
 
 
-def leftover_logs(replication: Replication) -> list[LogSize]:
+def find_leftover_logs(replication: Replication) -> list[LogSize]:
     """Return the logs left by an abandoned take-over: store logs that exist without a catalog log.
 
     Raises Unavailable if a log does not answer.
@@ -71,7 +71,7 @@ def delete_logs(replication: Replication, logs: Iterable[LogSize]) -> None:
 
 def _make_catalog(replication: Replication, cluster: Cluster, others: list[Presence]) -> str:
     """Create the catalog's log for an empty database, and return the database identity."""
-    if leftovers := leftover_logs(replication):
+    if leftovers := find_leftover_logs(replication):
         first = cluster.members[0].name
         if cluster.node != first:  # only one node deletes, or it could hit another's new logs
             raise Unavailable(

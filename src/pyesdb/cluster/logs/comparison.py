@@ -101,7 +101,7 @@ def _replica_status(node: str, copies: Mapping[str, CopyState], last: int) -> No
         return NodeCopy(node, 0, last, None, "there is no copy yet")
     lag = max(0, last - replica.entry)
     comparisons = {  # a replica that contradicts the log is no evidence against other replicas
-        name: same_history(replica, other)
+        name: have_same_history(replica, other)
         for name, other in copies.items()
         if name != node and other.cause != CopyState.MISFIT
     }
@@ -219,17 +219,17 @@ def _may_be_prefix(replica: CopyState, other: CopyState) -> bool:
     needs_proof = (replica.cause == CopyState.MISFIT) != (other.cause == CopyState.MISFIT)
     if needs_proof and replica.entry and replica.entry not in other.marks:
         return False
-    return replica.entry <= other.entry and same_history(replica, other) is not False
+    return replica.entry <= other.entry and have_same_history(replica, other) is not False
 
 
 def has_all(one: CopyState, other: CopyState) -> bool:
     """True if the replica `one` is usable and contains every entry of the replica `other`."""
     if one.incarnation != other.incarnation or one.problem or one.entry < other.entry:
         return False
-    return other.entry == 0 or bool(same_history(one, other))
+    return other.entry == 0 or bool(have_same_history(one, other))
 
 
-def same_history(one: CopyState, other: CopyState) -> bool | None:
+def have_same_history(one: CopyState, other: CopyState) -> bool | None:
     """True if two replicas have the same history; None if they have no common entry to compare."""
     common = one.marks.keys() & other.marks.keys()
     if not common:

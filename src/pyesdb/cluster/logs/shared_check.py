@@ -158,7 +158,7 @@ class SharedCheck:
                 state = doubt.check.short_state(own.entry)
                 is_lost = state is not State.BEHIND and bool(doubt.check.missing)
             if state is State.SHORT:
-                error = stream_log.short_error(self._key, own.entry)
+                error = stream_log.short_log_error(self._key, own.entry)
         doubt.has_verdict, doubt.short_since, doubt.is_lost = True, short_since, is_lost
         if state not in (State.UNCONFIRMED, State.SHORT):
             del self._doubts[log.period]

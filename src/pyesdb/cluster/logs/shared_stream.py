@@ -201,7 +201,7 @@ class SharedStream(StreamLink[Flight]):
         short_since, self._short_since = self._short_since, None
         self._early, self._last = {}, 0  # the stream may have lost these messages
         try:
-            info = await self._info()
+            info = await self._fetch_info()
             if leadership_of(info) is None:
                 raise LeaderUnavailable("The log has no leader at the moment.")
             is_short = info["state"]["last_seq"] < self.logs.index.messages
@@ -262,7 +262,7 @@ class SharedStream(StreamLink[Flight]):
                     await self._has_new_log.wait()
 
     async def _catch_up(self) -> Info:
-        info = await self._info()
+        info = await self._fetch_info()
         if leadership_of(info) != self._leadership:
             raise LeaderUnavailable("The leader of the log has changed.")
         await self._wait_for_index(info)

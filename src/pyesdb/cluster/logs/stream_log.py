@@ -194,7 +194,7 @@ class StreamLink(ABC, Generic[_Sent]):
 
     # -- entries
 
-    async def _info(self) -> dict[str, Any]:
+    async def _fetch_info(self) -> dict[str, Any]:
         """Fetch JetStream's stream info; raises Unavailable."""
         info = await ask_leader(self._connection, self.stream)
         is_changing = "desired" in info.get("cluster", {})
@@ -393,7 +393,7 @@ class StreamLink(ABC, Generic[_Sent]):
         removed, JetStream lets the other replica commit alone until it has added a new replica.
         """
         try:
-            group = (await self._info()).get("cluster", {})
+            group = (await self._fetch_info()).get("cluster", {})
         except Unavailable as error:
             raise LeaderUnavailable(str(error)) from None
         others: list[dict[str, Any]] = group.get("replicas") or []
@@ -519,7 +519,7 @@ class StreamLog(StreamLink[Batch]):
         self._early, self._last = {}, 0  # the stream may have lost these entries
         self.check.is_suspect = short_since is not None
         try:
-            info = await self._info()
+            info = await self._fetch_info()
             if self.after + info["state"]["first_seq"] > self._next:
                 self._set_state(State.BEHIND)
                 return True
@@ -546,7 +546,7 @@ class StreamLog(StreamLink[Batch]):
         if state is not State.SHORT:
             self._set_state(state)
         elif self.status.state is not State.SHORT:
-            self._set_state(State.SHORT, short_error(self.stream, self._next - 1))
+            self._set_state(State.SHORT, short_log_error(self.stream, self._next - 1))
 
     def answer(self, question: Question) -> Progress | None:
         """Answer another node's roll call; None if this log is not started."""
@@ -656,7 +656,7 @@ def _to_entry(message: c.StreamMessage) -> Entry:
     )
 
 
-def short_error(stream: str, applied: int) -> StoreFailed:
+def short_log_error(stream: str, applied: int) -> StoreFailed:
     """Return the error for a log that has lost entries.
 
     The error is not `Corrupt`, because that would make the node replace its replica, which may be

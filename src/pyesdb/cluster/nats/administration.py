@@ -38,7 +38,7 @@ def _request_change(settings: NatsSettings, endpoint: str, body: dict[str, Any])
     return "" if answer.get("success") else str(answer.get("error"))
 
 
-def clocks(settings: NatsSettings, count: int) -> dict[str, float]:
+def measure_clock_offsets(settings: NatsSettings, count: int) -> dict[str, float]:
     """Return how many seconds each server's clock is ahead, by name. Waits for `count` answers.
 
     A difference that the round-trip time could explain counts as 0.

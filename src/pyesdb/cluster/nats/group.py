@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 from pyesdb.cluster.members import Cluster, Member, in_url
-from pyesdb.cluster.nats.administration import clocks, remove_server, step_down
+from pyesdb.cluster.nats.administration import measure_clock_offsets, remove_server, step_down
 from pyesdb.cluster.nats.configuration import NatsSettings, node_of
 from pyesdb.cluster.nats.data import ServerData
 from pyesdb.cluster.nats.ports import LOOPBACK
@@ -114,7 +114,7 @@ class ServerGroup:
 
     def clocks(self) -> dict[str, float]:
         """Return how many seconds the clock of each answering node is ahead of the local clock."""
-        offsets = clocks(self._settings, len(self.connected_names()) + 1)
+        offsets = measure_clock_offsets(self._settings, len(self.connected_names()) + 1)
         return {node_of(name): seconds for name, seconds in offsets.items()}
 
     def has_duplicate_name(self) -> bool:

@@ -41,7 +41,7 @@ def wait_for_log_port(cluster: Cluster) -> None:
 def in_use(host: str, port: int) -> str:
     """Return the error message for an address on which another process listens."""
     prefix = f"{in_url(host)}:{port}: address already in use"
-    pids = holders_of(host, port)
+    pids = find_port_holders(host, port)
     if not pids:
         return (
             f"{prefix} by a process that this user cannot see. Find it as root with "
@@ -55,7 +55,7 @@ def in_use(host: str, port: int) -> str:
     )
 
 
-def holders_of(host: str, port: int) -> list[int]:
+def find_port_holders(host: str, port: int) -> list[int]:
     """Return the pids of the processes that prevent this process from listening on an address.
 
     Processes of other users and in other containers are not visible.

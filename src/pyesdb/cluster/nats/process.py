@@ -23,16 +23,16 @@ KILL_S = 10.0
 _POLL_S = 0.01
 
 
-def process_of(folder: Path) -> int | None:
+def find_server_pid(folder: Path) -> int | None:
     """Return the pid of the server whose files are in `folder`, or None if it is not running."""
     try:
         pid = int((folder / PID).read_text())
     except (OSError, ValueError):
         return None
-    return pid if runs_in(folder, pid) else None
+    return pid if is_server_in(folder, pid) else None
 
 
-def runs_in(folder: Path, pid: int) -> bool:
+def is_server_in(folder: Path, pid: int) -> bool:
     """Whether `pid` is the nats-server that uses the configuration in `folder`."""
     return os.fsencode(folder / CONFIGURATION) in _read_command_line(pid)
 
@@ -40,14 +40,14 @@ def runs_in(folder: Path, pid: int) -> bool:
 def end_process(folder: Path, pid: int) -> None:
     """Stop a server gracefully, or with SIGKILL if that takes too long. Raises Fault."""
     for number, patience_s in ((signal.SIGTERM, STOP_S), (signal.SIGKILL, KILL_S)):
-        if not runs_in(folder, pid):
+        if not is_server_in(folder, pid):
             return
         with suppress(ProcessLookupError):
             os.kill(pid, number)
             os.kill(pid, signal.SIGCONT)  # a paused process cannot handle SIGTERM
         deadline = time.monotonic() + patience_s
         while time.monotonic() < deadline:
-            if not runs_in(folder, pid):
+            if not is_server_in(folder, pid):
                 return
             time.sleep(_POLL_S)
         logger.warning("nats-server, process %d, still runs after %s.", pid, number.name)

@@ -25,7 +25,7 @@ from pyesdb.cluster.nats.group import ServerGroup, describe_missing
 from pyesdb.cluster.nats.monitoring import Monitor
 from pyesdb.cluster.nats.port_holder import in_use, wait_for_log_port
 from pyesdb.cluster.nats.ports import LOOPBACK, OF_LOG_SERVERS, free_ports
-from pyesdb.cluster.nats.process import end_process, process_of
+from pyesdb.cluster.nats.process import end_process, find_server_pid
 from pyesdb.cluster.nats.program import find_program
 from pyesdb.cluster.nats.stopped_replicas import StoppedReplicas
 from pyesdb.engine.sqlite.files import size_of
@@ -249,7 +249,7 @@ class LogServer:
         """Return the pid of this folder's server, even if an earlier process started the server."""
         if self._process is not None and self._process.poll() is None:
             return self._process.pid  # it may not have written its pid yet
-        return process_of(self.folder)
+        return find_server_pid(self.folder)
 
     def _launch(
         self, program: Path, version: str, settings: NatsSettings, *, move: bool = True
@@ -468,7 +468,7 @@ class LogServer:
 def stop_orphaned_server(folder: Path) -> None:
     """Stop the server that a killed node left running, unless a new node has locked its folder."""
     with closing(LockFile(folder / "lock")) as lock:
-        if lock.try_acquire(lock) and (pid := process_of(folder)) is not None:
+        if lock.try_acquire(lock) and (pid := find_server_pid(folder)) is not None:
             end_process(folder, pid)
 
 

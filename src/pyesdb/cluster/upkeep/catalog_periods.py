@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pyesdb.cluster.logs.catalog_log import DATABASE, catalog_streams
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.peers import Peers, answers_of
+from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.cluster.upkeep import sleeping
 from pyesdb.engine.log.catalog_periods import CatalogLog
 from pyesdb.engine.log.periods import Period
@@ -80,7 +80,7 @@ class CatalogPeriods:
             ListCopies(SYSTEM, durable=True, marks=True),
             self._replication.placement,
         )
-        answers = answers_of(self._peers, self._others, request, _ASK_S)
+        answers = gather_answers(self._peers, self._others, request, _ASK_S)
         answers[placement.own] = list_copies(self._node, request)
         copies = {name: states[0] for name, states in answers.items() if states}
         since = self._waiting_since.get(entry, time.monotonic())

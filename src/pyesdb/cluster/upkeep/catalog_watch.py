@@ -19,7 +19,7 @@ from contextlib import contextmanager, suppress
 
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.connection import NO_STREAM, StreamError
-from pyesdb.cluster.peers import Peers, answers_of
+from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.engine.log.catalog_periods import has_missed_close
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.node.lifecycle.tokens import list_tokens
@@ -142,7 +142,7 @@ class CatalogWatch:
     def _differs_from(self, others: Sequence[Member]) -> bool:
         """True if this node accepts a token that any of the given nodes has removed or changed."""
         own = set(list_tokens(self._node))
-        tokens_by_node = answers_of(self._peers, others, ListTokens(), ASK_S)
+        tokens_by_node = gather_answers(self._peers, others, ListTokens(), ASK_S)
         return any(own.difference(tokens) for tokens in tokens_by_node.values())
 
     def _try_catch_up_at_start(self) -> bool:

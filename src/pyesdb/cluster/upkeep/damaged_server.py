@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.configuration import node_of
-from pyesdb.cluster.peers import Peers, answers_of
+from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.model.administration import DescribeCluster, ListLogServers
 from pyesdb.model.errors import Unavailable
 
@@ -22,7 +22,7 @@ def check_others_have_logs(cluster: Cluster, peers: Peers) -> None:
     others = {member.name for member in cluster.others}
     if not others:
         raise Unavailable("There is no other node.")
-    answers = answers_of(peers, cluster.others, ListLogServers(), _ASK_S)
+    answers = gather_answers(peers, cluster.others, ListLogServers(), _ASK_S)
     if silent := others - answers.keys():
         raise Unavailable(f"Node {min(silent)} does not answer.")
     for name, servers in sorted(answers.items()):

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 
 from pyesdb.cluster.members import Cluster, Member
 from pyesdb.cluster.nats.configuration import node_of
-from pyesdb.cluster.peers import Peers, answers_of
+from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.administration import ListLogServers
 from pyesdb.model.errors import InvalidConfig
@@ -71,7 +71,7 @@ def find_duplicates(cluster: Cluster, running: Sequence[Member], peers: Peers) -
 
 def _list_log_servers(members: Sequence[Member], peers: Peers) -> list[list[RemoteLogServer]]:
     """Ask each node which log servers it is connected to. Older releases do not answer."""
-    return list(answers_of(peers, members, ListLogServers(), _ASK_S).values())
+    return list(gather_answers(peers, members, ListLogServers(), _ASK_S).values())
 
 
 def _hosts_running(node: str, servers: Iterable[RemoteLogServer]) -> list[str]:

@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 
 from pyesdb.cluster.nats.supervisor import LogServer
-from pyesdb.cluster.peers import Peers, answers_of
+from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.engine.node import directory
 from pyesdb.model.administration import DescribeLogs
 from pyesdb.runtime.concurrency.background import run_periodic
@@ -35,7 +35,7 @@ class LogGeneration:
         marker = directory.read_marker(self._base)
         has_joined = marker is not None and marker.format == directory.CLUSTERED
         request = DescribeLogs(marker.database if marker and has_joined else "")
-        generations = answers_of(self._peers, self._server.cluster.others, request, _ASK_S)
+        generations = gather_answers(self._peers, self._server.cluster.others, request, _ASK_S)
         return self._server.begin_generation(max(generations.values(), default=0))
 
     def running(self) -> AbstractContextManager[None]:

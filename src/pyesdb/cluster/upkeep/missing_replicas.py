@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.peers import Peers, answers_of
+from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.engine.node.node import Node
 from pyesdb.model.administration import ListCopies
 from pyesdb.model.errors import PyesdbError
@@ -62,7 +62,7 @@ class MissingReplicas:
 
     def _may_arrive(self, store_id: str, is_reachable: Callable[[str], bool]) -> bool:
         """Whether a peer may supply the store. False if a majority is up and none has a replica."""
-        answers = answers_of(self._peers, self._others, ListCopies(store_id), _ASK_S)
+        answers = gather_answers(self._peers, self._others, ListCopies(store_id), _ASK_S)
         silent = [member.name for member in self._others if member.name not in answers]
         if len(silent) > len(answers) or any(map(is_reachable, silent)):
             return True

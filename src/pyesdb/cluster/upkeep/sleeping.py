@@ -20,12 +20,12 @@ from itertools import takewhile
 
 from msgspec.structs import replace
 
-from pyesdb.cluster.logs.comparison import same_history
+from pyesdb.cluster.logs.comparison import have_same_history
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.peers import Peers, answers_of
+from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.cluster.upkeep.rotation import Rotation
-from pyesdb.cluster.upkeep.unused_streams import sweep
+from pyesdb.cluster.upkeep.unused_streams import delete_unused_streams
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.node import Node
@@ -99,7 +99,7 @@ def is_safe(
     replicas = [copies[host] for host in hosts if host in copies]
     complete = [copy for copy in replicas if copy.entry >= last and not copy.problem]
     agreeing = [
-        sum(same_history(copy, other) is not False for other in complete) for copy in complete
+        sum(have_same_history(copy, other) is not False for other in complete) for copy in complete
     ]
     return max(agreeing, default=0) >= (len(hosts) if needs_all else len(hosts) // 2 + 1)
 
@@ -187,7 +187,7 @@ class PeriodCloser:
             self.run()
             if now >= self._next_sweep:
                 self._next_sweep = now + SWEEP_S
-                sweep(self._node, self._replication)
+                delete_unused_streams(self._node, self._replication)
 
     def run(self) -> None:
         """Take the next step for each log that has a stream."""
@@ -421,7 +421,7 @@ class PeriodCloser:
         """Make the nodes sync their replicas of some stores; returns them by store and node."""
         ids = tuple({self._node.catalog.id_of(store) for store in incarnations})
         request = ListCopies(durable=True, marks=True, removed=True, store_ids=ids)
-        answers = answers_of(self._peers, self._others, request, _ASK_S)
+        answers = gather_answers(self._peers, self._others, request, _ASK_S)
         self._silent = {member.name for member in self._others}.difference(answers)
         answers[self._replication.placement.own] = list_copies(self._node, request)
         by_store: dict[int, dict[str, CopyState]] = {store: {} for store in incarnations}

@@ -95,7 +95,7 @@ class Truncation:
         for log in due:
             hosts = self._replication.placement.hosts(log.incarnation)
             margin = 0 if now_us() - log.began > AGE_US else KEPT
-            first = needed_from(log, hosts, applied) - margin
+            first = first_needed_entry(log, hosts, applied) - margin
             if first > log.first:
                 self._truncate_before(log, first)
                 del self._retry_at[log.incarnation]
@@ -106,7 +106,7 @@ class Truncation:
         remaining: list[LogSize] = []
         for log, entry in entries.items():
             hosts = self._replication.placement.hosts(log.incarnation)
-            if needed_from(log, hosts, applied) <= entry:
+            if first_needed_entry(log, hosts, applied) <= entry:
                 remaining.append(log)
             else:
                 self._truncate_before(log, entry + 1)
@@ -140,7 +140,9 @@ def _last_entries(copies: list[CopyState]) -> dict[int, int]:
     return {copy.incarnation: copy.entry for copy in copies if not copy.problem}
 
 
-def needed_from(log: LogSize, hosts: Collection[str], applied: dict[str, dict[int, int]]) -> int:
+def first_needed_entry(
+    log: LogSize, hosts: Collection[str], applied: dict[str, dict[int, int]]
+) -> int:
     """Return the first entry that a log must retain, or 0 if it must retain all entries.
 
     `applied` contains the last applied entry of each replica, by running node and incarnation.

@@ -41,7 +41,7 @@ def unused_streams(node: Context, streams: Collection[str], *, were_recorded: bo
     return [stream for stream in streams if is_unused(stream, clock)]
 
 
-def sweep(node: Context, replication: Replication) -> None:
+def delete_unused_streams(node: Context, replication: Replication) -> None:
     """Delete all unused streams, which are usually left by a crash. Raises Unavailable."""
     for stream in unused_streams(node, replication.streams.stream_names(), were_recorded=False):
         replication.streams.delete_stream(stream)

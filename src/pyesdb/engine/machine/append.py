@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pyesdb.engine.machine.conditions import matching_position
+from pyesdb.engine.machine.conditions import find_matching_position
 from pyesdb.engine.machine.deduplication import RecordMap
 from pyesdb.engine.machine.parts import Result, join, split
 from pyesdb.engine.machine.refusals import (
@@ -75,7 +75,7 @@ def append_one(tx: Tx, command: AppendEvents, known: RecordMap) -> tuple[Appende
     type_ = tx.types.get(kind)
     if type_ is None or event_id == stream.last_id:
         return None
-    if command.condition is not None and matching_position(tx, command.condition) is not None:
+    if command.condition is not None and find_matching_position(tx, command.condition) is not None:
         return None
     state, stream_id = tx.state, stream.id
     stream.last = version = stream.last + 1
@@ -341,7 +341,7 @@ def _check_tracking(tx: Tx, source: str, position: int) -> Refused | None:
 
 
 def _check_condition(tx: Tx, condition: Condition) -> Refused | None:
-    position = matching_position(tx, condition)
+    position = find_matching_position(tx, condition)
     if isinstance(position, Refused) or position is None:
         return position
     return refuse("condition_failed", position=position)

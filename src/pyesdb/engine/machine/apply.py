@@ -84,7 +84,7 @@ def _recall_or_decide(
 ) -> tuple[Outcome, bytes]:
     """Return the recorded or new outcome of a command, and its encoding."""
     if command.id in records and not isinstance(command, _REQUIRED):
-        outcome = deduplication.recall(records, command)
+        outcome = deduplication.recall_outcome(records, command)
         if isinstance(outcome, Refused) and outcome.code == "command_mismatch":
             outcome = event_keys.recall_events(tx, records, command) or outcome
         if outcome is not None:
@@ -173,7 +173,7 @@ def decide(tx: Tx, command: c.Command) -> Outcome:  # noqa: C901, PLR0911, PLR09
         case c.Gone():
             return deliveries.release_consumer(tx, command)
         case c.Tick():
-            return deliveries.tick(tx, command)
+            return deliveries.expire_leases(tx, command)
         case c.Unpark():
             return deliveries.unpark(tx, command)
         case c.Tidy():

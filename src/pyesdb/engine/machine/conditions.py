@@ -26,7 +26,7 @@ class _ScanBudget:
         return self.left >= 0
 
 
-def matching_position(tx: Tx, condition: Condition) -> int | Refused | None:
+def find_matching_position(tx: Tx, condition: Condition) -> int | Refused | None:
     """Return the position of a matching event, or None. Refuse if the row limit is exceeded."""
     after = condition.after
     if after >= tx.state.position:

@@ -7,7 +7,7 @@ import msgspec
 
 from pyesdb.engine.machine import tidy
 from pyesdb.engine.machine.state import MACHINE_VERSION, REVISIONS_SINCE, Settings
-from pyesdb.engine.machine.transaction import Tx, newer_machine
+from pyesdb.engine.machine.transaction import Tx, newer_machine_error
 from pyesdb.model.commands import Adopt, Configure, RaiseMachine, Seal
 from pyesdb.model.error_text import UPGRADE
 from pyesdb.model.errors import NewerFormat
@@ -49,7 +49,7 @@ def _settings_rows(revision: int, settings: Settings, *, frozen: bool) -> dict[s
     return {"settings": encoded, "revision": revision, "frozen": int(frozen)}
 
 
-def first_rows(
+def initial_meta_rows(
     revision: int,
     settings: Mapping[str, Any],
     frozen: bool,  # noqa: FBT001  (as in `Configure`)
@@ -106,7 +106,7 @@ def _format_previous(meta: Mapping[str, Any], identity: Mapping[str, int | str])
 def raise_machine(tx: Tx, command: RaiseMachine) -> Done:
     """Switch to newer rules from the next command on, never to older ones; raises NewerFormat."""
     if command.version > MACHINE_VERSION:
-        raise newer_machine(command.version)
+        raise newer_machine_error(command.version)
     if command.version > tx.meta["machine"]:
         if tx.meta["machine"] < REVISIONS_SINCE <= command.version:
             tx.flush()

@@ -31,7 +31,7 @@ def load(tx: Tx, ids: Sequence[bytes], *, recent: bool = True) -> RecordMap:
     return records
 
 
-def recall(records: RecordMap, command: Command) -> Outcome | None:
+def recall_outcome(records: RecordMap, command: Command) -> Outcome | None:
     """The recorded outcome of a command, or None if it is new."""
     rows = records.get(command.id)
     if not rows:

@@ -397,7 +397,7 @@ def release_consumer(tx: Tx, command: c.Gone) -> Done | Refused:
     return Done(len(rows))
 
 
-def tick(tx: Tx, command: c.Tick) -> Done | Refused:
+def expire_leases(tx: Tx, command: c.Tick) -> Done | Refused:
     """Requeue events whose leases have expired, and count their attempts."""
     subscription = find_by_number(tx, command.subscription)
     if isinstance(subscription, Refused):

@@ -39,20 +39,22 @@ def split(
     """Return the result of each part of a repeated call. `stored` is for the joined parts."""
     latest: dict[str, Result] = {}
     for joined_part, (stream, count, version, position) in zip(joined, stored, strict=True):
-        before = _result(tx, stream, 0, version - count) if count else None
+        before = _stream_result(tx, stream, 0, version - count) if count else None
         latest[joined_part.stream] = before or (stream, 0, version, position)
     results: list[Result] = []
     for part in parts:
         stream, _, version, position = latest[part.stream]
         count = len(part.events)
         result = (
-            _result(tx, stream, count, version + count) if count else (stream, 0, version, position)
+            _stream_result(tx, stream, count, version + count)
+            if count
+            else (stream, 0, version, position)
         )
         latest[part.stream] = result
         results.append(result)
     return results
 
 
-def _result(tx: Tx, stream: int, count: int, version: int) -> Result:
+def _stream_result(tx: Tx, stream: int, count: int, version: int) -> Result:
     rows = tx.all("stored_ids", stream, version, version)
     return stream, count, version, rows[0][2] if rows else -1

@@ -18,7 +18,7 @@ from pyesdb.engine.machine.stored_appends import (
     Row,
     append_around,
     append_from,
-    array_bytes,
+    array_header_bytes,
     digest_of_rows,
     drop_payloads,
     record_of,
@@ -104,7 +104,7 @@ def _count_unneeded(
     while count < len(rows):
         limit = min(_ROWS, len(rows) - count)
         for row in tx.all("events_to_sweep", stream.id, rows[count][0], limit):
-            if needed.needed_by(name, row[1], record_of(row)):
+            if needed.subscriptions_needing(name, row[1], record_of(row)):
                 return count
             count += 1
     return count
@@ -150,7 +150,7 @@ def _split_append(tx: Tx, stream: Stream, version: int) -> None:
         tx.run("set_pruned", before[-1][1], stream.id, first, version - 1, digest, digest)
         tx.run("set_pruned", end[1], stream.id, version, end[0], end[2], None)
     counts = version - first, end[0] + 1 - version
-    tx.state.bytes += sum(map(array_bytes, counts)) - array_bytes(sum(counts))
+    tx.state.bytes += sum(map(array_header_bytes, counts)) - array_header_bytes(sum(counts))
 
 
 def _keep_digests(tx: Tx, stream: Stream, rows: list[Row]) -> None:

@@ -32,7 +32,7 @@ class NeededEvents:
         """No subscription needs an event before this position."""
         self._subscriptions: list[tuple[int, str, Selector, int]] | None = None
 
-    def needed_by(self, stream: str, position: int, record: Record) -> list[str]:
+    def subscriptions_needing(self, stream: str, position: int, record: Record) -> list[str]:
         """The names of the subscriptions that need an event."""
         if position < self.first:
             return []

@@ -49,7 +49,7 @@ def record_of(row: Row) -> Record:
     return row[3], row[4], row[5], row[6], row[7], row[8], tags
 
 
-def array_bytes(count: int) -> int:
+def array_header_bytes(count: int) -> int:
     """The size of msgpack's array header. It counts for each append, even after a scavenge."""
     return 1 if count < 16 else 3 if count < 1 << 16 else 5
 

@@ -54,7 +54,7 @@ _BUFFERED = (
 """The statements for the other buffered rows, with their numbers of columns."""
 
 
-def newer_machine(version: int) -> NewerFormat:
+def newer_machine_error(version: int) -> NewerFormat:
     """The error for a store that follows rules of a later release."""
     return NewerFormat(
         f"The store follows machine version {version}, this pyesdb knows {MACHINE_VERSION}: "
@@ -125,7 +125,7 @@ class Tx:
         self.newest.clear()
         self.meta: dict[str, Any] = dict(self.all("meta"))
         if self.meta["machine"] > MACHINE_VERSION:
-            raise newer_machine(self.meta["machine"])
+            raise newer_machine_error(self.meta["machine"])
         self._read_settings()
         self.state = newest_state(self.all)
         had_recent, self.has_recent = self.has_recent, self._format != formats.FIRST_FORMAT

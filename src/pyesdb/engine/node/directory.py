@@ -269,7 +269,7 @@ def lock_database(layout: Layout, *, exclusive: bool, writable: bool) -> LockFil
             if exclusive:
                 lock.write(msgspec.json.encode(this_process()))
             return lock
-        error = locked_by(layout.base, lock)
+        error = locked_error(layout.base, lock)
         lock.close()
     raise error
 
@@ -290,7 +290,7 @@ def wait_for_upgrade(lock: LockFile) -> bool:
     return True
 
 
-def locked_by(base: Path, lock: LockFile) -> DatabaseLocked:
+def locked_error(base: Path, lock: LockFile) -> DatabaseLocked:
     """Build an error that names the process holding the database lock."""
     pid = lock.holder() if lock.writable else None
     holder = Holder(pid or 0, socket.gethostname(), command_of(pid) if pid else "unknown")

@@ -13,7 +13,7 @@ from pyesdb.config.keys import KeySource
 from pyesdb.engine.log.catalog_periods import CatalogLog
 from pyesdb.engine.log.periods import PeriodLog
 from pyesdb.engine.machine.state import MACHINE_VERSION
-from pyesdb.engine.machine.transaction import newer_machine
+from pyesdb.engine.machine.transaction import newer_machine_error
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog.catalog import Catalog, Record, not_found_error
 from pyesdb.engine.node.context import Context
@@ -151,8 +151,8 @@ class Node(Context):
             raise
 
     def _follow_catalog(self, replication: Replication) -> None:
-        if (version := self.system.peek(answers.machine)) > MACHINE_VERSION:
-            raise newer_machine(version)
+        if (version := self.system.peek(answers.read_machine_version)) > MACHINE_VERSION:
+            raise newer_machine_error(version)
         self.periods = Periods(self.system, self.catalog, replication, self._configure)
         self.periods.records.refresh()
         self.file_states.load()

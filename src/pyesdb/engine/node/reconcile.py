@@ -25,7 +25,7 @@ from collections.abc import Generator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from pyesdb.engine.machine.control import first_rows
+from pyesdb.engine.machine.control import initial_meta_rows
 from pyesdb.engine.machine.state import State
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.catalog import first_event
@@ -179,16 +179,16 @@ def _create_store_file(node: Context, record: c.Record) -> bool:
 
 def make_empty(node: Context, record: c.Record, key: Key | None = None) -> None:
     """Create the file of a store as it was before its first entry. Under the store's lock."""
-    rows = first_rows(*record.begins) if record.begins else {}
+    rows = initial_meta_rows(*record.begins) if record.begins else {}
     if record.machine is not None:
         rows["machine"] = record.machine
-    make_file(node.layout, {**_identity(node, record), **rows}, key)
+    make_file(node.layout, {**_read_identity(node, record), **rows}, key)
     if node.replication:  # so that the first write opens the file only once
         stamp = content_stamp(node.layout.file(record.store_id))
         node.file_states.put(record.incarnation, FileState(stamp, 0, State().chain, is_clean=True))
 
 
-def _identity(node: Context, record: c.Record) -> dict[str, int | str]:
+def _read_identity(node: Context, record: c.Record) -> dict[str, int | str]:
     """The identity in a store's file. It suffices to rebuild the catalog (node.rebuild)."""
     return {
         "database": node.database,
@@ -208,7 +208,7 @@ def _install_draft(node: Context, record: c.Record) -> bool:
         return False
     keys = node.keys.of(record.store_id)
     begins = record.begins or Control(0, {}, record.frozen)
-    adopt(path, _identity(node, record), begins, keys)
+    adopt(path, _read_identity(node, record), begins, keys)
     if node.replication:
         seq = commit.last_entry(path, keys)
         node.replication.create(record.store_id, record.incarnation, seq)

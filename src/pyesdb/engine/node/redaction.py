@@ -20,7 +20,7 @@ from pyesdb.model.errors import InvalidConfig
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.outcomes import Done, Refused, error_of
 from pyesdb.model.redaction import REDACTION_SINCE
-from pyesdb.model.refusals import not_upgraded
+from pyesdb.model.refusals import not_upgraded_error
 from pyesdb.model.results import RedactionResult
 from pyesdb.model.versions import ANY
 
@@ -68,7 +68,7 @@ def redact(
 
 def _check_redaction_allowed(node: Node, runtime: StoreRuntime) -> None:
     if node.replication is not None and node.machine() < REDACTION_SINCE:
-        raise not_upgraded("redact events", node.machine())
+        raise not_upgraded_error("redact events", node.machine())
     record = node.catalog.get(runtime.store_id)
     if record is None or not node.config_of(record).allow_redaction:
         raise InvalidConfig(

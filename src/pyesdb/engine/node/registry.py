@@ -65,7 +65,7 @@ def open_node(
             if twin is not None and not read_only:
                 twin.set_has_writer(has_writer=False)
             raise
-        _registry[_key(base, read_only=read_only)] = node
+        _registry[_registry_key(base, read_only=read_only)] = node
         node.handles = 1
         return node
 
@@ -91,7 +91,7 @@ def open_memory(keys: KeySource | None = None) -> Node:
     with _registry_lock:
         node = Node(base, create=True, read_only=False, exclusive=True, keys=keys)
         node.temporary = True
-        _registry[_key(base, read_only=False)] = node
+        _registry[_registry_key(base, read_only=False)] = node
         node.handles = 1
         return node
 
@@ -136,14 +136,14 @@ def _release(node: Node, keys: KeySource | None) -> None:
         shutil.rmtree(node.base, ignore_errors=True)
 
 
-def _key(base: Path, *, read_only: bool) -> tuple[int, int, bool]:
+def _registry_key(base: Path, *, read_only: bool) -> tuple[int, int, bool]:
     status = base.stat()
     return status.st_dev, status.st_ino, read_only
 
 
 def _find_node(base: Path, *, read_only: bool) -> Node | None:
     try:
-        return _registry.get(_key(base, read_only=read_only))
+        return _registry.get(_registry_key(base, read_only=read_only))
     except OSError:
         return None
 

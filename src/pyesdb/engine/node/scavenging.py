@@ -72,7 +72,7 @@ def scavenge(
         _erase_names(runtime, timeout_s, check_cancelled)
         erased = _FileCleaner(node, runtime, check_cancelled, rewrite=rewrite).run()
     freed_bytes = max(0, size_before - files.size_with_wal(runtime.path))
-    held_by = runtime.ask(leftovers.holders)
+    held_by = runtime.ask(leftovers.blocking_subscriptions)
     is_done = erased and not held_by
     is_kept = is_done and node.replication is not None
     if is_kept and node.erasure is not None:

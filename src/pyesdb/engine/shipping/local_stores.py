@@ -90,7 +90,7 @@ class LocalStore:
                 self.trimmed_to = records[-1].seq
                 return records
         for start in (offset, 0, 0):  # a writer may close a file during a read
-            if records := self._follow(end, state, size, self._records(end.seq, start)):
+            if records := self._follow(end, state, size, self._read_records(end.seq, start)):
                 return records
         self.missing_link = end.chain
         return []
@@ -116,7 +116,7 @@ class LocalStore:
                 candidates[record.after] = record, offset
         return committed
 
-    def _records(self, after: int, start: int) -> _Records:
+    def _read_records(self, after: int, start: int) -> _Records:
         closed = [file.path for file in journal.closed_files(self.folder) if file.seq > after]
         for path in (*closed, f"{self.folder}/{journal.NAME}"):
             yield from _records_of(path, start)
@@ -134,7 +134,7 @@ class LocalStore:
 
     def clear_journal(self, end: Point) -> None:
         """Under the write lock: empty the journal, unless a record follows `end`."""
-        if not any(record.seq > end.seq for record, _ in self._records(end.seq, 0)):
+        if not any(record.seq > end.seq for record, _ in self._read_records(end.seq, 0)):
             journal.clear(self.folder)
             self.cursor = end.seq, 0
         self.stamp = self.read_stamp()

@@ -165,7 +165,7 @@ class Source:
                 try:
                     with typed_errors(Path(folder)):
                         manifest = replay.unpack(self.view.bucket.read(base.name), keys)
-                        replay.apply(self._records(incarnation, span, base), span, self._at)
+                        replay.apply(self._iter_records(incarnation, span, base), span, self._at)
                         path = replay.seal(
                             replace(manifest, store_id=record.store_id, **record.settings)
                         )
@@ -174,7 +174,9 @@ class Source:
                     if replay.reached:
                         break
                     continue
-                warnings = self._warnings(history, span, record.store_id, live_chain) + tuple(
+                warnings = self._collect_warnings(
+                    history, span, record.store_id, live_chain
+                ) + tuple(
                     f"The object {name} is missing or damaged. An older base has replaced it."
                     for _, name in failures
                 )
@@ -185,7 +187,7 @@ class Source:
         earlier = [other.until for other in history.spans if other.id < span.id]
         raise _damage_error(record.store_id, name, reached or max(earlier, default=0))
 
-    def _records(self, incarnation: int, span: Span, base: Base) -> Iterator[journal.Record]:
+    def _iter_records(self, incarnation: int, span: Span, base: Base) -> Iterator[journal.Record]:
         """Yield the span's records after a base, once each. Raises DamagedObjectError."""
         bucket, seq, chain = self.view.bucket, base.point.seq, base.point.chain
         folded = self._spool.after.get((incarnation, span.id), span.end.seq)
@@ -209,7 +211,7 @@ class Source:
             if seq == start:
                 raise DamagedObjectError(name)
 
-    def _warnings(
+    def _collect_warnings(
         self, history: History, span: Span, store_id: str, live_chain: bytes | None
     ) -> tuple[str, ...]:
         at, written = self._at, self.view.index.time

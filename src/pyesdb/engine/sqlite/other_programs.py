@@ -76,7 +76,7 @@ def find_mismatches(path: Path) -> dict[int, Mismatch]:
         _open_raw_file(path, VFS, _READ) as checksum_file,
         _open_raw_file(path, "", _READ) as plain_file,
     ):
-        size, total = pages.sizes(checksum_file)
+        size, total = pages.read_sizes(checksum_file)
         with in_sqlite():
             total = min(total, plain_file.xFileSize() // size)
         return {
@@ -95,7 +95,7 @@ def has_checksums(path: Path) -> bool:
 def write_checksums(path: Path, found: Mapping[int, Mismatch]) -> None:
     """Write correct checksums into pages that are unchanged since `find_mismatches`. Durable."""
     with typed_errors(path), _open_raw_file(path, "", _WRITE) as file:
-        size, _ = pages.sizes(file)
+        size, _ = pages.read_sizes(file)
         for number, page in found.items():
             with in_sqlite():
                 if _digest(_read_page(file, size, number)) == page.digest:
@@ -108,7 +108,7 @@ def rowid_ranges(path: Path, numbers: list[int]) -> list[tuple[int, int]]:
     """The first and last rowid of each page that is a leaf of a table."""
     ranges: list[tuple[int, int]] = []
     with typed_errors(path), _open_raw_file(path, "", _READ) as file:
-        size, _ = pages.sizes(file)
+        size, _ = pages.read_sizes(file)
         for number in numbers:
             page = _read_page(file, size, number)
             count = int.from_bytes(page[3:5])
@@ -169,7 +169,7 @@ def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bo
     store away, and changes the pointer to that page.
     """
     with typed_errors(path), _open_raw_file(path, "", _READ) as file:
-        size, total = pages.sizes(file)
+        size, total = pages.read_sizes(file)
         content = _read_page(file, size, number)
     misfit, weights = _to_mismatch(content), _word_weights((size - CHECKSUM_BYTES) // 4)
     changes: set[tuple[int, ...]] = {(0, 0)}
@@ -217,7 +217,9 @@ def _without_comments(sql: str) -> str:
 
 
 def _to_mismatch(content: bytes) -> Mismatch:
-    return Mismatch(_digest(content), _sums(content), _CHECKSUM.unpack(content[-CHECKSUM_BYTES:]))
+    return Mismatch(
+        _digest(content), _weighted_sums(content), _CHECKSUM.unpack(content[-CHECKSUM_BYTES:])
+    )
 
 
 def _digest(content: bytes) -> bytes:
@@ -258,7 +260,7 @@ def _advance_sums(sums: tuple[int, int]) -> tuple[int, int]:
     return first, (first + sums[1]) % _MODULUS
 
 
-def _sums(content: bytes) -> tuple[int, int]:
+def _weighted_sums(content: bytes) -> tuple[int, int]:
     count = (len(content) - CHECKSUM_BYTES) // 4
     words = struct.unpack_from(f"<{count}I", content)
     first, second = _word_weights(count)

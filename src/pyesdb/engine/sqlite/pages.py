@@ -44,7 +44,7 @@ def find_damaged(
         with in_sqlite():
             raw_file = apsw.VFSFile(VFS, str(path), [_FLAGS, 0])
         with track_raw_file(raw_file) as file:
-            size, total = sizes(file)
+            size, total = read_sizes(file)
             suspects: list[int] = []
             for number in range(1, total + 1):
                 if len(suspects) >= most:
@@ -62,11 +62,11 @@ def _recheck(
 ) -> list[tuple[int, str]]:
     """Read the suspect pages again a few times, so that a running checkpoint can finish."""
     problems: list[tuple[int, str]] = []
-    size, total = sizes(file)
+    size, total = read_sizes(file)
     if suspects or file.xFileSize() < total * size:
         checkpoint()
     for _ in range(_TRIES):
-        size, total = sizes(file)  # a scavenge may have shortened it
+        size, total = read_sizes(file)  # a scavenge may have shortened it
         problems = [
             (n, problem)
             for n in suspects
@@ -82,7 +82,7 @@ def _recheck(
     return problems
 
 
-def sizes(file: apsw.VFSFile) -> tuple[int, int]:
+def read_sizes(file: apsw.VFSFile) -> tuple[int, int]:
     """Page size and number of pages from the file's header; a default if the header is damaged."""
     try:
         with in_sqlite():

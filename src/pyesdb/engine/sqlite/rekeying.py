@@ -53,7 +53,7 @@ def rekey_staging(path: Path, keys: cipher.Keys | None, key: Key) -> None:
         temp_dir.rmdir()
 
 
-def summary(path: Path, keys: cipher.Keys | None) -> list[object]:
+def summarize_file(path: Path, keys: cipher.Keys | None) -> list[object]:
     """Return the values that a file and its copy must share. Reads every page; raises Corrupt."""
     with closing(files.open_reader(path, keys=keys)) as connection, typed_errors(path):
         values: list[object] = [files.identity_of(connection)]

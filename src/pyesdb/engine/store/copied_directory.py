@@ -62,7 +62,7 @@ class CopyCheck:
         recorded, current = lock.read(), self._encode_inodes(inode, lock)
         if recorded == _COPIED or (recorded not in (b"", current) and self._has_wal()):
             self._write(lock, _COPIED)
-            if problem := self._problem():
+            if problem := self._find_problem():
                 lock.close_if_unused()
                 return Corrupt(
                     f"{self._path} was copied while it was in use, and the copy is inconsistent "
@@ -91,7 +91,7 @@ class CopyCheck:
         except FileNotFoundError:
             return False
 
-    def _problem(self) -> str:
+    def _find_problem(self) -> str:
         """Verify the copy, and return its first problem; "" if it is consistent."""
         logger.info("%s was copied while it was in use: it is verified once.", self._path)
         try:

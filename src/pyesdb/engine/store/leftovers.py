@@ -17,7 +17,7 @@ from pyesdb.model.limits import POSITION_MAX
 _NAMES = 1000
 _RECORDS = 2000
 _STREAMS = 1000
-"""`holders` samples at most this many streams, since the same subscriptions usually block all."""
+"""`blocking_subscriptions` samples at most this many streams: most have the same blockers."""
 Key = tuple[bytes, bytes]
 Ids = tuple[int, int, int]
 """The ids of a stream, a type and a tag."""
@@ -83,12 +83,14 @@ def removal_state(reader: Reader) -> tuple[int, bool]:
     return count, count == meta.get(CLEAN, 0)
 
 
-def holders(reader: Reader) -> tuple[str, ...]:
+def blocking_subscriptions(reader: Reader) -> tuple[str, ...]:
     """The subscriptions that still need hidden events, so that a scavenge keeps them."""
     names: dict[str, None] = {}
     with reader.transaction():
         needed = NeededEvents(reader.all)
         for id_, name in reader.all("streams_to_sweep", 0, _STREAMS):
             for row in reader.all("events_to_sweep", id_, 0, 1):
-                names.update(dict.fromkeys(needed.needed_by(name, row[1], record_of(row))))
+                names.update(
+                    dict.fromkeys(needed.subscriptions_needing(name, row[1], record_of(row)))
+                )
     return tuple(sorted(names))

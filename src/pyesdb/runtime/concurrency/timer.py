@@ -77,7 +77,7 @@ class Timer:
 
     def _run(self) -> None:
         while True:
-            action = self._next()
+            action = self._wait_for_due()
             if action is None:
                 return
             try:
@@ -88,7 +88,7 @@ class Timer:
             if next_time is not None:
                 self.at(next_time, action)
 
-    def _next(self) -> Action | None:
+    def _wait_for_due(self) -> Action | None:
         """Wait until a function is due. Returns None if none is left, so that the thread ends."""
         with self._changed:
             while self._actions:

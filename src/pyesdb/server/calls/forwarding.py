@@ -94,7 +94,7 @@ def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last
     field, state = request.REPLICA or ("", "running")
     if state == "running":
         return True
-    runtime = _replica(database, store_id := getattr(request, field))
+    runtime = _find_replica(database, store_id := getattr(request, field))
     if runtime is None or runtime.is_halted:  # see `needs_newer_replica`
         return database.node.replication is None
     try:
@@ -111,7 +111,7 @@ def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last
     return True
 
 
-def _replica(database: EmbeddedDatabase, store_id: str) -> StoreRuntime | None:
+def _find_replica(database: EmbeddedDatabase, store_id: str) -> StoreRuntime | None:
     """Return this node's replica of a store, or None if it has none."""
     node = database.node
     if node.replication is None or store_id == SYSTEM:

@@ -57,7 +57,7 @@ def administer(
         case a.ListClients():
             return [client for client in shared.meter.clients() if client.name == identity.name]
         case a.Audit():
-            return _audit(node, identity, request)
+            return _read_audit_page(node, identity, request)
         case a.CreateStore(template=str(name)) | a.UpdateStore(settings={"template": str(name)}):
             check_template(node, identity, name)
         case _:
@@ -88,7 +88,7 @@ def _summarize_catalog(node: Node, identity: Identity) -> CatalogSummary:
     return CatalogSummary(node.catalog.is_guarded(), None, _list_templates(node, identity), erased)
 
 
-def _audit(node: Node, identity: Identity, request: a.Audit) -> Page:
+def _read_audit_page(node: Node, identity: Identity, request: a.Audit) -> Page:
     """Return the next audit events of the stores that the client may see."""
     page = listing.audit(node, request)
     events = [

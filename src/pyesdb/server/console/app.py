@@ -32,7 +32,7 @@ from pyesdb.server.console.routes import (
     Page,
     View,
 )
-from pyesdb.server.console.visit import THEMES, Visit, zone_named
+from pyesdb.server.console.visit import THEMES, Visit, find_time_zone
 from pyesdb.server.gateway.bodies import read_body
 from pyesdb.server.http.problems import usual_status
 
@@ -119,9 +119,9 @@ class Console:
             if visit.options.authenticate is None:
                 response = login.ask_to_log_in(visit)
             else:  # the enclosing application handles login
-                response = await _error_page(visit, error)
+                response = await _render_error_page(visit, error)
         except e.PyesdbError as error:
-            response = await _error_page(visit, error)
+            response = await _render_error_page(visit, error)
         for name, value in _HEADERS.items():
             response.headers.setdefault(name, value)
         visit.cookies.write(response)
@@ -189,7 +189,7 @@ def _with_prefix(scope: Scope) -> Scope:
 
 
 async def _render_view(visit: Visit, view: View, status: int = 200) -> Response:
-    return await render(visit, view, status, frame=await frame.frame_of(visit, view))
+    return await render(visit, view, status, frame=await frame.build_frame(visit, view))
 
 
 async def _render_question(
@@ -200,7 +200,7 @@ async def _render_question(
 ) -> Response:
     """Show the form of an action. After an error, the form keeps the user's values."""
     question = await visit.handle.run(partial(action, visit))
-    subject = await visit.handle.run(partial(forms.subject_of, visit, question))
+    subject = await visit.handle.run(partial(forms.target_digest, visit, question))
     if form and form.text("subject") not in ("", subject):
         form = None  # discard the stale values, which would undo the concurrent change
     warning, error = (error, None) if isinstance(error, ConfirmationRequired) else (None, error)
@@ -245,7 +245,7 @@ async def _catch_up(visit: Visit) -> None:
             await visit.store.read_all(limit=0, at_least=token, timeout=_AT_LEAST_S).to_list()
 
 
-async def _error_page(visit: Visit, error: e.PyesdbError) -> Response:
+async def _render_error_page(visit: Visit, error: e.PyesdbError) -> Response:
     if isinstance(error, e.StoreNotFound):
         frame.remember_store(visit, exists=False)
     view, status = View("error.html", error=error), usual_status(type(error))
@@ -273,7 +273,7 @@ async def _save_preferences(visit: Visit) -> Response:
     if fields.get("theme") in THEMES:
         visit.cookies.set("theme", [fields["theme"]], YEAR_S)
     if zone := fields.get("zone"):
-        if zone_named(zone) is None:
+        if find_time_zone(zone) is None:
             raise e.RequestError(f"The server does not know the time zone {zone!r:.60}. Use UTC.")
         visit.cookies.set("zone", [zone], YEAR_S)
     return RedirectResponse(visit.local(fields.get("next", "")), 303)

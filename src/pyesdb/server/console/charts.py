@@ -116,10 +116,12 @@ def columns(bars: Sequence[Column], description: str) -> Markup:
             if bar.value > top and bar.value == values[0]:
                 side, anchor = (x + width, "start") if x < 50 else (x - width / 4, "end")
                 shape += f'<text x="{side:.2f}%" y="19" text-anchor="{anchor}">{bar.value:,}</text>'
-            shapes.append(_link(shape, bar.title, bar.url))
+            shapes.append(_wrap_in_link(shape, bar.title, bar.url))
         if bar.label and x < 97:
             label_count += 1
-            shapes.append(_label(x + width * 0.375, 84, bar.label, is_minor=label_count % 2 == 1))
+            shapes.append(
+                _render_label(x + width * 0.375, 84, bar.label, is_minor=label_count % 2 == 1)
+            )
     shapes.append('<line class="axis" x1="5%" x2="100%" y1="68.5" y2="68.5"/>')
     return _render_svg(shapes, 88, description)
 
@@ -134,12 +136,12 @@ def lanes(dots: Sequence[Dot], ticks: Sequence[tuple[float, str]], description: 
     for index, (fraction, label) in enumerate(ticks):
         x = 1 + 98 * fraction
         shapes.append(f'<line class="rule" x1="{x:.1f}%" x2="{x:.1f}%" y2="{bottom}"/>')
-        shapes.append(_label(x, bottom + 14, label, is_minor=index % 2 == 1))
+        shapes.append(_render_label(x, bottom + 14, label, is_minor=index % 2 == 1))
     for dot in sorted(dots, key=lambda dot: (dot.is_opened, dot.x)):
         centre = f'cx="{1 + 98 * dot.x:.1f}%" cy="{10 + dot.lane * LANE_PX}"'
         ring = f'<circle class="ring {dot.colour}" {centre} r="8"/>' if dot.is_opened else ""
         circle = f'{ring}<circle class="{dot.colour}" {centre} r="5"/>'
-        shapes.append(_link(circle, dot.title, dot.url))
+        shapes.append(_wrap_in_link(circle, dot.title, dot.url))
     return _render_svg(shapes, bottom + 20, description)
 
 
@@ -162,14 +164,14 @@ def _title(text: str) -> str:
     return str(Markup("<title>{}</title>").format(to_printable(text)))
 
 
-def _link(shape: str, title: str, url: str) -> str:
+def _wrap_in_link(shape: str, title: str, url: str) -> str:
     """Wrap a shape in a link that Tab skips. The list under a chart has the same events."""
     if not url:
         return f"<g>{_title(title)}{shape}</g>"
     return f'<a href="{Markup.escape(url)}" tabindex="-1">{_title(title)}{shape}</a>'
 
 
-def _label(x: float, y: int, text: str, *, is_minor: bool) -> str:
+def _render_label(x: float, y: int, text: str, *, is_minor: bool) -> str:
     minor = ' class="minor"' if is_minor else ""
     return f'<text{minor} x="{x:.1f}%" y="{y}" text-anchor="middle">{Markup.escape(text)}</text>'
 

@@ -97,7 +97,7 @@ def _parse_scalar(text: str) -> Any:
     return text if isinstance(value, float) and not math.isfinite(value) else value
 
 
-def groups(terms: list[Term]) -> list[list[Term]]:
+def group_terms(terms: list[Term]) -> list[list[Term]]:
     """Group terms, so that an event must match one term of each group."""
     alternatives = [[term for term in terms if term.kind == kind] for kind in ("stream", "type")]
     required = [[term] for term in terms if term.kind in ("tag", "data")]
@@ -111,7 +111,7 @@ def selector(terms: list[Term]) -> Selector | None:
             raise InvalidSelector(
                 f"Only a list can search for the text {term.value!r:.60}. {_HELP}"
             )
-    parts = [Query(term.selector() for term in group) for group in groups(terms)]
+    parts = [Query(term.selector() for term in group) for group in group_terms(terms)]
     return reduce(Selector.__and__, parts) if parts else None
 
 
@@ -124,7 +124,7 @@ def search(line: str, within: Previews) -> Previews | TextSearch:
     """Return the query for the events of `within` that match a line. Raises InvalidSelector."""
     terms = parse(line)
     within = replace(within, select=selector(selector_terms(terms)))
-    words = _words([term for term in terms if term.kind == "word"])
+    words = _split_words([term for term in terms if term.kind == "word"])
     return TextSearch(within, words) if words else within
 
 
@@ -132,11 +132,11 @@ def as_words(terms: list[Term]) -> str:
     """Return a line that searches all text for the values of these terms."""
     return " ".join(
         word if _PLAIN.fullmatch(word) and ":" not in word else _quote(word)
-        for word in _words(terms)
+        for word in _split_words(terms)
     )
 
 
-def _words(terms: list[Term]) -> tuple[str, ...]:
+def _split_words(terms: list[Term]) -> tuple[str, ...]:
     words: list[str] = []
     for term in terms:
         text = term.value if isinstance(term.value, str) else json.dumps(term.value)

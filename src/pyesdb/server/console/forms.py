@@ -15,7 +15,7 @@ from pyesdb.server.access.tokens import check_browser
 from pyesdb.server.console import uploads
 from pyesdb.server.console.routes import ActionForm, ActionResult, Form, View
 from pyesdb.server.console.visit import Visit
-from pyesdb.server.gateway.bodies import body_parts, read_body
+from pyesdb.server.gateway.bodies import iter_body_parts, read_body
 
 SMALL_FORM_BYTES = 16 << 10
 """The limit for forms that need no login."""
@@ -67,7 +67,7 @@ def check_started_here(visit: Visit) -> None:
         ) from None
 
 
-async def subject_of(visit: Visit, question: ActionForm) -> str:
+async def target_digest(visit: Visit, question: ActionForm) -> str:
     """Return a digest of the action's target. The form echoes it, so that changes are detected."""
     incarnation = None
     if visit.store_id and visit.may("read"):  # DescribeStore works even on a failed store
@@ -80,7 +80,7 @@ async def subject_of(visit: Visit, question: ActionForm) -> str:
 async def check_answer(visit: Visit, question: ActionForm, form: Form) -> None:
     """Raise if the action's target has changed, or the user mistyped the confirmation name."""
     subject = form.text("subject")  # empty for `ui.post` forms, which skip confirmation
-    if subject and subject != await subject_of(visit, question):
+    if subject and subject != await target_digest(visit, question):
         raise ConflictError(
             "This was changed or replaced after you opened the form, so your action was not run. "
             "Read the form again before you confirm it."
@@ -106,7 +106,7 @@ async def read_form(visit: Visit) -> Form:
     """Read the form of an authenticated user."""
     content_type, file = visit.request.headers.get("content-type", ""), None
     if content_type.startswith("multipart/"):
-        values, file = await uploads.read(content_type, body_parts(visit.request.scope))
+        values, file = await uploads.read(content_type, iter_body_parts(visit.request.scope))
         body = repr(values).encode()
     else:
         body = await read_body(visit.request.scope)

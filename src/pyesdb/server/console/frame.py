@@ -33,7 +33,7 @@ def set_flash_message(visit: Visit, done: ActionResult) -> None:
     visit.cookies.set("message", message, _MESSAGE_S)
 
 
-async def frame_of(visit: Visit, view: View) -> Frame:
+async def build_frame(visit: Visit, view: View) -> Frame:
     """Return a page's frame, or an empty one for a live update, which does not redraw it."""
     if visit.is_poll:
         return Frame([], [])

@@ -6,7 +6,7 @@ import asyncio
 
 from pyesdb.model import queries as q
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
-from pyesdb.server.console.visit import Visit, whole_number
+from pyesdb.server.console.visit import Visit, parse_whole_number
 
 REFRESH_S = 5.0
 """The longest wait. Values such as lag and age change without a new event."""
@@ -18,7 +18,7 @@ async def wait_for_event(visit: Visit) -> None:
     An empty header waits for `REFRESH_S`, and a header that is not a position does not wait.
     """
     seen = visit.request.headers["console-seen"]
-    position = whole_number(seen)
+    position = parse_whole_number(seen)
     if not seen:
         await asyncio.wait([visit.handle.ended], timeout=REFRESH_S)
     elif position is not None and visit.store_id:

@@ -8,7 +8,7 @@ from uuid import UUID
 from pyesdb.model import browsing as b
 from pyesdb.model import queries as q
 from pyesdb.model.errors import PyesdbError
-from pyesdb.server.console.visit import Visit, attempt, whole_number
+from pyesdb.server.console.visit import Visit, attempt, parse_whole_number
 
 SHOWN_MAX = 6
 """The maximum number of results of each kind."""
@@ -55,7 +55,7 @@ async def in_store(
 
 async def _position(visit: Visit, store_id: str, text: str) -> int:
     """Return the position of the event that a number or an id names, or 0."""
-    if position := whole_number(text.removeprefix("#")):
+    if position := parse_whole_number(text.removeprefix("#")):
         return position if position <= await visit.handle.ask(store_id, q.Head()) else 0
     try:
         id_ = UUID(text)

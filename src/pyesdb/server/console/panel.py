@@ -30,7 +30,7 @@ class Panel(NamedTuple):
         return payloads.as_text(self.event.data) is not None
 
 
-async def event_at(visit: Visit, position: int) -> RecordedEvent:
+async def read_event_at(visit: Visit, position: int) -> RecordedEvent:
     """Return an event of the current store. Raises NotFound."""
     events = await visit.ask(q.EventsAt([position]))
     if not events:
@@ -43,7 +43,7 @@ async def event_at(visit: Visit, position: int) -> RecordedEvent:
 
 async def load_panel(visit: Visit, position: int, listed: Sequence[int] = ()) -> Panel:
     """Load an event. `listed` are the positions of the list around it. Raises NotFound."""
-    event = await event_at(visit, position)
+    event = await read_event_at(visit, position)
     query = b.Previews(after=position - 1, before=position + 1, limit=1, system=True)
     previews, deliveries = await asyncio.gather(
         visit.ask(query), attempt(visit.ask(b.DeliveriesOf((position,))))

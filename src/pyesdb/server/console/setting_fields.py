@@ -41,7 +41,7 @@ def to_input_text(name: str, value: Any) -> str:
     if value is None:
         return ""
     if text.KINDS[name] == "duration":
-        return duration_text(value)
+        return format_duration_input(value)
     if text.KINDS[name] == "list":
         words = ", ".join(value)
         is_plain = words.isprintable() and not words.lstrip().startswith("[")
@@ -49,7 +49,7 @@ def to_input_text(name: str, value: Any) -> str:
     return json.dumps(value) if isinstance(value, bool) else str(value)
 
 
-def duration_text(seconds: float) -> str:
+def format_duration_input(seconds: float) -> str:
     """Format a duration for an input, with all its digits."""
     return format_duration(seconds) if seconds % 1 == 0 else f"{seconds:.6f}".rstrip("0") + "s"
 

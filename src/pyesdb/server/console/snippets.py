@@ -60,7 +60,7 @@ def _python_literal(value: object) -> str:
     return json.dumps(value, ensure_ascii=False) if is_plain else repr(value)
 
 
-def first_event(visit: Visit) -> dict[str, str]:
+def append_snippets(visit: Visit) -> dict[str, str]:
     """Return three ways to append an event."""
     event = 'pyesdb.NewEvent("OrderPlaced", {"total": 42})'
     body = '{"events": [{"type": "OrderPlaced", "data": {"total": 42}}]}'
@@ -109,7 +109,7 @@ def _python_read_snippet(
     imports = "import pyesdb\nfrom pyesdb import select" if terms else "import pyesdb"
     if any(isinstance(value, datetime) for value in bounds.values()):
         imports = f"from datetime import datetime\n\n{imports}"
-    groups = [" | ".join(map(_format_selector, group)) for group in filter_line.groups(terms)]
+    groups = [" | ".join(map(_format_selector, group)) for group in filter_line.group_terms(terms)]
     lines = [f"    selector {'&=' if index else '='} {group}" for index, group in enumerate(groups)]
     arguments = [_python_literal(stream)] if stream else ["select=selector"] if terms else []
     arguments += [

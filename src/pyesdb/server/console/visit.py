@@ -60,7 +60,7 @@ class Values:
     def number(self, name: str) -> int | None:
         """Return a whole number, or None if the value is empty."""
         text = self.text(name).strip()
-        number = whole_number(text)
+        number = parse_whole_number(text)
         if text and number is None:
             raise RequestError(f"The value of {name!r} must be a whole number, not {text!r:.60}.")
         return number
@@ -77,8 +77,8 @@ class Values:
     def position_or_time(self, name: str) -> int | datetime | None:
         """Return a position or a time, or None. A time without a zone is in the user's zone."""
         text = self.text(name).strip()
-        if not text or whole_number(text) is not None:
-            return whole_number(text)
+        if not text or parse_whole_number(text) is not None:
+            return parse_whole_number(text)
         try:
             moment = datetime.fromisoformat(text)
             return moment.replace(tzinfo=moment.tzinfo or self.zone).astimezone(UTC)
@@ -88,13 +88,13 @@ class Values:
             ) from None
 
 
-def whole_number(text: str) -> int | None:
+def parse_whole_number(text: str) -> int | None:
     """Parse a position or a count, also with the separators that pages show. None if invalid."""
     number = int(text.replace(",", "")) if _NUMBER.fullmatch(text) else None
     return number if number is not None and number < limits.POSITION_MAX - 1 else None
 
 
-def zone_named(name: str) -> tzinfo | None:
+def find_time_zone(name: str) -> tzinfo | None:
     """Return the time zone with an IANA name, or None if this machine does not know it."""
     try:
         return UTC if name == "UTC" else ZoneInfo(name)
@@ -119,7 +119,7 @@ class Visit(Values):
     """Set once the user is authenticated, so only the login page lacks it."""
 
     def __init__(self, request: Request, cookies: Cookies, options: ServiceOptions) -> None:
-        zone = zone_named("".join(cookies.get("zone")) or "UTC")
+        zone = find_time_zone("".join(cookies.get("zone")) or "UTC")
         super().__init__(dict(request.query_params), zone or UTC)
         self.request, self.cookies, self.options = request, cookies, options
         self.root = quote(request.scope.get("root_path", ""))

@@ -13,7 +13,7 @@ from uuid import uuid4
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.names import check_store_id
 from pyesdb.server.calls import keyed
-from pyesdb.server.gateway.bodies import body_parts
+from pyesdb.server.gateway.bodies import iter_body_parts
 from pyesdb.server.gateway.exchange import exchange_of
 from pyesdb.server.gateway.streamed import StreamedResponse
 from pyesdb.wire import files
@@ -67,7 +67,7 @@ async def upload(
         del pending[: files.PART_BYTES]
         return await handle.administer(files.SendPart(transfer, part, total))
 
-    async for data in content or body_parts(scope):
+    async for data in content or iter_body_parts(scope):
         pending += data
         if key is not None:
             digest.update(data)

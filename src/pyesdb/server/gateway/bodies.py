@@ -39,7 +39,7 @@ async def read_body(scope: Scope, limit: int = BODY_BYTES_MAX) -> bytes:
     return exchange.body
 
 
-async def body_parts(scope: Scope) -> AsyncGenerator[bytes]:
+async def iter_body_parts(scope: Scope) -> AsyncGenerator[bytes]:
     """Yield the parts of a body of any size. Raises RequestError if the client stops sending."""
     more = True
     while more:

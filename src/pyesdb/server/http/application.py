@@ -15,7 +15,7 @@ from pyesdb.model.errors import DeadlineExceeded, NotFound, OutcomeUnknown, Requ
 from pyesdb.model.versions import Token
 from pyesdb.server.http import decoding
 from pyesdb.server.http.fields import JSON, Keyed, Parameters, Reading
-from pyesdb.server.http.problems import PROBLEM, problem_of, with_status
+from pyesdb.server.http.problems import PROBLEM, to_problem, with_status
 from pyesdb.server.http.repetitions import Repetitions
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import PATH_PARAMETERS, PREFIX, Route
@@ -51,7 +51,7 @@ class Api:
         request = Request(scope, self._repetitions)
         try:
             response = await self._answer(request)
-        except Exception as error:  # noqa: BLE001  (`problem_of` logs a defect)
+        except Exception as error:  # noqa: BLE001  (`to_problem` logs a defect)
             response = _error_response(request, error)
         await response(scope, receive, partial(_send_with_headers, send))
 
@@ -172,7 +172,7 @@ def _to_response(route: Route, request: Request, result: Any) -> Response:
 
 
 def _error_response(request: Request, error: Exception) -> Response:
-    problem, headers = problem_of(error, request.key), dict[str, str]()
+    problem, headers = to_problem(error, request.key), dict[str, str]()
     if problem.status == 401:
         headers["www-authenticate"] = "Bearer"
     elif problem.status == 405:

@@ -34,13 +34,13 @@ _JSON_TYPE_NAMES = {
 }
 
 
-def _members(kind: inspect.Type) -> Iterator[inspect.Type]:
+def _union_members(kind: inspect.Type) -> Iterator[inspect.Type]:
     """Yield the alternatives of a type, without their annotations."""
     if isinstance(kind, inspect.Metadata):
-        yield from _members(kind.type)
+        yield from _union_members(kind.type)
     elif isinstance(kind, inspect.UnionType):
         for member in kind.types:
-            yield from _members(member)
+            yield from _union_members(member)
     else:
         yield kind
 
@@ -98,9 +98,9 @@ class _Parameter(NamedTuple):
 
 @cache
 def _build_parameter(hint: Any) -> _Parameter:
-    members = list(_members(inspect.type_info(hint)))
+    members = list(_union_members(inspect.type_info(hint)))
     items = [member.item_type for member in members if isinstance(member, inspect.CollectionType)]
-    members = list(_members(items[0])) if items else members
+    members = list(_union_members(items[0])) if items else members
     pattern = next((m.pattern for m in members if isinstance(m, inspect.StrType)), None)
     return _Parameter(hint, frozenset(map(type, members)), bool(items), pattern)
 
@@ -144,11 +144,11 @@ def decode_query(kind: type[T], query: bytes) -> T:
 def decode_headers(kind: type[T], headers: Iterable[tuple[bytes, bytes]]) -> T:
     """Decode the headers that `kind` has fields for. Raises RequestError."""
     names = {name.lower().encode(): name for name in _parameters_by_name(kind)}
-    pairs = [(names[name], header_text(value)) for name, value in headers if name in names]
+    pairs = [(names[name], decode_header(value)) for name, value in headers if name in names]
     return _decode_struct(kind, pairs, "header")
 
 
-def header_text(value: bytes) -> str:
+def decode_header(value: bytes) -> str:
     """Decode a header. curl sends UTF-8, and browsers send Latin-1."""
     try:
         return value.decode()
@@ -188,12 +188,14 @@ class _Shape(NamedTuple):
 
 def _is_omissible(field: inspect.Field) -> bool:
     nullable = inspect.NoneType, inspect.RawType, inspect.AnyType
-    return not (field.required or any(isinstance(kind, nullable) for kind in _members(field.type)))
+    return not (
+        field.required or any(isinstance(kind, nullable) for kind in _union_members(field.type))
+    )
 
 
 def _build_shape(kind: inspect.Type) -> _Shape | None:
     fields, is_array, item, omissible = None, False, None, frozenset[str]()
-    for member in _members(kind):
+    for member in _union_members(kind):
         if isinstance(member, inspect.StructType | inspect.TypedDictType):
             fields = {field.encode_name: _build_shape(field.type) for field in member.fields}
             omissible = frozenset(f.encode_name for f in member.fields if _is_omissible(f))

@@ -20,7 +20,7 @@ from pyesdb.server.http.fields import (
     TypeName,
     absent,
     doc,
-    unless_null,
+    null_to_none,
 )
 
 Format = Annotated[Literal["json", "cloudevents"], doc("The form of each event.")]
@@ -76,7 +76,7 @@ def raw_object(stored: bytes) -> Raw:
     return Raw(stored) if stored and encoding.json_problem(stored) is None else _EMPTY
 
 
-def event_of(event: RecordedEvent) -> Event:
+def to_api_event(event: RecordedEvent) -> Event:
     """Convert a stored event to its API representation."""
     metadata, content_type = raw_metadata(event), event.content_type
     document = Event(
@@ -99,10 +99,10 @@ def event_of(event: RecordedEvent) -> Event:
 
 def encode_event(event: RecordedEvent, form: Format = "json") -> bytes:
     """Return the JSON of a stored event."""
-    return _encode(event_of(event) if form == "json" else exact_cloudevent(event))
+    return _encode(to_api_event(event) if form == "json" else exact_cloudevent(event))
 
 
-def one_line(text: bytes) -> bytes:
+def to_one_line(text: bytes) -> bytes:
     """Replace CR and LF with spaces. This is safe: JSON allows them only between tokens."""
     return escape_separators(text.translate(_SPACES))
 
@@ -132,12 +132,12 @@ class EventToAppend(Strict, kw_only=True):
                     f"`data` is JSON, but the content type is {content_type!r}. Send other data "
                     "as `data_base64`."
                 )
-        elif unless_null(self.data):
+        elif null_to_none(self.data):
             raise InvalidEvent("An event has `data` or `data_base64`, not both.")
         return NewEvent(
             self.type,
             data,
-            metadata=unless_null(self.metadata),
+            metadata=null_to_none(self.metadata),
             tags=self.tags,
             id=self.id or default_id,
             time=self.time,

@@ -61,7 +61,7 @@ def absent() -> Any:
     return msgspec.field(default_factory=msgspec.Raw)
 
 
-def unless_null(value: msgspec.Raw) -> Any:
+def null_to_none(value: msgspec.Raw) -> Any:
     """Return a `JsonValue` or `JsonObjectOrNull`, or None if it is absent or null."""
     return value if value and value != NULL else None
 

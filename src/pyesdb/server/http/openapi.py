@@ -27,7 +27,7 @@ OF_WRITES: Sequence[Failure] = e.StoreFrozen, e.LimitExceeded, e.OutcomeUnknown,
 OF_BODIES: Sequence[Failure] = (e.LimitExceeded, 413), (e.RequestError, 415)
 
 
-def by_status(failures: Sequence[Failure]) -> dict[int, list[type[e.PyesdbError]]]:
+def group_by_status(failures: Sequence[Failure]) -> dict[int, list[type[e.PyesdbError]]]:
     """Group errors by their status, in ascending order."""
     groups: dict[int, list[type[e.PyesdbError]]] = {}
     for failure in dict.fromkeys(failures):
@@ -151,7 +151,7 @@ def _describe_responses(route: Route, schemas: _SchemaRegistry) -> Json:
             response["content"] = schemas.content(route.answers)
         responses[str(status)] = response
     problem = schemas.content({PROBLEM: Problem})
-    for status, kinds in by_status(errors_of(route)).items():
+    for status, kinds in group_by_status(errors_of(route)).items():
         codes = ", ".join(f"`{kind.code}`" for kind in kinds)
         responses[str(status)] = {"description": codes, "content": problem}
     return responses
@@ -171,7 +171,7 @@ def _describe_operation(route: Route, schemas: _SchemaRegistry) -> Json:
     return operation | {"responses": _describe_responses(route, schemas)}
 
 
-def document_of(routes: Sequence[Route]) -> Json:
+def build_document(routes: Sequence[Route]) -> Json:
     """Return the OpenAPI document of these routes."""
     schemas, paths = _SchemaRegistry(), dict[str, Json]()
     for route in routes:

@@ -160,7 +160,7 @@ def _format_detail(error: e.PyesdbError, key: str | None) -> str:
     return text
 
 
-def problem_of(error: Exception, key: str | None = None) -> Problem:
+def to_problem(error: Exception, key: str | None = None) -> Problem:
     """Describe an error. `key` is the request's idempotency key. A defect is logged, not shown.
 
     The problem's `type` is a URN, because the manual has no fixed address.

@@ -138,9 +138,11 @@ class Request:
         """
         ranges = ",".join(self.headers.getlist("accept")).lower().split(",")
         offers = [
-            item for item in ranges if _bare_type(item) in (media_type, JSON) and _quality(item)
+            item
+            for item in ranges
+            if _bare_type(item) in (media_type, JSON) and _parse_quality(item)
         ]
-        return _bare_type(max(offers, key=_quality, default=JSON)) == media_type
+        return _bare_type(max(offers, key=_parse_quality, default=JSON)) == media_type
 
     @property
     def media_type(self) -> str:
@@ -170,7 +172,7 @@ def _bare_type(media_type: str) -> str:
     return media_type.partition(";")[0].strip().lower()
 
 
-def _quality(media_range: str) -> float:
+def _parse_quality(media_range: str) -> float:
     match = _QUALITY.search(media_range)
     return float(match[1]) if match else 1.0
 

@@ -63,12 +63,12 @@ Select = Annotated[
 ]
 
 
-def selector_of(alternatives: Sequence[Alternative]) -> Selector:
+def to_selector(alternatives: Sequence[Alternative]) -> Selector:
     """Convert the JSON of a selector. Raises InvalidSelector."""
     return Query(alternative.selector() for alternative in alternatives)
 
 
-def alternatives_of(selector: Selector) -> list[Alternative]:
+def selector_to_json(selector: Selector) -> list[Alternative]:
     """Return the JSON of a selector."""
     return [
         Alternative(

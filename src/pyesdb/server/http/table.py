@@ -4,7 +4,7 @@ from functools import cache
 from typing import Any
 
 from pyesdb.server.asgi import forwarded_prefix
-from pyesdb.server.http.openapi import document_of
+from pyesdb.server.http.openapi import build_document
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routes import (
     about,
@@ -61,4 +61,4 @@ ROUTES: list[Route] = [
 @cache
 def document() -> dict[str, Any]:
     """Return the OpenAPI document. Callers must not change it."""
-    return document_of(ROUTES)
+    return build_document(ROUTES)

@@ -48,7 +48,7 @@ class Conditional(Keyed, kw_only=True):
         if self.if_none_match is not None:
             return StreamState.NO_STREAM
         if self.if_match is None:
-            return expected_of(expected)
+            return parse_expected(expected)
         if self.if_match == "*":
             return StreamState.EXISTS
         etag = _ETAG.fullmatch(self.if_match)
@@ -79,7 +79,7 @@ class Conditional(Keyed, kw_only=True):
             raise
 
 
-def expected_of(expected: Expected | None) -> ExpectedVersion:
+def parse_expected(expected: Expected | None) -> ExpectedVersion:
     """Convert the field `expected`."""
     return expected if isinstance(expected, int) else StreamState(expected or "any")
 

@@ -17,14 +17,14 @@ from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.existence import store_parts
 from pyesdb.server.kurrent.metadata import METADATA_PREFIX, write_metadata
 from pyesdb.server.kurrent.request import Request, now
-from pyesdb.server.kurrent.status import Code, Failure, detail, failure_of, stream_deleted
+from pyesdb.server.kurrent.status import Code, Failure, pack_detail, stream_deleted, to_failure
 from pyesdb.server.kurrent.writing import (
     MESSAGE_BYTES_MAX,
     ProposedEvents,
     check_parseable,
     check_writable,
-    expected_of,
-    uuid_of,
+    decode_expected,
+    decode_uuid,
 )
 
 OPEN_BATCHES_MAX = 64
@@ -49,12 +49,12 @@ def _decode_event(encoded: bytes) -> NewEvent:
             required_metadata_properties="type,content-type",
         )
     is_json = content_type == JSON
-    return new_event(uuid_of(event.id), type_, event.data, event.metadata, is_json=is_json)
+    return new_event(decode_uuid(event.id), type_, event.data, event.metadata, is_json=is_json)
 
 
 async def _store(request: Request, target: m.Target, events: list[NewEvent]) -> m.Appended:
     """Append events, or set metadata. Raises WrongExpectedVersion at a conflict."""
-    stream, expected = target.stream.name, expected_of(target)
+    stream, expected = target.stream.name, decode_expected(target)
     try:
         if stream.startswith(METADATA_PREFIX):
             revision, position = await write_metadata(request, stream, expected, events), None
@@ -106,7 +106,7 @@ class _Batch:
     def __init__(self, request: Request, first: m.BatchRequest | m.BatchHead) -> None:
         if first.correlation.ByteSize() + first.target.ByteSize() > _HEAD_BYTES_MAX:
             name = m.StreamName(name=first.target.stream.name[: limits.STREAM_NAME_BYTES_MAX + 1])
-            first = m.BatchHead(correlation={"text": str(uuid_of(first.correlation))})
+            first = m.BatchHead(correlation={"text": str(decode_uuid(first.correlation))})
             first.target.stream.CopyFrom(name)  # the store refuses the name, and says why
         request.call.hold(_BATCH_BYTES)
         self._request = request
@@ -196,7 +196,7 @@ async def batch_append(request: Request) -> None:
         if blockers.get(stream) is task:
             del blockers[stream]
         if not task.cancelled() and (error := task.exception()):
-            request.call.fail(failure_of(error))
+            request.call.fail(to_failure(error))
 
     try:
         while (batch := await _receive_batch(request, open_batches)) is not None:
@@ -215,7 +215,7 @@ async def batch_append(request: Request) -> None:
             task.cancel()
     if not request.handle.is_open:
         await asyncio.wait([request.handle.ended])
-        raise failure_of(request.handle.ended.result())
+        raise to_failure(request.handle.ended.result())
 
 
 async def _receive_batch(request: Request, open_batches: dict[bytes, _Batch]) -> _Batch | None:
@@ -223,7 +223,7 @@ async def _receive_batch(request: Request, open_batches: dict[bytes, _Batch]) ->
     while (data := await request.call.receive(MESSAGE_BYTES_MAX)) is not None:
         message_type = m.BatchRequest if len(data) <= limits.COMMAND_BYTES_MAX else m.BatchHead
         message = message_type.FromString(data)
-        key = uuid_of(message.correlation).bytes
+        key = decode_uuid(message.correlation).bytes
         batch = open_batches.pop(key, None) or _Batch(request, message)
         batch.add(message, len(data))
         if message.is_final:
@@ -245,7 +245,7 @@ def _to_batch_status(error: Exception, stream: m.StreamName) -> m.Status:
     elif isinstance(error, TimeoutError):
         code, text, name, body = Code.DEADLINE_EXCEEDED, "Timeout", "Timeout", m.Flag()
     else:
-        failure = failure_of(error)
+        failure = to_failure(error)
         code, text, name, body = (
             failure.code,
             failure.text,
@@ -260,4 +260,6 @@ def _to_batch_status(error: Exception, stream: m.StreamName) -> m.Status:
             name, body = "AccessDenied", m.Flag()
         elif code in (Code.ABORTED, Code.UNAVAILABLE):  # the same append may succeed later
             code, name, body = Code.DEADLINE_EXCEEDED, "Timeout", m.Flag()
-    return m.Status(code=code, message=text, details=[detail(f"event_store.client.{name}", body)])
+    return m.Status(
+        code=code, message=text, details=[pack_detail(f"event_store.client.{name}", body)]
+    )

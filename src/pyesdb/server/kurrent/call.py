@@ -17,7 +17,7 @@ from pyesdb.model.errors import RateLimited
 from pyesdb.model.events import ANSWER_BYTES
 from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.gateway.exchange import EXCHANGE, STALLED_S, BaseExchange
-from pyesdb.server.kurrent.status import Code, Failure, failure_of
+from pyesdb.server.kurrent.status import Code, Failure, to_failure
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -112,17 +112,17 @@ class Call(BaseExchange):
                     super().cancel(_parse_grpc_timeout(timeout))
                 await handler(self)
         except Exception as error:  # noqa: BLE001  (the status has it)
-            failure = self._cancellation_status() if self._limit.expired() else failure_of(error)
+            failure = self._cancellation_status() if self._limit.expired() else to_failure(error)
         finally:
             self._end()
-        trailers = _OK if failure is None else _trailers_of(failure)
+        trailers = _OK if failure is None else _encode_trailers(failure)
         self.connection.end_call(self, trailers if self.has_sent else _HEAD + trailers)
 
     def _cancellation_status(self) -> Failure:
         if self._failure is not None:
             return self._failure
         if self.handle_ended is not None and self.handle_ended.done():
-            return failure_of(self.handle_ended.result())
+            return to_failure(self.handle_ended.result())
         return Failure(Code.DEADLINE_EXCEEDED, "Deadline Exceeded")
 
     def cancel(self, delay_s: float = 0) -> None:
@@ -178,7 +178,7 @@ class Call(BaseExchange):
         try:
             self.hold(len(data))
         except RateLimited as error:
-            self.fail(failure_of(error))
+            self.fail(to_failure(error))
             return
         self._received += data
         self._window_used += window_used
@@ -359,7 +359,7 @@ def _too_large_error(bytes_max: int) -> Failure:
     return Failure(Code.RESOURCE_EXHAUSTED, text)
 
 
-def _trailers_of(failure: Failure) -> Headers:
+def _encode_trailers(failure: Failure) -> Headers:
     fields = {"grpc_status": int(failure.code), "grpc_message": failure.text, **failure.trailers}
     return [(name.replace("_", "-").encode(), _escape(value)) for name, value in fields.items()]
 

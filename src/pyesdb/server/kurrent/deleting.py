@@ -8,7 +8,7 @@ from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.existence import exists
 from pyesdb.server.kurrent.request import Request
 from pyesdb.server.kurrent.status import Code, Failure, stream_deleted
-from pyesdb.server.kurrent.writing import check_writable, code_of, expected_of
+from pyesdb.server.kurrent.writing import check_writable, code_of, decode_expected
 
 _MAY_BE_MISSING = StreamState.ANY, StreamState.NO_STREAM
 
@@ -16,7 +16,7 @@ _MAY_BE_MISSING = StreamState.ANY, StreamState.NO_STREAM
 async def delete(request: Request, *, tombstone: bool = False) -> None:
     """Answer the method Delete or Tombstone."""
     target = (await request.receive(m.DeleteRequest)).target
-    stream, expected = target.stream.name, expected_of(target)
+    stream, expected = target.stream.name, decode_expected(target)
     check_writable(stream)
     actual = await request.run(lambda: _delete(request, stream, expected, tombstone=tombstone))
     if actual is not None:

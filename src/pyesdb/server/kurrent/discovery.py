@@ -61,7 +61,7 @@ async def gossip(call: Call, health: Health) -> None:
     await call.send(m.Gossip(members=[member]).SerializeToString())
 
 
-def features_of(paths: Iterable[str]) -> bytes:
+def features_response(paths: Iterable[str]) -> bytes:
     """Return the response that lists the methods with these paths."""
     methods: list[m.SupportedMethod] = []
     for path in paths:

@@ -101,7 +101,7 @@ class Encoder:
         """Like `encode`, but also read a link's target if the client asked to resolve links."""
         if not self.must_resolve(event):
             return self.encode(event, retries)
-        target = await target_of(store, event)
+        target = await resolve_link(store, event)
         link = event if self._virtual_stream is None else self._link_to(event)
         return self._encode_response(target, link, event.position, retries)
 
@@ -171,7 +171,7 @@ def source_stream_of(event: RecordedEvent) -> str:
     return event.stream if link is None else link[2].decode(errors="replace")
 
 
-async def target_of(store: AsyncStore, link: RecordedEvent) -> RecordedEvent | None:
+async def resolve_link(store: AsyncStore, link: RecordedEvent) -> RecordedEvent | None:
     """Return the event that a link points to, or None if there is no such event."""
     match = _LINK_DATA.fullmatch(link.data)
     if match is None:

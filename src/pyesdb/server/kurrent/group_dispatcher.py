@@ -33,10 +33,10 @@ from pyesdb.model.kurrent_events import LINK
 from pyesdb.model.queries import from_any_replica
 from pyesdb.server.calls.shares import SMALL_BYTES, STEP_S
 from pyesdb.server.gateway.exchange import EXCHANGE, SCOPE_KEY, BaseExchange
-from pyesdb.server.kurrent.encoding import source_stream_of, target_of
+from pyesdb.server.kurrent.encoding import resolve_link, source_stream_of
 from pyesdb.server.kurrent.group import ALL, dropped_status, load, not_found_status
 from pyesdb.server.kurrent.group_queue import Delivery, EventQueue, Reservations
-from pyesdb.server.kurrent.status import Failure, failure_of
+from pyesdb.server.kurrent.status import Failure, to_failure
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -258,7 +258,7 @@ class Dispatcher(BaseExchange):
         if isinstance(error, SubscriptionRemoved):
             self.end(not_found_status(self.group.source, self.group.group))
         else:
-            self.end(failure_of(self.handle.ended.result() if self.handle.ended.done() else error))
+            self.end(to_failure(self.handle.ended.result() if self.handle.ended.done() else error))
 
     async def _deliver(self) -> None:
         spent_s = 0.0
@@ -335,7 +335,7 @@ class Dispatcher(BaseExchange):
             while (delivery := self._unassigned.first) and (member := self._next_member()):
                 self._assign(member, self._unassigned.remove(delivery.event.position))
         except RateLimited as error:
-            self.end(failure_of(error))
+            self.end(to_failure(error))
         for member in self.members:
             member.wake()
         self._changed.set()
@@ -366,7 +366,7 @@ class Dispatcher(BaseExchange):
         settings, key = self.group.settings, None
         if settings.strategy == "PinnedByCorrelation":
             if settings.resolve_links and event.type == LINK:
-                event = await target_of(self._store, event) or event
+                event = await resolve_link(self._store, event) or event
             with suppress(InvalidEvent):
                 key = event.metadata.get("$correlationId")
         elif settings.strategy != "Pinned":

@@ -15,7 +15,7 @@ from pyesdb.model.errors import RateLimited
 from pyesdb.server.gateway.exchange import PART_BYTES
 from pyesdb.server.kurrent.encoding import Encoder
 from pyesdb.server.kurrent.group_queue import EVENT_BYTES, Delivery, EventQueue
-from pyesdb.server.kurrent.status import failure_of
+from pyesdb.server.kurrent.status import to_failure
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -126,7 +126,7 @@ class Member:
                     if self.queued.first:
                         await request.handle.yield_to_others()
         except Exception as error:  # noqa: BLE001  (the status has it)
-            request.call.fail(failure_of(error))
+            request.call.fail(to_failure(error))
 
     def _take_batch(self) -> list[DeliveredEvent]:
         """Mark the events of one write as sent, and return them."""

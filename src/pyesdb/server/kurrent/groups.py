@@ -28,7 +28,7 @@ from pyesdb.server.kurrent.group_dispatcher import Action, Dispatcher
 from pyesdb.server.kurrent.group_member import Member
 from pyesdb.server.kurrent.request import END
 from pyesdb.server.kurrent.status import Code, Failure
-from pyesdb.server.kurrent.writing import uuid_of
+from pyesdb.server.kurrent.writing import decode_uuid
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -336,7 +336,7 @@ def _settle(dispatcher: Dispatcher, member: Member, data: bytes) -> int:
     action = _NACKS.get(settlement.action, "retry") if is_nack else "ack"
     reason = settlement.reason[: limits.REASON_CHARACTERS_MAX]
     for id_ in settlement.ids:
-        sent_id = uuid_of(id_).bytes
+        sent_id = decode_uuid(id_).bytes
         if action is not None:
             dispatcher.settle(member, sent_id, action, reason)
     return len(settlement.ids)

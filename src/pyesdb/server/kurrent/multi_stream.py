@@ -25,7 +25,7 @@ from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.existence import exists, store_parts
 from pyesdb.server.kurrent.repeats import StreamEnd
 from pyesdb.server.kurrent.request import END, Request
-from pyesdb.server.kurrent.status import SIZE_SETTINGS, Code, Failure, detail, failure_of
+from pyesdb.server.kurrent.status import SIZE_SETTINGS, Code, Failure, pack_detail, to_failure
 from pyesdb.server.kurrent.writing import (
     MESSAGE_BYTES_MAX,
     STATES,
@@ -52,8 +52,8 @@ def _typed_failure(code: Code, name: str, text: str, body: Message) -> Failure:
     """Return a status with details. The typed detail is last, because Node reads only that one."""
     reason = "".join(f"_{letter}" if letter.isupper() else letter for letter in name)[1:].upper()
     details = [
-        detail("google.rpc.ErrorInfo", m.ErrorReason(reason=reason, domain="streams")),
-        detail(f"kurrentdb.protocol.v2.streams.errors.{name}ErrorDetails", body),
+        pack_detail("google.rpc.ErrorInfo", m.ErrorReason(reason=reason, domain="streams")),
+        pack_detail(f"kurrentdb.protocol.v2.streams.errors.{name}ErrorDetails", body),
     ]
     status = m.Status(code=code, message=text, details=details)
     return Failure(code, text, grpc_status_details_bin=status.SerializeToString())
@@ -69,13 +69,13 @@ def _with_size_errors(
             if error.setting not in SIZE_SETTINGS:
                 raise
             body = m.AppendTooLarge(size=error.value, limit=error.limit)
-            name, text = "AppendTransactionSizeExceeded", failure_of(error).text
+            name, text = "AppendTransactionSizeExceeded", to_failure(error).text
             raise _typed_failure(Code.ABORTED, name, text, body) from None
 
     return handle
 
 
-def _state_of(code: int) -> ExpectedVersion:
+def _decode_state(code: int) -> ExpectedVersion:
     if code < 0 and code not in STATES:
         text = "A check can expect a revision, no stream or an existing stream, but not a deletion."
         raise Failure(Code.UNIMPLEMENTED, text)
@@ -125,7 +125,7 @@ def _decode_record(encoded: bytes, stream: str | None = None) -> tuple[str, NewE
             size=error.value,
             limit=error.limit,
         )
-        name, text = "AppendRecordSizeExceeded", failure_of(error).text
+        name, text = "AppendRecordSizeExceeded", to_failure(error).text
         raise _typed_failure(Code.INVALID_ARGUMENT, name, text, body) from None
     return stream or check_stream(record.stream), event
 
@@ -158,7 +158,9 @@ async def append_session(request: Request) -> None:
         request.call.hold(_PART_BYTES)
         proposed.add(message.records)
         streams += [stream] * len(message.records)
-        checks[stream] = _state_of(message.expected) if message.HasField("expected") else STATES[-2]
+        checks[stream] = (
+            _decode_state(message.expected) if message.HasField("expected") else STATES[-2]
+        )
     if not streams:
         raise Failure(Code.FAILED_PRECONDITION, "The session has no records.")
     names = iter(streams)
@@ -177,7 +179,7 @@ async def append_session(request: Request) -> None:
         ) from None
     except (e.StreamDeleted, e.StreamTombstoned) as error:
         is_final = isinstance(error, e.StreamTombstoned)
-        violations = await _violations(request, checks, set(checks))
+        violations = await _find_violations(request, checks, set(checks))
         states = [violation.stream for violation in violations]
         code = _TOMBSTONED if is_final else _DELETED
         stream = next((state.stream for state in states if state.actual == code), "")
@@ -205,7 +207,7 @@ async def append_records(request: Request) -> None:
                         del remaining[stream]
             await _append(request, events, remaining)
     except _CONFLICTS as error:
-        violations = await _violations(request, {**checks, **written, **checks}, set(written))
+        violations = await _find_violations(request, {**checks, **written, **checks}, set(written))
         if not violations and isinstance(error, e.WrongExpectedVersion):
             # The stream has changed since the conflict, or some events were already stored.
             state = {"expected": code_of(error.expected), "actual": code_of(error.actual)}
@@ -225,7 +227,7 @@ async def _receive_records(request: Request) -> tuple[Checks, ProposedEvents]:
 
     def decode() -> Checks:
         decoded = (m.Check.FromString(check).stream for check in in_steps(message.checks))
-        return {check_stream(check.stream): _state_of(check.expected) for check in decoded}
+        return {check_stream(check.stream): _decode_state(check.expected) for check in decoded}
 
     checks = await request.handle.work(decode, 0, len(message.checks))
     if not message.records or len(checks) < len(message.checks):
@@ -258,7 +260,9 @@ async def _append(request: Request, events: Events, checks: Checks) -> None:
     await request.send(m.MultiStreamResponse(streams=streams, position=position))
 
 
-async def _violations(request: Request, checks: Checks, written: set[str]) -> list[m.Violation]:
+async def _find_violations(
+    request: Request, checks: Checks, written: set[str]
+) -> list[m.Violation]:
     """Find the failed checks by reading their streams: a store reports only the first one."""
     violations: list[m.Violation] = []
     size = 0

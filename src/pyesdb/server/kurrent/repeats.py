@@ -45,7 +45,7 @@ async def store_once(request: Request, parts: list[Append]) -> list[StreamEnd]:
         for event in part.events
     ]
     is_uncounted = any(part.expected in _UNCOUNTED for part in written)
-    keys = EventKeys("kurrent", digests, _command_id(written).bytes if is_uncounted else b"")
+    keys = EventKeys("kurrent", digests, _derive_command_id(written).bytes if is_uncounted else b"")
     return _to_stream_ends(await append_with_keys(request.store, parts, keys))
 
 
@@ -75,7 +75,7 @@ async def _store_with_command_id(
     A store also records a refusal, for the command id and the content, and it may be out of date.
     So a refused append is sent again with the same id, and with a random check that always holds.
     """
-    command_id = _command_id(written)
+    command_id = _derive_command_id(written)
     try:
         try:
             result = await _append(store, parts, command_id)
@@ -91,7 +91,7 @@ async def _store_with_command_id(
     return _to_stream_ends(result)[: len(written)] + checks
 
 
-def _command_id(parts: Sequence[Append]) -> UUID:
+def _derive_command_id(parts: Sequence[Append]) -> UUID:
     """Derive an id from the streams, their expected revisions, and the event ids.
 
     It begins with a zero byte. A store skips its look-up for an id above all recorded ones, so a

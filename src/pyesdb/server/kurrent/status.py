@@ -52,7 +52,7 @@ class Failure(Exception):
         self.code, self.text, self.trailers = code, text, trailers
 
 
-def detail(type_name: str, message: Message) -> m.Detail:
+def pack_detail(type_name: str, message: Message) -> m.Detail:
     """Pack a message as a status detail. `type_name` identifies its type to clients."""
     return m.Detail(url=f"type.googleapis.com/{type_name}", value=message.SerializeToString())
 
@@ -68,7 +68,7 @@ def stream_deleted(stream: str) -> Failure:
     return Failure(Code.FAILED_PRECONDITION, text, exception="stream-deleted", stream_name=stream)
 
 
-def failure_of(error: BaseException) -> Failure:
+def to_failure(error: BaseException) -> Failure:
     """Return the status for an error of a handler. An unexpected error is logged."""
     if isinstance(error, Failure):
         return error

@@ -37,7 +37,7 @@ def code_of(state: ExpectedVersion) -> int:
     return state if isinstance(state, int) else STATE_CODES[state]
 
 
-def expected_of(target: m.Target) -> ExpectedVersion:
+def decode_expected(target: m.Target) -> ExpectedVersion:
     """Return the state that a client expects."""
     if target.HasField("revision"):  # some clients send the code of a state, as an unsigned number
         return STATES.get(target.revision - 2**64, min(target.revision, limits.POSITION_MAX - 1))
@@ -58,7 +58,7 @@ def check_parseable(event: bytes) -> None:
         raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, len(event))
 
 
-def uuid_of(message: m.Uuid) -> UUID:
+def decode_uuid(message: m.Uuid) -> UUID:
     """Return an id that a client sent in either form."""
     if message.HasField("halves"):
         return UUID(int=(message.halves.high % 2**64) << 64 | message.halves.low % 2**64)

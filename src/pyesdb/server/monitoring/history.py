@@ -154,18 +154,18 @@ class Trace:
 
     def rates(self) -> Curve:
         """Return the growth per minute during each step."""
-        return self.curve([self._rate(*step) for step in pairwise(range(len(self.values)))])
+        return self.curve([self._rate_between(*step) for step in pairwise(range(len(self.values)))])
 
     def last_rate(self) -> float | None:
         """Return the growth per minute over the last four steps, and the one in progress."""
-        return self._rate(len(self.values) - 6, len(self.values) - 1)
+        return self._rate_between(len(self.values) - 6, len(self.values) - 1)
 
-    def _time(self, index: int) -> float:
+    def _time_at(self, index: int) -> float:
         """Return the time of the value at `index`, clamped to the series' known range."""
         return min(self._now, max(self._since, self._start + self._step * index))
 
-    def _rate(self, first: int, last: int) -> float | None:
-        seconds = self._time(last) - self._time(first)
+    def _rate_between(self, first: int, last: int) -> float | None:
+        seconds = self._time_at(last) - self._time_at(first)
         if seconds <= 0:
             return None
         return max(0.0, self.values[last] - self.values[first]) * 60 / seconds

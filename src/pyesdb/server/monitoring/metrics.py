@@ -196,7 +196,7 @@ class Metrics:
         stores = _stores_with_series(self._figures, self._meter)
         yield from _store_metrics(stores)
         if self._meter.backups is not None:
-            yield _backup_metric(stores, self._meter.backups)
+            yield _build_backup_metric(stores, self._meter.backups)
         if self._backup is not None and self._backup.url:
             yield from _shipping_metrics(self._backup)
         yield from _call_metrics(stores, self._meter)
@@ -253,7 +253,7 @@ def _store_metrics(stores: list[StoreFigures]) -> Iterator[Metric]:
         yield gauge
 
 
-def _backup_metric(stores: list[StoreFigures], backups: Mapping[str, float]) -> Metric:
+def _build_backup_metric(stores: list[StoreFigures], backups: Mapping[str, float]) -> Metric:
     from prometheus_client.core import GaugeMetricFamily
 
     newest = GaugeMetricFamily(

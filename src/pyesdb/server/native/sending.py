@@ -94,7 +94,7 @@ class Sender:
     def error(self, call: ClientCall, error: PyesdbError) -> None:
         """See `Reply`."""
         del self.calls[call.message.n]
-        self._unflushed.append(failure(call.message.n, error))
+        self._unflushed.append(encode_failure(call.message.n, error))
 
     def progress(self, call: ClientCall, done: int, total: int) -> None:
         """See `Reply`."""
@@ -179,6 +179,6 @@ class Sender:
         self._count_unread(-self._unread_bytes)
 
 
-def failure(n: int, error: PyesdbError) -> bytes:
+def encode_failure(n: int, error: PyesdbError) -> bytes:
     """Encode the error of call `n`, or of the whole connection if `n` is 0."""
     return m.encode(encode_error(n, error))

@@ -17,7 +17,7 @@ from pyesdb.server.calls.call import shutdown_error
 from pyesdb.server.calls.caller import Observer
 from pyesdb.server.calls.service import Service
 from pyesdb.server.calls.shares import SMALL_BYTES
-from pyesdb.server.native.sending import DIRECT, Sender, failure
+from pyesdb.server.native.sending import DIRECT, Sender, encode_failure
 from pyesdb.wire import messages as m
 
 TURN_S = 0.002
@@ -172,7 +172,7 @@ class Session(Observer):
 
     def leave(self) -> None:
         """Ask the client to reconnect once its calls are answered."""
-        self.sender.put(failure(0, shutdown_error()))
+        self.sender.put(encode_failure(0, shutdown_error()))
 
 
 def _decode_messages(data: bytes) -> list[m.ToServer]:
@@ -219,5 +219,5 @@ async def _close_with_error(send: Send, error: PyesdbError) -> None:
     """Send the error that ends a connection, unless the client does not read."""
     with suppress(TimeoutError):
         async with asyncio.timeout(_FINAL_ERROR_S):
-            await send({"type": "websocket.send", "bytes": m.frame([failure(0, error)])})
+            await send({"type": "websocket.send", "bytes": m.frame([encode_failure(0, error)])})
             await send({"type": "websocket.close", "code": 1008})

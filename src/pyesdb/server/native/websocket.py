@@ -19,7 +19,7 @@ from websockets.protocol import State
 
 from pyesdb.server.listening import Listener
 from pyesdb.server.native.sending import DIRECT
-from pyesdb.wire.frames import CONTROL_BYTES_MAX, Frames, binary
+from pyesdb.wire.frames import CONTROL_BYTES_MAX, Frames, encode_binary
 
 FRAGMENTS_MAX = 4096
 """The maximum number of fragments in a message."""
@@ -54,7 +54,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         is_open = self.conn.state is State.OPEN and not self.transport.is_closing()
         if not is_open or self.transport.get_write_buffer_size():
             return False
-        self.transport.write(binary(data, masked=False))
+        self.transport.write(encode_binary(data, masked=False))
         return True
 
     def unsent_bytes(self) -> int:
@@ -128,7 +128,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
             self.loop.call_later(_LINGER_S, self.transport.abort)
 
 
-def websockets_of(listener: Listener) -> type[WebSocketsSansIOProtocol]:
+def build_protocol_class(listener: Listener) -> type[WebSocketsSansIOProtocol]:
     """Return the WebSocket protocol class for one listener."""
 
     class Accepted(ServerWebSocket):

@@ -92,7 +92,7 @@ class _Import:
         self._limits = store.info().config
         self._events_max = min(batch, self._limits.max_append_events)
         self._target = TargetStreams(store, name, self._limits.max_append_events)
-        positions.head_of(store)  # brings a node of a cluster up to date
+        positions.read_head(store)  # brings a node of a cluster up to date
         self._recorded = self._copied_position = store.tracked(name)
         self._batch = self._new_batch()
         self._states: dict[str, SourceStream] = {}
@@ -123,7 +123,7 @@ class _Import:
                     on_progress(event.commit_position, head)
         self._store_batch()
         if not self._source.logs_metadata():
-            for event, _ in positions.imported_events(self._store, self._name):
+            for event, _ in positions.read_imported_events(self._store, self._name):
                 self._mark_changed(event.stream)
         self._copy_stream_states(head)
         self._store_batch()
@@ -145,7 +145,7 @@ class _Import:
     def _check_source(self, head: int) -> None:
         """Check that the source has the last imported event, or that its absence is explained."""
         is_same = head >= (self._recorded or 0)
-        imported_events = positions.imported_events(self._store, self._name, backwards=True)
+        imported_events = positions.read_imported_events(self._store, self._name, backwards=True)
         last = next((pair for pair in imported_events if pair[0].type != PLACEHOLDER), None)
         if is_same and last is not None:
             event, position = last

@@ -22,12 +22,12 @@ def old_position_of(event: pyesdb.RecordedEvent, source: str) -> int | None:
     return None
 
 
-def head_of(store: pyesdb.Store) -> int:
+def read_head(store: pyesdb.Store) -> int:
     """Return the store's head, including every append acknowledged so far."""
     return store.read_all(backwards=True, limit=1, consistency="linearizable").head
 
 
-def imported_events(
+def read_imported_events(
     store: pyesdb.Store,
     source: str,
     *,
@@ -60,7 +60,7 @@ def position_from_kurrentdb(
     if type(commit_position) is not int or commit_position < 0:
         text = f"commit_position must be an int of at least 0, not {commit_position!r:.40}."
         raise pyesdb.RequestError(text)
-    head = head_of(store)
+    head = read_head(store)
     reached = store.tracked(source)
     if reached is None or commit_position > reached:
         state = "has no import" if reached is None else f"has imported up to position {reached}"
@@ -73,7 +73,7 @@ def position_from_kurrentdb(
     low, high = 0, head  # a binary search: old positions grow with the new ones
     while low < high:
         middle = (low + high) // 2
-        candidate = next(imported_events(store, source, after=middle, before=high + 1), None)
+        candidate = next(read_imported_events(store, source, after=middle, before=high + 1), None)
         if candidate is not None and candidate[1] <= commit_position:
             low = candidate[0].position
         else:

@@ -64,7 +64,7 @@ class TargetStreams:
     def update_metadata(self, info: pyesdb.StreamInfo, metadata: dict[str, Any]) -> None:
         """Apply the source's metadata, but not its truncation or deletion."""
         settings = _source_settings(metadata)
-        if _target_settings(info) != _comparable(settings):
+        if _target_settings(info) != _normalize_settings(settings):
             self.check(info)
             self._store.set_stream_metadata(info.stream, **settings, missing_ok=True)
 
@@ -83,7 +83,9 @@ class TargetStreams:
             info = store.delete_stream(stream, expected=expected)
         settings = _source_settings(metadata)
         first = last + 1 if source.first is None else min(source.first, last + 1)
-        if _target_settings(info) != _comparable(settings) or (info and info.first_version < first):
+        if _target_settings(info) != _normalize_settings(settings) or (
+            info and info.first_version < first
+        ):
             self.check(info)
             store.set_stream_metadata(stream, **settings, before_version=first, missing_ok=True)
 
@@ -119,6 +121,6 @@ def _target_settings(info: pyesdb.StreamInfo | None) -> dict[str, Any]:
     return {"max_count": info.max_count, "max_age": age, "custom": dict(info.custom)}
 
 
-def _comparable(settings: dict[str, Any]) -> dict[str, Any]:
+def _normalize_settings(settings: dict[str, Any]) -> dict[str, Any]:
     """Convert the settings' exact numbers to the form in `StreamInfo.custom`, for comparison."""
     return msgspec.json.decode(msgspec.json.encode(settings))

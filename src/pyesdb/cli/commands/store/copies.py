@@ -15,7 +15,7 @@ from pyesdb.cli import exits
 from pyesdb.cli.commands.backup import as_of_suffix, at_option, database_id_option, report_problems
 from pyesdb.cli.failures import Failures, report_warning
 from pyesdb.cli.options.completion import store_ids
-from pyesdb.cli.options.selection import selection, selection_options
+from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import (
     backup_options,
     current,
@@ -331,7 +331,7 @@ def copy(source: str, target: str, as_of: int | datetime | None) -> None:
     TARGET is a clone, an earlier state (--as-of), or a selection. A partial copy (--stream,
     --type...) has new versions and positions; ids and times stay.
     """
-    selector = selection()
+    selector = build_selector()
     with database() as db:
         if isinstance(as_of, int):
             warn_of_position(as_of, db.store_stats(source).position)

@@ -12,7 +12,7 @@ from msgspec import UNSET
 from pyesdb import StoreNotFound, StoreStatus
 from pyesdb.cli import exits
 from pyesdb.cli.commands.store.selection import StoreSelection, store_or_filter
-from pyesdb.cli.options.completion import removed_ids, template_names
+from pyesdb.cli.options.completion import complete_removed_ids, complete_template_names
 from pyesdb.cli.options.settings import (
     current,
     database,
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 
 @click.command(cls=show.JsonCommand, prints=Recovered)
-@click.argument("store_id", shell_complete=removed_ids)
+@click.argument("store_id", shell_complete=complete_removed_ids)
 @click.option("--as", "as_", metavar="ID", help="Recover under this id, if the old id is in use.")
 @database_options
 def recover(store_id: str, as_: str | None) -> None:
@@ -48,7 +48,7 @@ def recover(store_id: str, as_: str | None) -> None:
 
 
 @click.command(cls=show.JsonCommand, prints=Removed)
-@click.argument("store_id", shell_complete=removed_ids)
+@click.argument("store_id", shell_complete=complete_removed_ids)
 @click.option(
     "--incarnation",
     type=click.IntRange(min=1),
@@ -72,7 +72,7 @@ def erase(store_id: str, incarnation: int | None, missing_ok: bool, yes: bool) -
         is_in_bucket = not finish_backup_erasure(db, store_id)
     summary = f"{what} is erased from the trash"
     if not erased:
-        summary = f"{what} is removed from the trash, but {text.not_erased(store_id)}"
+        summary = f"{what} is removed from the trash, but {text.pending_erasure_note(store_id)}"
     if is_in_bucket:
         summary += f". {text.STILL_IN_BUCKET}"
     show.print_result(
@@ -94,7 +94,7 @@ def trash() -> None:
     with database(read_only=True) as db:
         entries = db.trash()
     rows = [Trashed.of(row, store=row.store_id) for row in entries]
-    show.documents(rows, "store", "removed", "expires", "bytes")
+    show.print_documents(rows, "store", "removed", "expires", "bytes")
 
 
 @click.command(cls=show.JsonCommand, prints=StoreSettings)
@@ -103,7 +103,7 @@ def trash() -> None:
     "--template",
     metavar="NAME|none",
     help="Switch the store to this template. It keeps its own settings.",
-    shell_complete=template_names,
+    shell_complete=complete_template_names,
 )
 @setting_options
 @database_options
@@ -221,7 +221,7 @@ def _print_cleaned(rows: Sequence["Row"]) -> None:
         for row in rows:
             show.line(Cleaned.of(row, store=row.store_id))
         return
-    show.table(
+    show.print_table(
         ("store", "last written", "action", "done"),
         ((row.store_id, row.written, row.action, _format_outcome(row)) for row in rows),
     )

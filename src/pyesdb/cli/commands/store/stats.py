@@ -28,5 +28,5 @@ def stats(store_ids: Sequence[str]) -> int:
                 rows.append(Stats.of(db.store_stats(store_id), store=store_id))
             except pyesdb.PyesdbError as error:
                 failures.add(error)
-    show.documents(rows, *Stats.__struct_fields__)
+    show.print_documents(rows, *Stats.__struct_fields__)
     return failures.code

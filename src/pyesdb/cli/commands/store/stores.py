@@ -10,7 +10,7 @@ import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.commands.store.selection import StoreSelection, store_or_filter
 from pyesdb.cli.failures import Failures
-from pyesdb.cli.options.completion import template_names
+from pyesdb.cli.options.completion import complete_template_names
 from pyesdb.cli.options.settings import (
     current,
     database,
@@ -48,7 +48,7 @@ def store() -> None:
     "--template",
     metavar="NAME",
     help="The template for settings that are not given here.",
-    shell_complete=template_names,
+    shell_complete=complete_template_names,
 )
 @setting_options
 @database_options
@@ -83,7 +83,7 @@ def remove(store_id: str, missing_ok: bool, purge: bool, yes: bool) -> None:
         is_in_bucket = purge and not finish_backup_erasure(db, store_id)
     summary = f"{store_id} is {'erased' if erased else 'in the trash'}"
     if purge and not erased:
-        summary = f"{store_id} is removed permanently, but {text.not_erased(store_id)}"
+        summary = f"{store_id} is removed permanently, but {text.pending_erasure_note(store_id)}"
     if is_in_bucket:
         summary += f". {text.STILL_IN_BUCKET}"
     show.print_result(
@@ -118,15 +118,15 @@ def list_stores(
         if status is not None:
             infos = [info for info in infos if info.status == status]
         if idle_for is not None:
-            from pyesdb.operations.cleanup import idle_stores
+            from pyesdb.operations.cleanup import find_idle_stores
 
             failures = Failures()
-            idle = idle_stores(db, infos, timedelta(seconds=idle_for), failures.add)
+            idle = find_idle_stores(db, infos, timedelta(seconds=idle_for), failures.add)
             rows = [Store.of(info, store=info.store_id, written=at) for info, at in idle]
-            show.documents(rows, "store", "status", "created", "written")
+            show.print_documents(rows, "store", "status", "created", "written")
             return failures.code
     rows = [Store.of(info, store=info.store_id) for info in infos]
-    show.documents(rows, "store", "status", "created")
+    show.print_documents(rows, "store", "status", "created")
     return exits.OK
 
 
@@ -153,7 +153,7 @@ def config(store_id: str) -> None:
         data_dir = store_config.data_dir or UNSET  # a server reveals it only to administrators
         show.line(StoreSettings(store=store_id, data_dir=data_dir, settings=rows))
         return
-    show.table(
+    show.print_table(
         ("setting", "value", "origin"),
         ((k, text.setting(k, v), store_config.origin(k)) for k, v in effective.items()),
     )

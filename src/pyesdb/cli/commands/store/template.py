@@ -3,7 +3,7 @@
 import click
 
 import pyesdb
-from pyesdb.cli.options.completion import template_names
+from pyesdb.cli.options.completion import complete_template_names
 from pyesdb.cli.options.settings import (
     current,
     database,
@@ -15,7 +15,7 @@ from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Template, TemplateRemoved
 from pyesdb.model.names import check_template_name
 
-_name = click.argument("name", shell_complete=template_names)
+_name = click.argument("name", shell_complete=complete_template_names)
 
 
 @click.group()
@@ -34,7 +34,7 @@ def save(name: str) -> None:
     with database(create=True) as db:
         db.save_template(name, **settings)
         saved = db.templates()[name]
-    show.print_result(f"{name}: {_text(saved)}", Template(template=name, settings=saved))
+    show.print_result(f"{name}: {_format_settings(saved)}", Template(template=name, settings=saved))
 
 
 @template.command("list", cls=show.JsonCommand, prints=Template)
@@ -47,7 +47,9 @@ def list_templates() -> None:
         for name, settings in templates.items():
             show.line(Template(template=name, settings=settings))
         return
-    show.table(("template", "settings"), ((name, _text(s)) for name, s in templates.items()))
+    show.print_table(
+        ("template", "settings"), ((name, _format_settings(s)) for name, s in templates.items())
+    )
 
 
 @template.command("show", cls=show.JsonCommand, prints=Template)
@@ -64,7 +66,9 @@ def show_one(name: str) -> None:
     if current().json:
         show.line(Template(template=name, settings=settings))
     else:
-        show.table(("setting", "value"), ((k, text.setting(k, v)) for k, v in settings.items()))
+        show.print_table(
+            ("setting", "value"), ((k, text.setting(k, v)) for k, v in settings.items())
+        )
 
 
 @template.command(cls=show.JsonCommand, prints=TemplateRemoved)
@@ -77,5 +81,5 @@ def remove(name: str) -> None:
     show.print_result(f"{name} is removed", TemplateRemoved(template=name, removed=True))
 
 
-def _text(settings: pyesdb.StoreSettings) -> str:
+def _format_settings(settings: pyesdb.StoreSettings) -> str:
     return ", ".join(f"{name}={text.setting(name, value)}" for name, value in settings.items())

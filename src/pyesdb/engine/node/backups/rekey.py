@@ -74,7 +74,7 @@ def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key
         try_repair(runtime.path)
         rekeying.rewrite(runtime.path, keys, new_path, key)
         # Verify that the new file has the same history and that the offered keys open it.
-        if rekeying.summary(runtime.path, keys) != rekeying.summary(new_path, keys):
+        if rekeying.summarize_file(runtime.path, keys) != rekeying.summarize_file(new_path, keys):
             raise Internal(f"{new_path} differs from its source: please report this.")
         reconcile.hook("rekeyed")
         replace_directory.replace(folder, reconcile.hook)

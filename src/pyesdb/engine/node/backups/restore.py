@@ -56,7 +56,7 @@ def restore_backup(context: RequestContext, request: RestoreBackup) -> str:
         draft.sync()
         reconcile.hook("draft proved")
         data["draft"] = draft.name
-        incarnations.avoid(node.catalog, node.system, manifest.incarnation)
+        incarnations.skip_past(node.catalog, node.system, manifest.incarnation)
         create_from_draft(context, store_id, data)
     return store_id
 

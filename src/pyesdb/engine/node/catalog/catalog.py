@@ -162,7 +162,7 @@ def template_stream(name: str) -> str:
     return TEMPLATE_PREFIX + name
 
 
-def with_texts(data: dict[str, Any]) -> list[dict[str, Any]]:
+def settings_with_texts(data: dict[str, Any]) -> list[dict[str, Any]]:
     """The settings in an event's data that have a description or tags."""
     holders: list[dict[str, Any]] = [data, data.get("record") or {}]
     layers: list[dict[str, Any]] = [holder.get("settings") or {} for holder in holders]
@@ -265,7 +265,7 @@ class Fold:
             self.logouts.add(name, data["id"], data["until"], to_us(event.created))
 
     def _record_texts(self, record: Record, event: RecordedEvent) -> None:
-        if any(name in event.data for name in _QUOTED) and with_texts(event.json()):
+        if any(name in event.data for name in _QUOTED) and settings_with_texts(event.json()):
             self.texts[event.position] = record.incarnation
         if event.position in self.texts or event.data.endswith(b" "):  # redaction pads with spaces
             self.described.add(record.incarnation)
@@ -448,7 +448,7 @@ def append_together(
     ]
     command = append_events(uuid7_bytes(), parts, condition, many=len(parts) > 1)
     try:
-        with catalog_errors(), first_event.guard_append():
+        with translate_catalog_errors(), first_event.guard_append():
             outcome = system.submit(command, 15.0)
     except OutcomeUnknown as error:  # callers have no command id to repeat the append with
         raise OutcomeUnknown(
@@ -464,7 +464,7 @@ def append_together(
 
 
 @contextmanager
-def catalog_errors() -> Generator[None]:
+def translate_catalog_errors() -> Generator[None]:
     """Give errors about a damaged catalog their own advice, instead of the advice for a store."""
     try:
         yield
@@ -653,7 +653,7 @@ class Catalog:
         # each change of a period queries the catalog several times.
         more = self._place_by is None or not self._system.applier.ends_at(self._seen)
         while more:
-            with catalog_errors():
+            with translate_catalog_errors():
                 events = self._system.ask(self._read_next_page)
             for event in events:
                 self._fold.add(event)

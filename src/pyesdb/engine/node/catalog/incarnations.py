@@ -27,7 +27,7 @@ def random_beginning(after: int = 0) -> int:
     return after + _GAP + randbelow((LIMIT - after) // _SHARE)
 
 
-def avoid(catalog: Catalog, system: StoreRuntime, incarnation: int) -> None:
+def skip_past(catalog: Catalog, system: StoreRuntime, incarnation: int) -> None:
     """Skip past a backup's incarnation, because catalogs of earlier releases all begin at 1."""
     with first_event.outside_request():
         while 0 < incarnation - catalog.count()[1] <= _NEAR:

@@ -110,7 +110,7 @@ def _stale_since(node: Node, store_id: str, incarnation: int, created: datetime)
 
 def _system_info(node: Node) -> StoreInfo:
     read = AllRead(node.system, q.ReadAll(limit=1, system=True))
-    with c.catalog_errors():
+    with c.translate_catalog_errors():
         first = read.open()
     created = first[0].created if first else to_datetime(0)
     return StoreInfo(
@@ -149,7 +149,7 @@ def audit(node: Node, request: a.Audit) -> q.Page:
         selector = select.stream(c.store_stream(store_id)) | select.stream(ACTION_PREFIX + store_id)
     query = q.ReadAll(after=request.after, before=request.before, select=selector, system=True)
     read = AllRead(node.system, query, page=AUDIT_PAGE)
-    with c.catalog_errors():
+    with c.translate_catalog_errors():
         events = read.open()
     return q.Page(events, read.version, read.head, read.next_state())
 

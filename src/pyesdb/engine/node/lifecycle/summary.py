@@ -13,7 +13,7 @@ from pyesdb.engine.node.catalog import tokens as t
 from pyesdb.engine.node.lifecycle import listing
 from pyesdb.engine.node.lifecycle.handlers import Handler
 from pyesdb.engine.node.lifecycle.settings import unsupported_settings
-from pyesdb.engine.node.lifecycle.tokens import added_data
+from pyesdb.engine.node.lifecycle.tokens import token_added_data
 from pyesdb.engine.node.node import Node
 from pyesdb.model.administration import RestoreCatalog, SummarizeCatalog
 from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
@@ -50,7 +50,7 @@ def _missing_events(node: Node, request: RestoreCatalog) -> Iterator[c.Change]:
             yield c.template_stream(name), -1, c.TEMPLATE_SAVED, data
     for name, token in {token.name: token for token in request.tokens}.items():
         if catalog.token(name) is None:
-            yield t.token_stream(name), -1, t.ADDED, added_data(token)
+            yield t.token_stream(name), -1, t.ADDED, token_added_data(token)
     if request.guarded and not request.tokens and not catalog.is_guarded():
         yield t.ACCESS_STREAM, -1, t.REQUIRED, {}
 

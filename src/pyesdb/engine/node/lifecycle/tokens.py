@@ -18,7 +18,7 @@ _DIGEST_BYTES = 32
 
 def add_token(node: Node, request: a.AddToken) -> None:
     """Add a token; raises ConflictError if the name is taken."""
-    data = added_data(request)
+    data = token_added_data(request)
 
     def change(token: t.TokenRecord | None) -> tuple[str, dict[str, Any]] | None:
         if token is None or token.removed:
@@ -33,7 +33,7 @@ def add_token(node: Node, request: a.AddToken) -> None:
     _change_token(node, request.name, change)
 
 
-def added_data(token: a.AddToken | TokenDigest) -> dict[str, Any]:
+def token_added_data(token: a.AddToken | TokenDigest) -> dict[str, Any]:
     """The data of the event TokenAdded; raises RequestError for an invalid token."""
     check_token_name(token.name)
     stores, may = check_grant(token.stores, token.may, token.calls_per_second)
@@ -100,7 +100,9 @@ def _change_token(
 
 HANDLERS = (
     Handler(
-        a.AddToken, lambda context, request: add_token(context.node, request), precheck=added_data
+        a.AddToken,
+        lambda context, request: add_token(context.node, request),
+        precheck=token_added_data,
     ),
     Handler(a.RotateToken, lambda context, request: rotate_token(context.node, request)),
     Handler(a.RemoveToken, lambda context, request: remove_token(context.node, request.name)),

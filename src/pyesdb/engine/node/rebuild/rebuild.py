@@ -142,7 +142,11 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
     draft.mkdir(mode=0o700)
     try:
         _write_catalog(
-            draft / "store.db", identity, keyring, random_beginning(highest), _changes(stores, old)
+            draft / "store.db",
+            identity,
+            keyring,
+            random_beginning(highest),
+            _events_by_stream(stores, old),
         )
         report = verify_file(draft / "store.db", identity, keys=keyring.of(SYSTEM))
         if not report.ok:
@@ -198,7 +202,7 @@ def _mark_if_erased(store: StoreFile, old: OldCatalog) -> StoreFile:
     )
 
 
-def _changes(stores: list[StoreFile], old: OldCatalog) -> Iterator[list[c.Change]]:
+def _events_by_stream(stores: list[StoreFile], old: OldCatalog) -> Iterator[list[c.Change]]:
     """The events of each stream. Under one id, removed stores come first."""
     if old.guarded:  # tokens are not copied, because the event of a removal may be unreadable
         yield [(tokens.ACCESS_STREAM, -1, tokens.REQUIRED, {})]
@@ -245,7 +249,7 @@ def _merge_record(store: StoreFile, record: c.Record | None, old: OldCatalog) ->
         return data
     template = old.templates.get(record.template or "")
     data |= {"created": record.created, "server": record.server}
-    data["settings"] = _settings(store, record, template)
+    data["settings"] = _merge_settings(store, record, template)
     if template is not None:
         data["template"] = record.template
     if record.revision > store.revision:
@@ -253,7 +257,9 @@ def _merge_record(store: StoreFile, record: c.Record | None, old: OldCatalog) ->
     return data
 
 
-def _settings(store: StoreFile, record: c.Record, template: c.Template | None) -> dict[str, Any]:
+def _merge_settings(
+    store: StoreFile, record: c.Record, template: c.Template | None
+) -> dict[str, Any]:
     """The store's own settings: its old record's settings, overridden by a newer file."""
     is_template_lost = record.template is not None and template is None
     settings = store.settings | record.settings if is_template_lost else dict(record.settings)
@@ -285,7 +291,7 @@ def _write_catalog(
         for start in range(0, len(commands), _BATCH_SIZE):
             outcomes += applier.commit(commands[start : start + _BATCH_SIZE])[1]
         files.finish_staging(connection)
-    if refused := commit.refusals(outcomes):
+    if refused := commit.find_refusals(outcomes):
         raise Internal(f"The catalog cannot be rebuilt ({refused[0]}): please report this.")
 
 

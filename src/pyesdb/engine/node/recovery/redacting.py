@@ -10,7 +10,7 @@ import time
 from contextlib import closing
 from typing import Any
 
-from pyesdb.engine.node.catalog.catalog import TEXT_SETTINGS, with_texts
+from pyesdb.engine.node.catalog.catalog import TEXT_SETTINGS, settings_with_texts
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.locking import run_without_writers
 from pyesdb.engine.node.recovery import drafts
@@ -66,7 +66,7 @@ def clean_catalog_replica(node: Context) -> bool:
 def _without_texts(event: RecordedEvent) -> tuple[int, bytes] | None:
     """An event's position and its data without the tenant's texts, padded to the same length."""
     data: dict[str, Any] = event.json()
-    for settings in with_texts(data):
+    for settings in settings_with_texts(data):
         for name in TEXT_SETTINGS:
             settings.pop(name, None)
     encoded = encode(data, "data").ljust(len(event.data))  # JSON ignores trailing white space

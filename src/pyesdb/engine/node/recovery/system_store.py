@@ -15,7 +15,7 @@ from pyesdb.engine.node.catalog.incarnations import random_beginning
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import MARKER, REBUILD
 from pyesdb.engine.node.locking import run_locked
-from pyesdb.engine.store.checking.verify import unreadable, verify
+from pyesdb.engine.store.checking.verify import unreadable_result, verify
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import Corrupt, StoreFailed
 from pyesdb.model.names import SYSTEM
@@ -66,6 +66,6 @@ def verify_system(node: Context, on_progress: Callable[[int, int], None] | None)
         system.check_log()
         result = system.ask(lambda reader: verify(reader, system.path, identity, progress))
     except Corrupt as error:
-        result = unreadable(system.path, error, progress)
+        result = unreadable_result(system.path, error, progress)
     problems = [msgspec.structs.replace(problem, advice=REBUILD) for problem in result.problems]
     return msgspec.structs.replace(result, problems=tuple(problems))

@@ -23,7 +23,7 @@ from pyesdb.engine.node.directory import (
     FORMAT,
     format_of,
     lock_database,
-    locked_by,
+    locked_error,
     set_format,
     this_process,
     wait_for_upgrade,
@@ -83,7 +83,7 @@ def _acquire_for_upgrade(node: Context, lock: LockFile) -> bool:
 def _in_use_error(node: Context, lock: LockFile) -> DatabaseLocked:
     pids = lock.holders()
     if not pids:  # it has ended meanwhile
-        return locked_by(node.base, lock)
+        return locked_error(node.base, lock)
     names = ", ".join(f"{pid} ({command_of(pid)})" for pid in pids)
     subject = f"process {names} has" if len(pids) == 1 else f"processes {names} have"
     process = this_process()

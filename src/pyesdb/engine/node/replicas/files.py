@@ -385,7 +385,7 @@ def _file_state(record: c.Record, path: Path, *, durable: bool) -> CopyState | N
         meta = files.identity_of(reader.connection)
         if meta.get("incarnation") != record.incarnation:
             return None
-        marks = progress.marks(reader)
+        marks = progress.read_marks(reader)
         if durable:
             with suppress(FileNotFoundError):
                 files.sync(Path(f"{path}-wal"))
@@ -414,7 +414,9 @@ def _trashed_replicas(node: Context, store_id: str | None, *, durable: bool) -> 
         try:
             states.append(_cached_state(node, record, path, durable=durable))
         except PyesdbError as error:
-            states.append(CopyState(record.store_id, record.incarnation, 0, "", _problem(error)))
+            states.append(
+                CopyState(record.store_id, record.incarnation, 0, "", _describe_problem(error))
+            )
     return [copy for copy in states if copy is not None]
 
 
@@ -447,7 +449,7 @@ def running_state(node: Context, runtime: StoreRuntime, request: ListCopies) -> 
     """The state of a replica with a runtime. It has no chain if the file cannot be read."""
     try:
         state = runtime.peek(progress.last, is_brief=True)
-        marks = runtime.peek(progress.marks, is_brief=True) if request.marks else {}
+        marks = runtime.peek(progress.read_marks, is_brief=True) if request.marks else {}
         if request.durable:
             runtime.sync()
     except PyesdbError as error:
@@ -460,13 +462,13 @@ def running_state(node: Context, runtime: StoreRuntime, request: ListCopies) -> 
     return CopyState(*names, state.seq, state.chain.hex(), problem, marks, kept, cause, closed)
 
 
-def _problem(error: PyesdbError) -> str:
+def _describe_problem(error: PyesdbError) -> str:
     """Return an error's message, without a fault's advice: the cluster status adds its own."""
     return message_of(error).split_advice()[0] if isinstance(error, Fault) else str(error)
 
 
 def _unreadable_state(store_id: str, incarnation: int, error: PyesdbError) -> CopyState:
-    return CopyState(store_id, incarnation, 0, "", _problem(error), cause=error.code)
+    return CopyState(store_id, incarnation, 0, "", _describe_problem(error), cause=error.code)
 
 
 def _failure_cause(runtime: StoreRuntime) -> str:

@@ -11,7 +11,7 @@ import msgspec
 
 from pyesdb.engine.machine.append import payload_rows, stored_digest
 from pyesdb.engine.machine.state import State, decode_state
-from pyesdb.engine.machine.stored_appends import array_bytes
+from pyesdb.engine.machine.stored_appends import array_header_bytes
 from pyesdb.engine.machine.tidy import indexed_paths
 from pyesdb.engine.sqlite.errors import FAILURES
 from pyesdb.engine.sqlite.statements import statement
@@ -173,20 +173,20 @@ class EventCheck:
             original_count = end - first + 1
             if recorded_digest != digest:
                 message = "the digest differs from the one that a scavenge recorded"
-                self.findings.add("pruned", self._location(group), message, RESTORE)
-        records = self._records(group)
-        self.tally.bytes += sum(map(encoded_bytes, records)) + array_bytes(original_count)
+                self.findings.add("pruned", self._format_location(group), message, RESTORE)
+        records = self._decode_records(group)
+        self.tally.bytes += sum(map(encoded_bytes, records)) + array_header_bytes(original_count)
         if partial:
             return 0
         if digest is None:
             message = "the end of this append is missing"
-            self.findings.add("no digest", self._location(group), message, RESTORE)
+            self.findings.add("no digest", self._format_location(group), message, RESTORE)
         elif not _is_one_append(group) or expected_digest != _digest_of(group, records):
             message = "the events are not what was appended: their digest differs"
-            self.findings.add("digest", self._location(group), message, RESTORE)
+            self.findings.add("digest", self._format_location(group), message, RESTORE)
         return original_count - len(group)
 
-    def _location(self, group: list[Row]) -> str:
+    def _format_location(self, group: list[Row]) -> str:
         first, last = group[0], group[-1]
         return (
             f"stream {self.reader.stream_name(first[STREAM])}, "
@@ -194,7 +194,7 @@ class EventCheck:
             f"position {first[POSITION]}-{last[POSITION]}"
         )
 
-    def _records(self, group: list[Row]) -> list[Record]:
+    def _decode_records(self, group: list[Row]) -> list[Record]:
         records: list[Record] = []
         for row in group:
             if row[TYPE] is None:
@@ -203,11 +203,11 @@ class EventCheck:
                 )
             records.append(
                 (row[TYPE] or "", row[ID], row[TIME], row[CONTENT], row[DATA], row[METADATA],
-                 self._tags(row))
+                 self._decode_tags(row))
             )  # fmt: skip
         return records
 
-    def _tags(self, row: Row) -> tuple[str, ...]:
+    def _decode_tags(self, row: Row) -> tuple[str, ...]:
         try:
             return tuple(decode_json(row[TAGS], "tags")) if row[TAGS] else ()
         except (PyesdbError, TypeError):

@@ -70,12 +70,12 @@ def try_repair(path: Path, *, read_only: bool = False) -> Pages:
     """
     with _locks.setdefault(path, new_lock()):
         try:
-            before = _stamp(path)
+            before = _file_stamp(path)
             cached = _outcomes.get(path)
             if cached is not None and cached[0] == before:
                 return cached[1]
             result = _repair(path, read_only=read_only)
-            after = _stamp(path)
+            after = _file_stamp(path)
             if result is Pages.REPAIRED or after == before:  # else it was written meanwhile
                 _outcomes[path] = after, result
         except FileNotFoundError:
@@ -88,7 +88,7 @@ def try_repair(path: Path, *, read_only: bool = False) -> Pages:
         return result
 
 
-def _stamp(path: Path) -> Stamp:
+def _file_stamp(path: Path) -> Stamp:
     stat = os.stat(path)
     return stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns
 
@@ -235,19 +235,19 @@ class _PageVerifier:
             EventCheck(self._reader, self._findings, end, state.clock, begin).run(lambda _: None)
         tables = TableCheck(self._reader, self._findings, lambda _: None, until)
         for table, check in (
-            ("stream", lambda: tables.streams(ids[0], state.clock)),
+            ("stream", lambda: tables.check_streams(ids[0], state.clock)),
             ("pruned", tables.check_pruned),
-            ("mark", lambda: tables.marks({}, state.seq)),
-            ("snapshot", tables.snapshots),
+            ("mark", lambda: tables.check_marks({}, state.seq)),
+            ("snapshot", tables.check_snapshots),
             ("snapshot", self._check_snapshots),
-            ("subscription", tables.subscriptions),
-            ("delivery", tables.subscriptions),
-            ("command", tables.commands),
-            ("event", tables.commands),
-            ("event_key", tables.event_keys),
-            ("event_tag", tables.tags),
-            ("recent_tag", tables.tags),
-            ("event_payload", tables.payloads),
+            ("subscription", tables.check_subscriptions),
+            ("delivery", tables.check_subscriptions),
+            ("command", tables.check_commands),
+            ("event", tables.check_commands),
+            ("event_key", tables.check_event_keys),
+            ("event_tag", tables.check_tags),
+            ("recent_tag", tables.check_tags),
+            ("event_payload", tables.check_payloads),
         ):
             prefixes = f"{table}_", f"sqlite_autoindex_{table}_"
             if any(name == table or name.startswith(prefixes) for name in self._owners.values()):

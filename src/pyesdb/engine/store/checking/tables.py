@@ -82,7 +82,7 @@ class TableCheck:
 
     # -- SQLite's own structure
 
-    def structure(self) -> None:
+    def check_structure(self) -> None:
         """Run `integrity_check` on the tables that do not grow with the events."""
         for table in _TABLES:
             try:
@@ -102,14 +102,14 @@ class TableCheck:
 
     # -- indexes of events
 
-    def indexes(self) -> None:
+    def check_indexes(self) -> None:
         """Check that each row of an index of events leads to an event with the same values."""
         self._check_rows("verify_by_stream", (0, -1), (self.until,), self._check_stream_index_row)
         self._check_rows("verify_by_type", (0, 0), (self.until,), self._check_type_index_row)
-        self.tags()
-        self.payloads()
+        self.check_tags()
+        self.check_payloads()
 
-    def tags(self) -> None:
+    def check_tags(self) -> None:
         """Check that each row of the index of tags leads to an event with the tag."""
         self._check_rows("verify_by_tag", (0, 0), (self.until,), self._check_tag_index_row)
 
@@ -129,7 +129,7 @@ class TableCheck:
             place = f"index event_tag, tag {row[0]}, position {row[1]}"
             self.findings.add("index event_tag", place, "there is no event with this tag", COPY)
 
-    def payloads(self) -> None:
+    def check_payloads(self) -> None:
         """Check that each row of the index of payload values leads to an event with the value."""
         key: Row = ("", "", 0)
         while key:
@@ -166,7 +166,7 @@ class TableCheck:
 
     # -- dictionaries and other tables
 
-    def streams(self, last: int, clock: int) -> int:
+    def check_streams(self, last: int, clock: int) -> int:
         """Check the rows of the `stream` table, and return their count."""
 
         def check(row: Row) -> None:
@@ -204,7 +204,7 @@ class TableCheck:
 
         self._check_rows("verify_pruned", (0,), (self.until,), check)
 
-    def marks(self, known: dict[int, bytes], last: int) -> None:
+    def check_marks(self, known: dict[int, bytes], last: int) -> None:
         """Check the recorded chain of every 1000th entry."""
         seen: set[int] = set()
 
@@ -221,7 +221,7 @@ class TableCheck:
             if self.complete and seq not in seen:
                 self.findings.add("mark", f"mark {seq}", "it is missing", RESTORE)
 
-    def snapshots(self) -> None:
+    def check_snapshots(self) -> None:
         """Check that each snapshot refers to an existing stream and version."""
 
         def check(row: Row) -> None:
@@ -233,7 +233,7 @@ class TableCheck:
 
         self._check_rows("verify_snapshots", (0,), (), check)
 
-    def subscriptions(self) -> None:
+    def check_subscriptions(self) -> None:
         """Check that subscriptions can be read, and that the events of their deliveries exist."""
 
         def check(row: Row) -> None:
@@ -254,7 +254,7 @@ class TableCheck:
         self._check_rows("verify_subscriptions", (0,), (), check)
         self._check_rows("verify_deliveries", (0, 0), (), report_orphan)
 
-    def event_keys(self) -> None:
+    def check_event_keys(self) -> None:
         """Check that each key leads to an event, or to one that a scavenge has removed."""
 
         def check(row: Row) -> None:
@@ -265,7 +265,7 @@ class TableCheck:
         if self._has_table("event_key"):
             self._check_rows("verify_event_keys", (b"", b""), (), check)
 
-    def commands(self) -> int:
+    def check_commands(self) -> int:
         """Check that recorded outcomes can be read; returns the last position they mention."""
         last = 0
 

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from pyesdb.engine.machine.forgetting import FORGOTTEN
 from pyesdb.engine.machine.state import State
-from pyesdb.engine.machine.stored_appends import array_bytes
+from pyesdb.engine.machine.stored_appends import array_header_bytes
 from pyesdb.engine.sqlite import formats, pages, tail
 from pyesdb.engine.sqlite.advice import advice_for
 from pyesdb.engine.sqlite.cipher import Keys
@@ -55,7 +55,7 @@ def verify_file(
         try_repair(path)
         reader = _open_checked(path, keys)
     except Corrupt as error:
-        return unreadable(path, error, on_progress)
+        return unreadable_result(path, error, on_progress)
     with closing(reader):
         return verify(reader, path, identity or {}, on_progress)
 
@@ -68,7 +68,7 @@ def _open_checked(path: Path, keys: Keys | None) -> Reader:
     return reader
 
 
-def unreadable(path: Path, error: Corrupt, on_progress: OnProgress | None) -> VerifyResult:
+def unreadable_result(path: Path, error: Corrupt, on_progress: OnProgress | None) -> VerifyResult:
     """The result for a file that SQLite cannot open. Only its pages are checked."""
     findings = Findings(path)
     findings.add("file", "", str(error), RESTORE)
@@ -102,15 +102,15 @@ def verify(
     _check_pages(path, findings, progress, lambda: _checkpoint(reader))
     tally = EventCheck(reader, findings, until, start.clock, begins).run(progress)
     tables = TableCheck(reader, findings, progress, until)
-    tables.structure()
-    tables.indexes()
-    streams = tables.streams(ids[0], start.clock)
+    tables.check_structure()
+    tables.check_indexes()
+    streams = tables.check_streams(ids[0], start.clock)
     tables.check_pruned()
-    tables.marks(tally.marks, start.seq)
-    tables.snapshots()
-    tables.subscriptions()
-    tables.event_keys()
-    last_recorded = tables.commands()
+    tables.check_marks(tally.marks, start.seq)
+    tables.check_snapshots()
+    tables.check_subscriptions()
+    tables.check_event_keys()
+    last_recorded = tables.check_commands()
     with reader.transaction():  # it reads two rows, and an entry may update either
         end = last_state(reader, findings)
     if last_recorded > end.position and not findings.unreadable:
@@ -212,7 +212,7 @@ def _check_counters(
     compared. A redaction also changes the bytes.
     """
     size = tally.bytes + sum(
-        array_bytes(length) * count
+        array_header_bytes(length) * count
         for length, count in reader.all("verify_gone_sizes", start.position)
     )
     reclaimed = start.events + end.position - start.position - end.events

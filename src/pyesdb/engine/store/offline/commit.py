@@ -80,7 +80,7 @@ def _last_event_state(path: Path, keys: Keys | None) -> State | None:
         return decode_state(rows[0][0]) if rows else None
 
 
-def refusals(outcomes: list[Outcome]) -> list[Refused]:
+def find_refusals(outcomes: list[Outcome]) -> list[Refused]:
     """The refusals among the outcomes of an entry."""
     return [outcome for outcome in outcomes if isinstance(outcome, Refused)]
 

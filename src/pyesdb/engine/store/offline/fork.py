@@ -26,7 +26,7 @@ from pyesdb.engine.machine.state import (
     decode_state,
     encode_state,
 )
-from pyesdb.engine.machine.stored_appends import array_bytes
+from pyesdb.engine.machine.stored_appends import array_header_bytes
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.backup import compact
 from pyesdb.engine.sqlite.cipher import Keys, read_check
@@ -70,12 +70,12 @@ def _truncate_after(tx: Tx, position: int) -> None:
     new_digest = _remainder_digest(split_events) if split_events else None
     if new_digest is not None:
         tx.run("cut_digest", new_digest, position)
-        size -= array_bytes(len(split_events))
+        size -= array_header_bytes(len(split_events))
     for end, stream, first, last, digest in split:  # the append that the fork splits, if any
         last -= end - position
         tx.run("set_pruned", position, stream, first, last, new_digest or digest, new_digest)
-        size += array_bytes(len(split_events)) if split_events else 0
-        size -= array_bytes(last - first + 1)
+        size += array_header_bytes(len(split_events)) if split_events else 0
+        size -= array_header_bytes(last - first + 1)
     removed = _truncate_streams(tx)
     if tx.meta["machine"] >= ERASING_PAST_DEFERRED_SINCE:
         tx.run("cut_revivals")
@@ -106,14 +106,16 @@ def _tail_bytes(tx: Tx, split_events: list[Row], after: int) -> int:
     An append counts its events and the header of their array. A scavenge subtracts only the events.
     """
     original_counts: dict[int, int] = dict(tx.all("cut_partial_sizes", after))  # pyright: ignore[reportAssignmentType, reportArgumentType]
-    size = sum(array_bytes(length) * count for length, count in tx.all("cut_gone_sizes", after))
+    size = sum(
+        array_header_bytes(length) * count for length, count in tx.all("cut_gone_sizes", after)
+    )
     length = len(split_events)
     while rows := tx.all("cut_tail", after, _EVENTS):
         for row in rows:
             length += 1
             size += encoded_bytes(_to_record(row))
             if row[8] is not None:
-                size += array_bytes(original_counts.get(row[0], length))
+                size += array_header_bytes(original_counts.get(row[0], length))
                 length = 0
         after = rows[-1][0]
     return size

@@ -56,7 +56,7 @@ def seal_revision(reader: Reader) -> int:
     return dict(reader.all("meta")).get(SEALING, 0)
 
 
-def machine(reader: Reader) -> int:
+def read_machine_version(reader: Reader) -> int:
     """The machine version that the store follows."""
     return dict(reader.all("meta"))["machine"]
 
@@ -106,7 +106,7 @@ def _metadata_revision(reader: Reader, row: tuple[Any, ...]) -> int:
     In an older store, it is the revision that `first_revisions` will record. A directory is
     upgraded by its next write, which may be the call that expects this revision.
     """
-    if machine(reader) < REVISIONS_SINCE:
+    if read_machine_version(reader) < REVISIONS_SINCE:
         return int(row[1] != ACTIVE or row[6:9] != (None, None, None))
     rows = reader.all("stream_revision", row[0])
     return rows[0][0] if rows else 0
@@ -242,7 +242,7 @@ def parked_events(
 _Answer = Callable[[Reader, Source, LogClock, Any], Any]
 
 
-def _browse(function: Callable[[Reader, Any], Any]) -> _Answer:
+def _as_query_handler(function: Callable[[Reader, Any], Any]) -> _Answer:
     return lambda reader, _, __, query: function(reader, query)
 
 
@@ -279,22 +279,22 @@ _ANSWERS: dict[type, _Answer] = {
         reader, store, query.name, query.after, query.limit
     ),
     q.Poll: poll,
-    b.Previews: _browse(previews.previews),
-    b.TextSearch: _browse(texts.text_search),
-    b.PositionOfId: _browse(texts.position_of_id),
-    b.PositionsAt: _browse(previews.positions_at),
-    b.Related: _browse(causes.find_related),
+    b.Previews: _as_query_handler(previews.read_previews),
+    b.TextSearch: _as_query_handler(texts.text_search),
+    b.PositionOfId: _as_query_handler(texts.position_of_id),
+    b.PositionsAt: _as_query_handler(previews.positions_at),
+    b.Related: _as_query_handler(causes.find_related),
     b.EventTypes: lambda reader, store, _, query: lists.event_types(reader, store.names, query),
-    b.StreamRows: _browse(lists.stream_rows),
+    b.StreamRows: _as_query_handler(lists.stream_rows),
     b.StreamSearch: lambda reader, _, __, query: lists.stream_rows(
         reader, query.within, query.text
     ),
-    b.SnapshotRows: _browse(lists.snapshot_rows),
-    b.SubscriptionStates: _browse(deliveries.subscription_states),
-    b.DeliveriesOf: _browse(deliveries.deliveries_of),
-    b.ParkedGroups: _browse(deliveries.parked_groups),
-    b.ParkedPositions: _browse(deliveries.parked_positions),
-    b.ParkedPreviews: _browse(deliveries.parked_previews),
+    b.SnapshotRows: _as_query_handler(lists.snapshot_rows),
+    b.SubscriptionStates: _as_query_handler(deliveries.subscription_states),
+    b.DeliveriesOf: _as_query_handler(deliveries.deliveries_of),
+    b.ParkedGroups: _as_query_handler(deliveries.parked_groups),
+    b.ParkedPositions: _as_query_handler(deliveries.parked_positions),
+    b.ParkedPreviews: _as_query_handler(deliveries.parked_previews),
 }
 """The handler of each query. A `match` would be slower, because it calls the metaclass of structs
 for each case."""

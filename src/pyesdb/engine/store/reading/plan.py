@@ -12,7 +12,7 @@ from typing import Any
 from pyesdb.engine.machine.tidy import indexed_paths
 from pyesdb.engine.sqlite.statements import rows, statement
 from pyesdb.engine.store.reader import Reader
-from pyesdb.model.selectors import Clause, Selector, glob
+from pyesdb.model.selectors import Clause, Selector, glob_to_regex
 
 WALKS_MAX = 400
 """SQLite allows 500 parts of a compound SELECT. A selector that needs more is matched in Python."""
@@ -224,7 +224,9 @@ class _SelectorIds:
         if clause.streams is None:
             return None
         matching = [
-            n for n in clause.streams if all(glob(p).match(n) for p in clause.stream_patterns)
+            n
+            for n in clause.streams
+            if all(glob_to_regex(p).match(n) for p in clause.stream_patterns)
         ]
         return sorted(self.streams[n] for n in matching if n in self.streams)
 
@@ -238,7 +240,7 @@ class _SelectorIds:
             id_
             for id_, name in self.all_types
             if (clause.types is None or name in clause.types)
-            and all(glob(pattern).match(name) for pattern in clause.type_patterns)
+            and all(glob_to_regex(pattern).match(name) for pattern in clause.type_patterns)
         )
 
 

@@ -28,7 +28,7 @@ def last(reader: Reader) -> State:
         return state(reader)
 
 
-def marks(reader: Reader) -> dict[int, bytes]:
+def read_marks(reader: Reader) -> dict[int, bytes]:
     """Return the hash chains of some recent entries by entry number, for comparing replicas.
 
     Replicas of a busy store are rarely at the same entry. So the result has the newest entries with

@@ -126,12 +126,12 @@ class Repeatable:
     query would cost a short read 6 % of its time.
     """
 
-    def _first(self, reader: Reader) -> list[RecordedEvent]:
+    def _read_first_page(self, reader: Reader) -> list[RecordedEvent]:
         if reader.read_only or self._saved is not None:
             self._save_or_restore()
         return self._open(reader)
 
-    def _next(self, reader: Reader) -> list[RecordedEvent]:
+    def _read_next_page(self, reader: Reader) -> list[RecordedEvent]:
         if reader.read_only or self._saved is not None:
             self._save_or_restore()
         return self._fetch(reader)
@@ -294,13 +294,13 @@ class Read(Repeatable):
 
     def begin(self) -> list[RecordedEvent]:
         """Set the read's end and return the first piece, which may be empty even if more follow."""
-        events = self._source.ask_short(self._first)
+        events = self._source.ask_short(self._read_first_page)
         self._saved = None
         return events
 
     def next_piece(self) -> list[RecordedEvent]:
         """The next piece, which may be empty. Only after `begin`, and while not `is_done`."""
-        events = self._source.ask_short(self._next)
+        events = self._source.ask_short(self._read_next_page)
         self._saved = None
         return events
 

@@ -632,7 +632,7 @@ class Applier:
 
         with typed_errors(self._path), in_sqlite():
             records = deduplication.load(self._tx, [command.id for command in commands])
-        return {command.id: deduplication.recall(records, command) for command in commands}
+        return {command.id: deduplication.recall_outcome(records, command) for command in commands}
 
     # -- memory
 

@@ -64,7 +64,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.outcomes import Appended, Done, Outcome, Refused
-from pyesdb.model.refusals import not_upgraded
+from pyesdb.model.refusals import not_upgraded_error
 from pyesdb.runtime.concurrency.threads import run_despite_signals
 from pyesdb.runtime.telemetry.log import logger
 
@@ -229,10 +229,10 @@ class Proposer(WaitingCalls):
     def _enqueue(self, call: PendingCall, deadline: float | None = None) -> None:
         """Queue a call. With a deadline it waits for space."""
         if not self._applier.defers and (action := needs_version_3(call.command)):
-            raise not_upgraded(action)  # the entry would halt older nodes
+            raise not_upgraded_error(action)  # the entry would halt older nodes
         version = self._applier.next_machine
         if version < KEYS_SINCE and (action := needs_version_4(call.command)):
-            raise not_upgraded(action, version)
+            raise not_upgraded_error(action, version)
         with self._mutex:
             if self._closed is not None:
                 raise self._closed

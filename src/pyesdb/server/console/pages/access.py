@@ -134,7 +134,7 @@ async def remove_token(visit: Visit) -> ActionForm:
 # -- templates
 
 
-async def _template(visit: Visit) -> tuple[str, Any, str]:
+async def _load_template(visit: Visit) -> tuple[str, Any, str]:
     """Return the name and the settings of the template `name`, and how many stores use it."""
     name, templates = visit.required("name"), await visit.db.templates()
     if name not in templates:
@@ -159,7 +159,7 @@ async def save_template(visit: Visit) -> ActionForm:
         "A template holds settings that several stores share.",
     )
     if visit.text("name"):
-        existing, settings, stores = await _template(visit)
+        existing, settings, stores = await _load_template(visit)
         title, about, fields = (
             f"Edit the template {existing}",
             f"This changes {stores} at once.",
@@ -189,7 +189,7 @@ async def save_template(visit: Visit) -> ActionForm:
 @action("/access/template/remove", needs="admin")
 async def remove_template(visit: Visit) -> ActionForm:
     """Remove a template."""
-    name, settings, stores = await _template(visit)
+    name, settings, stores = await _load_template(visit)
     back = visit.url("/access", show="templates")
 
     async def submit(_: Form) -> ActionResult:

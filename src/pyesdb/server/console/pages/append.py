@@ -14,9 +14,9 @@ from pyesdb.model.json_text import explain_malformed
 from pyesdb.model.names import EVENTS
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.console import payloads
-from pyesdb.server.console.panel import event_at
+from pyesdb.server.console.panel import read_event_at
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, action
-from pyesdb.server.console.visit import Visit, whole_number
+from pyesdb.server.console.visit import Visit, parse_whole_number
 
 _STATES = {"": StreamState.ANY, "none": StreamState.NO_STREAM, "exists": StreamState.EXISTS}
 
@@ -25,7 +25,7 @@ _STATES = {"": StreamState.ANY, "none": StreamState.NO_STREAM, "exists": StreamS
 async def append(visit: Visit) -> ActionForm:
     """Append one event. The parameters `stream` and `like` (a position) prefill the form."""
     position = visit.number("like")
-    original = None if position is None else await event_at(visit, position)
+    original = None if position is None else await read_event_at(visit, position)
     stream = original.stream if original else visit.text("stream")
 
     def page_of(name: str) -> str:
@@ -99,7 +99,7 @@ def _parse_event(form: Form, type_: str) -> NewEvent:
 
 def _parse_expected_version(form: Form) -> ExpectedVersion:
     text = form.text("expected").strip().lower()
-    expected = _STATES.get("" if text == "any" else text, whole_number(text))
+    expected = _STATES.get("" if text == "any" else text, parse_whole_number(text))
     if expected is None:
         raise RequestError(
             f"The expected version must be a number, any, none or exists, not {text!r:.60}."

@@ -68,12 +68,12 @@ def _to_entry(visit: Visit, event: RecordedEvent, target: tuple[str, str] | None
         for name, value in settings.items()
         if name in BY_NAME
     ]
-    details += [(name, _text(data[name])) for name in _SHOWN if data.get(name)]
+    details += [(name, _format_value(data[name])) for name in _SHOWN if data.get(name)]
     if "trash_until" in data and not data.get("purge"):
         details.append(("kept until", formats.moment(to_datetime(data["trash_until"]), visit.zone)))
     details += [(f"{count:,} times", reason) for reason, count in data.get("reasons", {}).items()]
     if "reason" in event.metadata:
-        details.append(("reason", _text(event.metadata["reason"])))
+        details.append(("reason", _format_value(event.metadata["reason"])))
     kind, _, subject = event.stream.removeprefix("$").partition("-")
     if kind == "action":
         kind = "store"
@@ -85,7 +85,7 @@ def _to_entry(visit: Visit, event: RecordedEvent, target: tuple[str, str] | None
     return Entry(event.position, event.created, title, kind, subject, actor, details)
 
 
-def _text(value: Any) -> str:
+def _format_value(value: Any) -> str:
     return ", ".join(cast("list[str]", value)) if isinstance(value, list) else str(value)
 
 

@@ -74,13 +74,13 @@ def _parse_time(form: Form) -> datetime | None:
     try:
         time = form.position_or_time("at")
     except RequestError:
-        raise _invalid_time(form) from None
+        raise _invalid_time_error(form) from None
     if isinstance(time, int):
-        raise _invalid_time(form)
+        raise _invalid_time_error(form)
     return time
 
 
-def _invalid_time(form: Form) -> RequestError:
+def _invalid_time_error(form: Form) -> RequestError:
     return RequestError(f"Invalid time {form.text('at')!r:.60}. Write it as 2013-01-31 12:00:30.")
 
 

@@ -9,9 +9,9 @@ from pyesdb.model.encoding import is_json
 from pyesdb.model.errors import RequestError
 from pyesdb.server.console import payloads
 from pyesdb.server.console.forms import check_started_here
-from pyesdb.server.console.panel import event_at, load_panel
+from pyesdb.server.console.panel import load_panel, read_event_at
 from pyesdb.server.console.routes import View, page
-from pyesdb.server.console.visit import Visit, attempt, whole_number
+from pyesdb.server.console.visit import Visit, attempt, parse_whole_number
 
 
 def _position(visit: Visit) -> int:
@@ -26,7 +26,7 @@ async def event(visit: Visit) -> View:
     """Show an event with its causes. The panels of other pages load the chain from here."""
     position = _position(visit)
     panel = await load_panel(visit, position)
-    known_positions = [whole_number(word) for word in visit.text("known").split("-")]
+    known_positions = [parse_whole_number(word) for word in visit.text("known").split("-")]
     related = b.Related(
         position, visit.number("low"), visit.number("high"), tuple(filter(None, known_positions))
     )
@@ -36,7 +36,7 @@ async def event(visit: Visit) -> View:
 @page("/stores/{store}/event/data")
 async def data(visit: Visit) -> Response:
     """Send the data byte for byte, and never with its own content type, which could be HTML."""
-    recorded = await event_at(visit, _position(visit))
+    recorded = await read_event_at(visit, _position(visit))
     is_text = payloads.as_text(recorded.data) is not None
     headers = {"content-security-policy": "sandbox; default-src 'none'"}
     if is_text and visit.text("as") == "text":

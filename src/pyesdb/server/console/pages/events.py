@@ -79,7 +79,7 @@ async def events(visit: Visit) -> View:
         steps=steps,
         parked=await panel.find_parked(visit, positions),
         panel=await panel.load_open_event(visit, positions),
-        first_steps=snippets.first_event(visit),
+        first_steps=snippets.append_snippets(visit),
     )
 
 

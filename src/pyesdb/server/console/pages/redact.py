@@ -11,7 +11,7 @@ from pyesdb.model.json_text import explain_malformed
 from pyesdb.model.redaction_text import describe, preview_lines
 from pyesdb.server.console import filter_line
 from pyesdb.server.console.pages.progress import report_progress
-from pyesdb.server.console.panel import event_at
+from pyesdb.server.console.panel import read_event_at
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, action
 from pyesdb.server.console.visit import Visit
 
@@ -19,7 +19,7 @@ from pyesdb.server.console.visit import Visit
 @action("/stores/{store}/event/redact", needs="manage")
 async def redact(visit: Visit) -> ActionForm:
     """Replace values inside the event at the parameter `position`."""
-    event = await event_at(visit, visit.number("position") or 0)
+    event = await read_event_at(visit, visit.number("position") or 0)
     event_url = visit.url("/stores/{store}/event", position=event.position)
 
     async def submit(form: Form) -> ActionResult:

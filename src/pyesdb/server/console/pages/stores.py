@@ -23,10 +23,10 @@ async def stores(visit: Visit) -> View:
     """Show the totals, what needs attention, and one page of stores."""
     period: Any = visit.choice("period", "1h", "15m", "24h")
     totals = await visit.handle.administer(m.SumUpStores(period))
-    if not visit.text("period") and _steps(totals) <= charts.YOUNG_MINUTES:
+    if not visit.text("period") and _count_steps(totals) <= charts.YOUNG_MINUTES:
         period, totals = "15m", await visit.handle.administer(m.SumUpStores("15m"))
     # Unless the user chose a period, omit the time before the server started.
-    steps = 0 if visit.text("period") else _steps(totals)
+    steps = 0 if visit.text("period") else _count_steps(totals)
     show: Any = visit.choice("show", "all", "attention", "active", "idle")
     sort: Any = visit.choice("sort", *dict.fromkeys(("events", *get_args(m.StoreOrder))))
     is_reversed = visit.choice("order", "usual", "reversed") == "reversed"
@@ -55,7 +55,7 @@ async def stores(visit: Visit) -> View:
     )
 
 
-def _steps(totals: m.Totals) -> int:
+def _count_steps(totals: m.Totals) -> int:
     return charts.known_steps(totals.curves.events.values if totals.curves else [])
 
 

@@ -14,7 +14,7 @@ from pyesdb.model.errors import PyesdbError
 from pyesdb.server.console import charts, filter_line, formats, panel
 from pyesdb.server.console.frame import remember_store
 from pyesdb.server.console.routes import View, page
-from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt, whole_number
+from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt, parse_whole_number
 
 LANES_MAX, TICKS_MAX = 8, 7
 _DAY_S = 86_400
@@ -43,8 +43,8 @@ async def stream(visit: Visit) -> View:
     """Show the newest events of a stream, or those up to a version."""
     name, clock = visit.required("name"), visit.choice("time", "happened", "recorded")
     info = await visit.store.stream_info(name)
-    version = whole_number(visit.trimmed("q").removeprefix("v"))
-    if (whole_number(visit.trimmed("q")) or 0) > info.version:
+    version = parse_whole_number(visit.trimmed("q").removeprefix("v"))
+    if (parse_whole_number(visit.trimmed("q")) or 0) > info.version:
         version = None  # too high for a version, so search the data for the number
     last = visit.number("to") if version is None else version
     line = visit.trimmed("q") if version is None else ""
@@ -89,7 +89,9 @@ async def stream(visit: Visit) -> View:
         following=positions[-1] if len(events) > PAGE_ROWS else next_before,
         is_newest=is_newest,
         days=[list(day) for _, day in groupby(entries, lambda entry: entry.when.date())],
-        lanes=_lanes(entries, visit.number("event"), visit.zone) if len(entries) > 1 else None,
+        lanes=_build_lanes(entries, visit.number("event"), visit.zone)
+        if len(entries) > 1
+        else None,
         span=_format_span(sorted(ends), visit.zone),
         clock=clock,
         code=visit.url("/stores/{store}/code", name=name, q=line, **bound),
@@ -125,7 +127,7 @@ def _format_span(ends: list[datetime], zone: tzinfo) -> str:
     return " ".join([*first, "to", *last] if first else last)
 
 
-def _lanes(entries: list[Entry], open_position: int | None, zone: tzinfo) -> Lanes:
+def _build_lanes(entries: list[Entry], open_position: int | None, zone: tzinfo) -> Lanes:
     times = [to_us(entry.when) for entry in entries]
     start, length = min(times), max(times) - min(times)
     types = dict(sorted({(entry.event.type_number, entry.event.type) for entry in entries}))

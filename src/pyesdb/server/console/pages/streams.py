@@ -13,7 +13,7 @@ from pyesdb.model.wording import plural
 from pyesdb.server.console import audit_log, hiding
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
-from pyesdb.server.console.setting_fields import check_unit, duration_text
+from pyesdb.server.console.setting_fields import check_unit, format_duration_input
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
 _UNTIL_SCAVENGE = "The store's list of events shows them until a scavenge removes them."
@@ -62,7 +62,7 @@ async def retention(visit: Visit) -> ActionForm:
         await visit.store.set_stream_metadata(info.stream, **new)
         return ActionResult("Saved the retention of this stream.", _stream_url(visit), audit=entry)
 
-    age = duration_text(info.max_age.total_seconds()) if info.max_age else ""
+    age = format_duration_input(info.max_age.total_seconds()) if info.max_age else ""
     fields = [
         Field("max_age", "Keep events for", age, "For example 30d or 12h.", is_half=True),
         Field("max_count", "Keep at most", info.max_count or "", "Events.", is_half=True),

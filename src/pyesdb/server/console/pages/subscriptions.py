@@ -19,7 +19,7 @@ from pyesdb.model.wording import plural
 from pyesdb.server.console import audit_log, filter_line, formats, panel
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
-from pyesdb.server.console.setting_fields import duration_text
+from pyesdb.server.console.setting_fields import format_duration_input
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
 _ASCENDING = ("attention", "store", "name")
@@ -149,7 +149,7 @@ def _to_filter_terms(clause: Clause) -> list[list[str]]:
 def _setting_fields(settings: Any) -> list[Field]:
     orders = {"stream": "In order within each stream", "none": "In any order"}
     policies = {"park_stream": "Park it, and hold its stream", "park_event": "Park only the event"}
-    timeout = duration_text(settings["ack_timeout"])
+    timeout = format_duration_input(settings["ack_timeout"])
     fields = [
         Field("max_retries", "Retries", settings["max_retries"], "After the first attempt."),
         Field("ack_timeout", "Ack timeout", timeout, "Then the event is delivered again."),

@@ -10,7 +10,7 @@ from pyesdb.model import administration as a
 from pyesdb.model import errors as e
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.server.http import paging
-from pyesdb.server.http.events import Event, Time, event_of
+from pyesdb.server.http.events import Event, Time, to_api_event
 from pyesdb.server.http.fields import Number, Parameters, StoreId, Strict, doc
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import Routes
@@ -42,7 +42,7 @@ async def read_audit(request: Request, query: AuditQuery) -> AuditPage:
     pages = paging.Pages("audit", store_id, query.after)
     after, before = pages.after(query.page, tuple[Number, Number]) or (query.after, None)
     page = await request.handle.administer(a.Audit(after, store_id, before))
-    events = [event_of(event) async for event in request.in_steps(page.events[: query.limit])]
+    events = [to_api_event(event) async for event in request.in_steps(page.events[: query.limit])]
     if len(page.events) > query.limit:
         last = events[-1].position
     else:

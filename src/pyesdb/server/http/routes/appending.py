@@ -21,7 +21,7 @@ from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.selectors import AppendCondition
 from pyesdb.server.gateway.event_keys import append_with_keys
 from pyesdb.server.gateway.steps import in_steps
-from pyesdb.server.http.decoding import decode_body, header_text
+from pyesdb.server.http.decoding import decode_body, decode_header
 from pyesdb.server.http.events import CloudEvent, EventToAppend
 from pyesdb.server.http.fields import (
     JSON,
@@ -38,12 +38,12 @@ from pyesdb.server.http.fields import (
 )
 from pyesdb.server.http.request import Request, command_id_of, derived_id
 from pyesdb.server.http.routing import STORE, Failure, Routes
-from pyesdb.server.http.selectors import Select, selector_of
+from pyesdb.server.http.selectors import Select, to_selector
 from pyesdb.server.http.versions import (
     ETAG,
     PRECONDITION_ERRORS,
     Conditional,
-    expected_of,
+    parse_expected,
     set_etag,
 )
 
@@ -95,7 +95,7 @@ class Guarded(Strict, kw_only=True):
         """Return the arguments of `append` and `append_many` for these fields."""
         arguments: dict[str, Any] = {}
         if self.condition is not None:
-            selector = selector_of(self.condition.fail_if_events_match)
+            selector = to_selector(self.condition.fail_if_events_match)
             arguments["condition"] = AppendCondition(selector, after=self.condition.after)
         if self.tracking is not None:
             arguments["tracking"] = self.tracking.source, self.tracking.position
@@ -262,7 +262,7 @@ def _decode_appends(command_id: UUID, body: bytes) -> tuple[list[Append], dict[s
         Append(
             part.stream,
             convert(part.events),
-            expected=expected_of(part.expected),
+            expected=parse_expected(part.expected),
             first_version=part.first_version,
         )
         for part in in_steps(store_append.appends)
@@ -318,7 +318,7 @@ def _decode_attribute(value: bytes) -> str:
     """Decode the value of a header: first its quotes (RFC 7230), then its percent-encoding."""
     if _QUOTED.fullmatch(value):
         value = _ESCAPED.sub(rb"\1", value[1:-1])
-    return header_text(unquote_to_bytes(value))
+    return decode_header(unquote_to_bytes(value))
 
 
 def _to_structured(request: Request, body: bytes) -> bytes:

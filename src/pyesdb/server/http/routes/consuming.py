@@ -20,7 +20,7 @@ from pyesdb.model.durations import delay_us, to_us
 from pyesdb.model.outcomes import Done
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.http import paging
-from pyesdb.server.http.events import Event, Time, event_of
+from pyesdb.server.http.events import Event, Time, to_api_event
 from pyesdb.server.http.fields import Position, Strict, doc
 from pyesdb.server.http.problems import with_status
 from pyesdb.server.http.request import Request
@@ -211,7 +211,7 @@ async def _claim(request: Request, name: str, options: ClaimRequest) -> Claimed:
         return Claimed([], None, None, settled)
     events: list[ClaimedEvent] = []
     async for event in request.in_steps(claim.events):
-        fields = msgspec.structs.astuple(event_of(event))
+        fields = msgspec.structs.astuple(to_api_event(event))
         events.append(ClaimedEvent(*fields, attempt=event.attempt, last_reason=event.last_reason))
     holder = claim.number, claim.lease.epoch, claim.lease.consumer
     lease = _Lease(store.incarnation, *holder, [event.position for event in events])

@@ -10,7 +10,7 @@ from pyesdb.model.names import check_stream
 from pyesdb.server.http import paging
 from pyesdb.server.http.fields import Reading, StreamName, doc
 from pyesdb.server.http.request import Request
-from pyesdb.server.http.routes.streams import StreamSummary, summary_of
+from pyesdb.server.http.routes.streams import StreamSummary, to_api_summary
 from pyesdb.server.http.routing import STORE, Routes
 
 routes = Routes("Stores")
@@ -79,4 +79,4 @@ async def list_streams(request: Request, query: StreamsQuery) -> StreamList:
     pages = paging.Pages("streams", request.store_id, query.prefix, query.deleted)
     after = pages.after(query.page, str) or ""
     page = await request.ask(b.StreamRows(query.prefix or "", after, query.limit, query.deleted))
-    return StreamList([summary_of(row) for row in page.streams], pages.next(page.next))
+    return StreamList([to_api_summary(row) for row in page.streams], pages.next(page.next))

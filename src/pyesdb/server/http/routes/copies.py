@@ -17,7 +17,7 @@ from pyesdb.server.http.problems import with_status
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routes.stores import Store, describe_store
 from pyesdb.server.http.routing import STORE, Routes
-from pyesdb.server.http.selectors import Select, selector_of
+from pyesdb.server.http.selectors import Select, to_selector
 
 routes = Routes("Stores")
 
@@ -44,7 +44,7 @@ async def copy_store(request: Request, body: Copy) -> Store:
 
     This needs `manage` on the new store, and only `read` on the source.
     """
-    selector = selector_of(body.select) if body.select else None
+    selector = to_selector(body.select) if body.select else None
     await request.administer(a.CopyStore(request.store_id, body.to, selector, body.as_of), body.to)
     return await describe_store(request, body.to)
 

@@ -14,9 +14,9 @@ from pyesdb.model.events import RecordedEvent
 from pyesdb.model.versions import Cursor
 from pyesdb.server.gateway.fetching import CATCHING_UP_S, fetch
 from pyesdb.server.gateway.streamed import StreamedResponse
-from pyesdb.server.http.events import CloudEvent, Event, Format, encode_event, one_line
+from pyesdb.server.http.events import CloudEvent, Event, Format, encode_event, to_one_line
 from pyesdb.server.http.fields import EVENT_STREAM, CursorText, Hidden, Number, Reading, Strict, doc
-from pyesdb.server.http.problems import Problem, problem_of
+from pyesdb.server.http.problems import Problem, to_problem
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import STORE, Routes
 from pyesdb.server.http.selectors import filter_of, with_filter
@@ -110,14 +110,14 @@ async def _stream_messages(
                     unsent.clear()
                     await request.handle.yield_to_others()
     except Exception as error:  # noqa: BLE001  (the status was sent, so a message has the error)
-        problem = one_line(msgspec.json.encode(problem_of(error)))
+        problem = to_one_line(msgspec.json.encode(to_problem(error)))
         yield b"".join(unsent) + b"event: problem\ndata: %b\n\n" % problem
 
 
 def _event_message(event: RecordedEvent, form: Format) -> bytes:
     return b"id: %b\ndata: %b\n\n" % (
         str(event.cursor).encode(),
-        one_line(encode_event(event, form)),
+        to_one_line(encode_event(event, form)),
     )
 
 

@@ -14,7 +14,7 @@ from pyesdb.model.errors import InvalidConfig, LimitExceeded, RequestError, Snap
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.server.gateway.exchange import exchange_of
 from pyesdb.server.gateway.streamed import StreamedResponse
-from pyesdb.server.http.events import data_fields, one_line, raw_object
+from pyesdb.server.http.events import data_fields, raw_object, to_one_line
 from pyesdb.server.http.fields import (
     EVENT_STREAM,
     JsonObject,
@@ -24,11 +24,11 @@ from pyesdb.server.http.fields import (
     absent,
     doc,
 )
-from pyesdb.server.http.problems import Problem, problem_of
+from pyesdb.server.http.problems import Problem, to_problem
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routes.following import PROGRESS_S
 from pyesdb.server.http.routing import STORE, Routes
-from pyesdb.server.http.selectors import Alternative, selector_of
+from pyesdb.server.http.selectors import Alternative, to_selector
 
 T = TypeVar("T")
 routes = Routes("Stores")
@@ -86,12 +86,12 @@ class _Job(Generic[T]):
         try:
             last = _encode_sse(b"result", self._task.result())
         except Exception as error:  # noqa: BLE001  (the status was sent, so a message has the error)
-            last = _encode_sse(b"problem", problem_of(error))
+            last = _encode_sse(b"problem", to_problem(error))
         yield last
 
 
 def _encode_sse(name: bytes, data: Any) -> bytes:
-    return b"event: %b\ndata: %b\n\n" % (name, one_line(msgspec.json.encode(data)))
+    return b"event: %b\ndata: %b\n\n" % (name, to_one_line(msgspec.json.encode(data)))
 
 
 async def _run_job(
@@ -241,7 +241,7 @@ async def redact_events(request: Request, body: Redaction) -> Redacted | Respons
     async def run(on_progress: OnProgress | None) -> Redacted:
         redact = partial(
             request.store.redact,
-            body.positions or selector_of(body.select),
+            body.positions or to_selector(body.select),
             data=body.data,
             metadata=body.metadata,
             whole_data=bytes(body.whole_data) or body.whole_data_base64,

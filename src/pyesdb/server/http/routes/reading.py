@@ -17,7 +17,7 @@ from pyesdb.model.selectors import Selector
 from pyesdb.model.versions import Cursor
 from pyesdb.server.gateway.streamed import StreamedResponse
 from pyesdb.server.http import paging
-from pyesdb.server.http.events import CloudEvent, Event, Format, Time, encode_event, one_line
+from pyesdb.server.http.events import CloudEvent, Event, Format, Time, encode_event, to_one_line
 from pyesdb.server.http.fields import (
     JSON,
     NDJSON,
@@ -29,10 +29,10 @@ from pyesdb.server.http.fields import (
     Strict,
     doc,
 )
-from pyesdb.server.http.problems import Problem, problem_of
+from pyesdb.server.http.problems import Problem, to_problem
 from pyesdb.server.http.request import STEP_EVENTS, Request
 from pyesdb.server.http.routing import STORE, Routes
-from pyesdb.server.http.selectors import Select, filter_of, selector_of, with_filter
+from pyesdb.server.http.selectors import Select, filter_of, to_selector, with_filter
 from pyesdb.server.http.versions import ETAG, set_etag
 
 routes = Routes("Reading")
@@ -157,7 +157,7 @@ async def _ndjson_lines(
     while True:
         fields = page.fields
         if page.events:
-            yield b"\n".join(map(one_line, page.events)) + b"\n"
+            yield b"\n".join(map(to_one_line, page.events)) + b"\n"
         remaining = None if remaining is None else remaining - len(page.events)
         if fields["next"] is None or remaining == 0:
             break
@@ -165,10 +165,10 @@ async def _ndjson_lines(
         try:
             await fill(page, fields["next"])
         except Exception as error:  # noqa: BLE001  (the status was sent, so the last line has it)
-            problem = problem_of(error)
+            problem = to_problem(error)
             break
     last = LastLine(fields["next"] is None, problem=problem, **fields)
-    yield one_line(msgspec.json.encode(last)) + b"\n"
+    yield to_one_line(msgspec.json.encode(last)) + b"\n"
 
 
 class _RemainingRange(msgspec.Struct, array_like=True):
@@ -381,7 +381,7 @@ async def read_store(request: Request, query: FilteredRead) -> Response:
 )
 async def read_selected(request: Request, query: StoreRead, body: ReadBody) -> Response:
     """Read the events that a selector matches. The answer is that of `GET /events`."""
-    return await _read_store(request, query, await request.read(lambda _: selector_of(body.select)))
+    return await _read_store(request, query, await request.read(lambda _: to_selector(body.select)))
 
 
 # -- one event

@@ -24,7 +24,7 @@ from pyesdb.server.http.fields import (
     Strict,
     absent,
     doc,
-    unless_null,
+    null_to_none,
 )
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import STORE, Failure, Routes
@@ -86,7 +86,7 @@ class Snapshot(msgspec.Struct):
     data_base64: bytes | UnsetType = UNSET
 
 
-def _snapshot_of(snapshot: results.Snapshot) -> Snapshot:
+def _to_api_snapshot(snapshot: results.Snapshot) -> Snapshot:
     metadata = raw_object(results.stored_metadata(snapshot))
     key = snapshot.source, snapshot.stream, snapshot.version
     return Snapshot(*key, snapshot.created, metadata, **data_fields(snapshot.data))
@@ -103,7 +103,7 @@ class SnapshotQuery(Reading, kw_only=True):
 @routes.add("GET", _PATH, right="read", errors=_MISSING)
 async def get_snapshot(request: Request, query: SnapshotQuery) -> Snapshot:
     """Return a snapshot with its data."""
-    return _snapshot_of(
+    return _to_api_snapshot(
         await request.store.read_snapshot(query.source, query.stream, query.version)
     )
 
@@ -138,12 +138,12 @@ class NewSnapshot(Strict):
 )
 async def record_snapshot(request: Request, query: RecordingQuery, body: NewSnapshot) -> Snapshot:
     """Record the state of a stream at a version. An identical repetition changes nothing."""
-    data = body.data if body.data_base64 is None else unless_null(body.data)
+    data = body.data if body.data_base64 is None else null_to_none(body.data)
     if bool(data) == (body.data_base64 is not None):
         raise e.InvalidEvent("A snapshot has either `data` or `data_base64`.")
     key = query.source, query.stream, query.version
-    command = requests.snapshot(*key, data or body.data_base64, unless_null(body.metadata))
-    return _snapshot_of(requests.to_snapshot(command, await request.submit(command)))
+    command = requests.snapshot(*key, data or body.data_base64, null_to_none(body.metadata))
+    return _to_api_snapshot(requests.to_snapshot(command, await request.submit(command)))
 
 
 class SnapshotDeletion(OfStream, kw_only=True):

@@ -58,7 +58,7 @@ class Stream(StreamSummary):
     revision: Annotated[int, doc("How often it was configured, truncated or deleted.")]
 
 
-def summary_of(info: StreamInfo | StreamRow) -> StreamSummary:
+def to_api_summary(info: StreamInfo | StreamRow) -> StreamSummary:
     """Return the document of a stream in a list."""
     return StreamSummary(
         info.stream,
@@ -73,9 +73,9 @@ def summary_of(info: StreamInfo | StreamRow) -> StreamSummary:
     )
 
 
-def stream_of(info: StreamInfo) -> Stream:
+def to_api_stream(info: StreamInfo) -> Stream:
     """Return the document of a stream."""
-    fields = msgspec.structs.asdict(summary_of(info))
+    fields = msgspec.structs.asdict(to_api_summary(info))
     return Stream(**fields, custom=raw_object(stored_metadata(info)), revision=info.revision)
 
 
@@ -84,7 +84,7 @@ async def _describe_stream(request: Request, stream: str, outcome: Outcome | Non
     if outcome is not None:
         info = requests.with_revision(info, outcome)
     await set_etag(request, info.version if info.state == "active" else None)
-    return stream_of(info)
+    return to_api_stream(info)
 
 
 class StreamQuery(Reading):
@@ -131,7 +131,7 @@ async def update_stream(request: Request, query: UpdateQuery, body: StreamChange
     custom: Any = None if bytes(body.custom) == b"null" else body.custom or UNSET
     values = (body.max_age, body.max_count, custom)
     changes = [requests.UNCHANGED if value is UNSET else value for value in values]
-    command = requests.stream_metadata(
+    command = requests.build_metadata_command(
         query.stream,
         *changes,
         before_version=body.before_version,
@@ -169,7 +169,7 @@ async def delete_stream(request: Request, query: DeleteQuery, headers: Condition
     )
     with headers.conflict_as_412():
         await request.submit(command)
-    return stream_of(await request.store.stream_info(query.stream))
+    return to_api_stream(await request.store.stream_info(query.stream))
 
 
 class Truncation(Strict):

@@ -13,7 +13,7 @@ from pyesdb.model import queries as q
 from pyesdb.model.outcomes import Done
 from pyesdb.model.subscriptions import SubscriptionInfo
 from pyesdb.server.http import paging
-from pyesdb.server.http.events import Event, Time, event_of, raw_object
+from pyesdb.server.http.events import Event, Time, raw_object, to_api_event
 from pyesdb.server.http.fields import (
     JsonObject,
     JsonObjectOrNull,
@@ -29,7 +29,7 @@ from pyesdb.server.http.fields import (
 )
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import STORE, Failure, Routes
-from pyesdb.server.http.selectors import Alternative, Select, alternatives_of, selector_of
+from pyesdb.server.http.selectors import Alternative, Select, selector_to_json, to_selector
 
 routes = Routes("Subscriptions")
 PATH = f"{STORE}/subscription"
@@ -101,10 +101,10 @@ class Subscription(msgspec.Struct):
     custom: JsonObject
 
 
-def _subscription_of(info: SubscriptionInfo) -> Subscription:
+def _to_api_subscription(info: SubscriptionInfo) -> Subscription:
     return Subscription(
         info.name,
-        alternatives_of(info.select),
+        selector_to_json(info.select),
         msgspec.convert(info.settings, SubscriptionSettings),
         info.position,
         info.lag,
@@ -131,14 +131,14 @@ async def list_subscriptions(request: Request, query: paging.StoreListing) -> Su
     pages = paging.Pages("subscriptions", request.store_id)
     after = pages.after(query.page, str) or ""
     page = await request.ask(b.SubscriptionStates(None, after, query.limit))
-    items = [_subscription_of(state.info) for state in page.subscriptions]
+    items = [_to_api_subscription(state.info) for state in page.subscriptions]
     return SubscriptionList(items, pages.next(page.next))
 
 
 @routes.add("GET", PATH, right="read", errors=_MISSING)
 async def get_subscription(request: Request, query: SubscriptionQuery) -> Subscription:
     """Return the settings and the progress of a subscription."""
-    return _subscription_of(await request.store.subscription_info(query.name))
+    return _to_api_subscription(await request.store.subscription_info(query.name))
 
 
 class SubscriptionChanges(Strict, kw_only=True):
@@ -187,7 +187,7 @@ async def create_subscription(
     position.
     """
     fields = (body or NewSubscription()).arguments()
-    selector = selector_of(fields.pop("select"))
+    selector = to_selector(fields.pop("select"))
     try:
         await request.store.subscription_info(query.name)
         request.status = 200
@@ -206,7 +206,7 @@ async def create_subscription(
         replaces=replaces,
     )
     await request.submit(command)
-    return _subscription_of(await request.store.subscription_info(query.name))
+    return _to_api_subscription(await request.store.subscription_info(query.name))
 
 
 @routes.add(
@@ -219,7 +219,7 @@ async def update_subscription(
     settings = body.arguments()
     custom = settings.pop("custom", requests.UNCHANGED)
     await request.submit(requests.update_subscription(query.name, settings, custom))
-    return _subscription_of(await request.store.subscription_info(query.name))
+    return _to_api_subscription(await request.store.subscription_info(query.name))
 
 
 @routes.add("DELETE", PATH, right="read and write", errors=_MISSING)
@@ -241,7 +241,7 @@ async def reset_subscription(request: Request, query: OfSubscription, body: Rese
     Its parked and deferred events are dropped, and all leases end.
     """
     await request.submit(requests.reset_subscription(query.name, body.after))
-    return _subscription_of(await request.store.subscription_info(query.name))
+    return _to_api_subscription(await request.store.subscription_info(query.name))
 
 
 class ParkedQuery(paging.StoreListing, kw_only=True):
@@ -274,7 +274,7 @@ async def list_parked(request: Request, query: ParkedQuery) -> ParkedList:
     events: list[ParkedEvent] = []
     remaining_bytes = paging.PAGE_BYTES_MAX
     async for row in request.in_steps(rows):
-        fields = msgspec.structs.astuple(event_of(row.event))
+        fields = msgspec.structs.astuple(to_api_event(row.event))
         event = ParkedEvent(*fields, attempts=row.attempts, reason=row.reason, parked=row.parked)
         remaining_bytes -= len(msgspec.json.encode(event)) + 1
         if remaining_bytes < 0 and events:

@@ -64,7 +64,7 @@ def search(
         low, high = (low, reached) if backwards else (reached, high)
 
 
-def previews(
+def read_previews(
     reader: Reader, query: b.Previews, accepts: Callable[[int], bool] = lambda _: True
 ) -> b.PreviewPage:
     """Answer `Previews`. `accepts` is a further condition on the event at a position."""

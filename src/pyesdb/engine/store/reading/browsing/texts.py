@@ -7,7 +7,7 @@ import msgspec
 
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.browsing.bounds import Deadline, scan
-from pyesdb.engine.store.reading.browsing.previews import previews
+from pyesdb.engine.store.reading.browsing.previews import read_previews
 from pyesdb.engine.store.reading.progress import head
 from pyesdb.model import browsing as b
 from pyesdb.model.checks import check_int
@@ -34,7 +34,7 @@ def text_search(reader: Reader, query: b.TextSearch) -> b.PreviewPage:
             for word, escaped, digits in words
         )
 
-    return previews(reader, query.within, has_words)
+    return read_previews(reader, query.within, has_words)
 
 
 def _fold_case(text: str) -> str:
