@@ -304,8 +304,8 @@ class DecisionRunner(ABC, Generic[S]):
 def _may_belong_to(result: Result, target: str | Selector) -> bool:
     """Return True if an append may be a decision about the target.
 
-    A decision about a selector is stored by `append` without a stream, or by `append_many` in any
-    streams. Its events need not match the selector.
+    If the target is a selector, the decision was written by `append(stream=None)` or by
+    `append_many`. Its events need not match the selector.
     """
     if isinstance(target, str):
         return result_for_stream(result, target) is not None

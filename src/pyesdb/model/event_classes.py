@@ -44,7 +44,7 @@ def to_event_list(events: object) -> list[Any]:
 
     Members are not checked. A pydantic model is iterable but counts as one event.
     """
-    if events.__class__ is list:  # the checks below take longer than creating a command
+    if events.__class__ is list:  # a fast path, because the checks below are slow
         return cast("list[Any]", events)
     if kind_of(type(events)):
         return [events]

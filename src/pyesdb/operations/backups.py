@@ -79,8 +79,8 @@ def back_up(
 ) -> list[BackedUp]:
     """Back up stores (all of them, or `stores`), and keep the newest `keep` backups of each.
 
-    Without `stores`, stores that are created meanwhile are backed up, too, and a store that is
-    removed before its backup has no row. If a store fails, its row has the error, and the others
+    If `stores` is None, stores that are created during the run are included, and stores that are
+    removed before their turn are omitted. If a store fails, its row has the error, and the others
     continue. Busy stores are tried again at the end, for 15 seconds in total.
     `on_progress(done, total)` counts stores. A store that has not changed since its newest backup
     is not copied again: its new backup is a hard link to that file.

@@ -40,7 +40,7 @@ from pyesdb.model.durations import seconds, to_datetime, to_us
 from pyesdb.model.error_text import named
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.operations.catalog_record import CatalogRecord
-from pyesdb.operations.restoring import CatalogRestore, Outcome
+from pyesdb.operations.restore_all import CatalogRestore, Outcome
 
 OnProgress = Callable[[int, int], None]
 

@@ -39,7 +39,7 @@ def is_erased(backup: Path) -> bool:
 
 
 def mark(directory: Path, database: str, erased: Mapping[str, Collection[int]]) -> None:
-    """Mark the backups of these incarnations, which are given by store id. Raises OSError."""
+    """Mark the backups of erased stores. `erased` maps ids to incarnations. Raises OSError."""
     for store_id in sorted(erased.keys() & ids_in(directory)):
         backups = backups_in(directory, store_id)
         own = [path for path in backups if _belongs_to(path, database, erased[store_id])]

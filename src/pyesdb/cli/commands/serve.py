@@ -201,7 +201,7 @@ def _print_addresses(
 
 
 def _wants_kurrent(settings: LoadedConfig, *, flag: bool) -> bool:
-    """True if the option or the setting asks for KurrentDB's protocol, and it is installed."""
+    """Whether KurrentDB's protocol is enabled. Raises UsageError if it then lacks its packages."""
     is_enabled = flag or settings.process("kurrent") == "on"
     if is_enabled and not all(map(_is_installed, ("h2", "google.protobuf", "re2"))):
         raise click.UsageError('--kurrent needs more packages: pip install "pyesdb[kurrent]"')

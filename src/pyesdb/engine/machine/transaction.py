@@ -1,4 +1,4 @@
-"""`Tx`: the store's SQLite transaction, used like an in-process data structure.
+"""`Tx`: the store's SQLite transaction, with buffered writes and cached reads.
 
 New rows are buffered and written in few multi-row statements. Streams, names and the state are
 cached between entries and change with the commands. A rollback clears the cache and reads the file

@@ -64,7 +64,7 @@ CONNECT_S = 2.0
 PAUSE_S, PAUSE_MAX_S = 0.1, 1.0
 """The initial and maximum delay before retrying when no node is reachable. The delay doubles."""
 PATIENCE_S = 120.0
-"""The retry limit, equal to a command's lifetime. A job's own deadline may be days away."""
+"""How long to keep retrying: a command's lifetime. A job's own deadline may be days away."""
 SILENT_S = 1.0
 """How long an unreachable node stays at the end of the list of nodes to try."""
 

@@ -32,7 +32,7 @@ StreamEnd = tuple[int | None, int | None]
 
 
 async def store_once(request: Request, parts: list[Append]) -> list[StreamEnd]:
-    """Store an append atomically, and return a result for each part. Parts with events come first.
+    """Store an append atomically, and return each part's result. Pass any empty parts last.
 
     Nothing here may wait before the command is sent, because batches must keep their order.
     """

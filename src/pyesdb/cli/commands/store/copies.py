@@ -32,7 +32,7 @@ from pyesdb.model.continuous_backup import RestoredStore, is_bucket_url
 
 if TYPE_CHECKING:
     from pyesdb.operations import BackedUp
-    from pyesdb.operations.restoring import Outcome
+    from pyesdb.operations.restore_all import Outcome
 
 KEEP = 7
 _PATH = click.Path(dir_okay=False)
@@ -257,7 +257,7 @@ def _restore_from_bucket(
 
 def _restore_everything(directory: Path) -> int:
     from pyesdb.operations.backup_files import backups_in, ids_in
-    from pyesdb.operations.restoring import Restore
+    from pyesdb.operations.restore_all import Restore
 
     if not any(backups_in(directory, store_id) for store_id in ids_in(directory)):
         raise click.UsageError(

@@ -173,7 +173,7 @@ class Plan:
             self.walks.append(Walk(statement(name) + filters.text, before, filters.args))
 
     def stale(self, reader: Reader) -> bool:
-        """Whether the settings have changed, so that an index of this plan may be dropped."""
+        """Whether the settings have changed, so an index of this plan may no longer exist."""
         return self._revision is not None and _read_indexed_paths(reader)[0] != self._revision
 
     def positions(

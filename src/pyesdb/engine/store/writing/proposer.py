@@ -335,7 +335,7 @@ class Proposer(WaitingCalls):
         with self._mutex:
             now = max(self._clock(), self._applier.clock)
             unexpired = sum(flight.batch.expires >= now for flight in self._flights)
-            # without a leader, send only one batch, so that the other calls are never in doubt
+            # Without a leader, send only one batch: unsent calls can fail with a known outcome.
             batches_max = BATCHES_MAX if self._log.status.state is State.OPEN else 1
             if unexpired >= batches_max or not (self._is_following and self._applier.is_loaded):
                 return None
