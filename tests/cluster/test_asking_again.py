@@ -9,7 +9,7 @@ import pytest
 import pyesdb
 from pyesdb import StoreAlreadyExists, StoreStarting
 from pyesdb.server.calls.forwarding import catch_up_for
-from pyesdb.server.calls.requests import Requests
+from pyesdb.server.calls.requests import RecentRequests
 from tests.support.cluster.served import Served
 from tests.support.cluster.store_elsewhere import shop
 
@@ -34,7 +34,7 @@ def test_a_copy_is_made_when_the_nodes_of_its_source_can_make_it_again(
 
 
 def test_only_the_advice_to_try_again_is_not_kept() -> None:
-    requests = Requests()
+    requests = RecentRequests()
     for error in StoreStarting("try again"), StoreAlreadyExists("it exists"):
         request, is_new = requests.get("client", b"id")
         assert is_new

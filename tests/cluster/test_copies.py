@@ -76,11 +76,13 @@ def test_the_log_of_a_removed_store_costs_nothing_all_the_time(
 
     monkeypatch.setattr(nodes, "copies", copies)
     monkeypatch.setattr(truncation, "GROWN_BYTES", 0)
-    monkeypatch.setattr(truncation.Truncation, "_is_mine", lambda _, log: log.store_id == "shop")
+    monkeypatch.setattr(
+        truncation.LogTruncator, "_is_my_turn", lambda _, log: log.store_id == "shop"
+    )
     members = [Member(name, "127.0.0.1", 1 + n, 10 + n) for n, name in enumerate(NAMES)]
     cluster, peers = cluster_of("tests", "a", members, "a secret of tests"), nodes
     parts: Any = cluster, nodes.replications[0], peers, nodes.databases[0]
-    shortening = truncation.Truncation(*parts)
+    shortening = truncation.LogTruncator(*parts)
     for _ in range(3):
         shortening.truncate()
     assert asked == ["b", "c"]

@@ -11,7 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, OutcomeUnknown, StoreFailed, Unavailable
-from pyesdb.cluster.admin.short_logs import ShortLogs
+from pyesdb.cluster.admin.short_logs import ShortLogRepair
 from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.cluster.remedies import Remedy
@@ -59,7 +59,7 @@ def test_a_copy_that_is_ahead_of_its_log_wins(nodes: Nodes, data_dir: Path) -> N
     (status,) = overview(nodes).describe("shop").stores
     assert [copy.remedy for copy in status.copies if copy.remedy] == [Remedy.AWAIT_NEW_LOG]
 
-    repair = ShortLogs(node_of(nodes.databases[2]), nodes.replications[2])
+    repair = ShortLogRepair(node_of(nodes.databases[2]), nodes.replications[2])
     until(lambda: repair.run() or are_equal(nodes, "shop"))
     nodes.databases[0].store("shop").append("s", NewEvent("E"), expected=3, timeout=60)
     until(lambda: are_equal(nodes, "shop"))

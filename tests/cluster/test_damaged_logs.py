@@ -16,7 +16,7 @@ from pyesdb import NewEvent, Unavailable
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.upkeep import log_scrubbing
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber, last_gap
-from pyesdb.cluster.upkeep.truncation import Truncation
+from pyesdb.cluster.upkeep.truncation import LogTruncator
 from pyesdb.embedded.database import node_of
 from tests.support.cluster.copies import are_equal, firsts
 from tests.support.cluster.nodes import Nodes, log_servers
@@ -66,7 +66,7 @@ def all_have_leaders(nodes: Nodes) -> bool:
 def scrubbing_of(nodes: Nodes) -> LogScrubber:
     logs, peers = nodes.replications[0], nodes
     parts: Any = log_servers()[0].cluster, logs, peers, nodes.databases[0]
-    return LogScrubber(node_of(nodes.databases[0]), logs, Truncation(*parts))
+    return LogScrubber(node_of(nodes.databases[0]), logs, LogTruncator(*parts))
 
 
 @pytest.mark.slow
@@ -127,11 +127,11 @@ def test_slow_reads_are_followed_by_longer_pauses_up_to_a_limit(
 ) -> None:
     durations, clock, pauses = iter([0.001, 0.01, 5.0, 0.0]), [0.0], list[float]()
 
-    def numbers_from(_: str, first: int) -> list[int]:
+    def read_numbers(_: str, first: int) -> list[int]:
         clock[0] += next(durations)
         return [first]
 
-    fake: Any = SimpleNamespace(numbers_from=numbers_from, first=1, last=1, nodes=())
+    fake: Any = SimpleNamespace(read_numbers=read_numbers, first=1, last=1, nodes=())
     fake.streams = fake
     scrubbing = LogScrubber(fake, fake, fake)
     monkeypatch.setattr(log_scrubbing, "time", SimpleNamespace(monotonic=lambda: clock[0]))

@@ -15,7 +15,7 @@ from pyesdb.cluster.members import Cluster as Settings
 from pyesdb.cluster.members import Member, cluster_of, parse_members
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.supervisor import LogServer
-from pyesdb.cluster.upkeep.checks import Checks
+from pyesdb.cluster.upkeep.checks import PeerChecks
 from pyesdb.cluster.upkeep.duplicates import check_no_duplicate
 from pyesdb.model.errors import InvalidConfig, PyesdbError, RequestError, Unavailable
 from pyesdb.model.results import RemoteLogServer
@@ -108,7 +108,7 @@ def test_the_status_names_a_node_that_runs_twice(cluster: Cluster, tmp_path: Pat
         until(lambda: is_named("a") and is_named("c"))
         until(server.group.has_duplicate_name)
         with pytest.raises(InvalidConfig, match="name c runs"):
-            Checks(server).wait()
+            PeerChecks(server).wait()
     finally:
         server.stop()
     wait_until_whole(cluster)

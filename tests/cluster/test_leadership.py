@@ -14,7 +14,7 @@ from pyesdb.cluster.nats.monitoring import streams_in
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep import heartbeats
 from pyesdb.cluster.upkeep.heartbeats import MISSED_MAX, Heartbeats
-from pyesdb.cluster.upkeep.leadership import Leadership
+from pyesdb.cluster.upkeep.leadership import LeadershipTransfer
 from pyesdb.model.health import NodeHealth
 from tests.support.cluster.nodes import start_log_servers
 from tests.support.waiting import until
@@ -53,12 +53,12 @@ def test_the_node_that_reaches_both_gets_all_groups(servers: Servers) -> None:
             return made.exception() is None
 
         until(create)
-    ends: list[Leadership] = []
+    ends: list[LeadershipTransfer] = []
     for own, missing in "ac", "ca":
         heard: Any = SimpleNamespace(
             better_connected=lambda: frozenset("b"), is_reachable=missing.__ne__
         )
-        ends.append(Leadership(*servers[own], heard))
+        ends.append(LeadershipTransfer(*servers[own], heard))
 
     def is_handed_over() -> bool:
         for end in ends:

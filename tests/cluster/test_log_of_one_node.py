@@ -27,5 +27,5 @@ def test_they_are_checked_for_lost_entries_too(monkeypatch: pytest.MonkeyPatch) 
         logs.create("shop", 1)
         [log] = logs.streams.sizes()
     monkeypatch.setattr(log_scrubbing, "PAUSE_S", 0.0)
-    monkeypatch.setattr(logs.streams, "numbers_from", lambda *_: [1, 3])
+    monkeypatch.setattr(logs.streams, "read_numbers", lambda *_: [1, 3])
     assert LogScrubber(unused, logs, unused)._last_gap("3", log._replace(first=1, last=3)) == 2

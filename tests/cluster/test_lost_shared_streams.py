@@ -15,7 +15,7 @@ import pytest
 
 from pyesdb import Unavailable
 from pyesdb.cluster.admin import lost_logs
-from pyesdb.cluster.admin.lost_logs import Recovery
+from pyesdb.cluster.admin.lost_logs import LostLogRecovery
 from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.upkeep import log_scrubbing
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber
@@ -48,10 +48,12 @@ def repair_until(tenants: Tenants, is_reached: Callable[[], object], node: int =
             upkeep.run()
 
 
-def recovery_of(tenants: Tenants) -> Recovery:
+def recovery_of(tenants: Tenants) -> LostLogRecovery:
     nodes: Any = tenants.nodes
     server, wanted = log_servers()[0], ListCopies(durable=True, marks=True, removed=True)
-    recovery = Recovery(server.cluster, server, Mock(), tenants.logs, nodes, nodes.databases[0])
+    recovery = LostLogRecovery(
+        server.cluster, server, Mock(), tenants.logs, nodes, nodes.databases[0]
+    )
     recovery._sync_replicas = lambda: {
         name: list_copies(tenants.node(number), wanted) for number, name in enumerate(nodes.names)
     }
@@ -201,16 +203,16 @@ def test_a_shared_stream_is_never_truncated_so_a_replica_can_be_rebuilt_from_it(
 def test_scrubbing_reads_a_shared_stream_once_and_retires_it_if_a_replica_has_a_gap(
     tenants: Tenants, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    read, lost, firsts = tenants.logs.streams.numbers_from, set[int](), list[int]()
+    read, lost, firsts = tenants.logs.streams.read_numbers, set[int](), list[int]()
 
-    def numbers_from(key: str, first: int) -> list[int]:
+    def read_numbers(key: str, first: int) -> list[int]:
         if key != tenants.key:
             return []
         firsts.append(first)
         return [number for number in read(key, first) if number not in lost]
 
     monkeypatch.setattr(log_scrubbing, "PAUSE_S", 0.0)
-    monkeypatch.setattr(tenants.logs.streams, "numbers_from", numbers_from)
+    monkeypatch.setattr(tenants.logs.streams, "read_numbers", read_numbers)
     scrubbing = LogScrubber(tenants.node(), tenants.logs, Mock())
     scrubbing.scrub()
     assert firsts.count(1) == 3 * log_scrubbing.READS

@@ -17,7 +17,7 @@ from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.nats.configuration import configuration
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.supervisor import LogServer
-from pyesdb.cluster.upkeep.checks import Checks, _is_reachable, is_outvoted
+from pyesdb.cluster.upkeep.checks import PeerChecks, _is_reachable, is_clock_outvoted
 from pyesdb.embedded.database import node_of
 from pyesdb.model.errors import InvalidConfig, Unavailable
 from pyesdb.runtime.telemetry import clock
@@ -31,13 +31,13 @@ from tests.support.waiting import until
 OTHER = "another secret of these tests"
 
 
-def compared(make: Make, members: tuple[Member, ...], **of_c: str) -> list[Checks]:
+def compared(make: Make, members: tuple[Member, ...], **of_c: str) -> list[PeerChecks]:
     """The checks of three nodes whose servers run; the last one may have its own options."""
     servers = [make(members, name, **(of_c if name == "c" else {})) for name in "abc"]
     for server in servers:
         server.start()
     until(lambda: all(map(_is_reachable, members)))  # else a check takes one for switched off
-    return [Checks(server) for server in servers]
+    return [PeerChecks(server) for server in servers]
 
 
 def group_size(server: LogServer) -> int:
@@ -83,8 +83,10 @@ def test_a_node_whose_clock_is_wrong(make: Make, seconds: int, said: str) -> Non
 
 
 def test_a_clock_is_wrong_only_if_a_majority_agrees_on_another_time() -> None:
-    assert all(map(is_outvoted, [[60, 62], [-60, -60], [60, 60, 60, 0]]))
-    assert not any(map(is_outvoted, [[], [4, 4], [60, 0], [60, 120], [60, -60], [60, 60, 0, 0]]))
+    assert all(map(is_clock_outvoted, [[60, 62], [-60, -60], [60, 60, 60, 0]]))
+    assert not any(
+        map(is_clock_outvoted, [[], [4, 4], [60, 0], [60, 120], [60, -60], [60, 60, 0, 0]])
+    )
 
 
 @pytest.mark.slow
@@ -141,7 +143,7 @@ def test_two_nodes_of_one_name(make: Make, tmp_path: Path, monkeypatch: pytest.M
     # the first one hears of it from the others, and `wait` waits for those only
     until(lambda: nodes[0].server.server_name in second.group.connected_names())
     with pytest.raises(InvalidConfig, match="Another node with the name a runs"):
-        Checks(second).wait()
+        PeerChecks(second).wait()
     until(lambda: group_size(second) == 4)
     second.stop()
     for node in nodes:  # else all three would be needed for a majority of four

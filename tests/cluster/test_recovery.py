@@ -16,14 +16,14 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.admin import lost_logs
-from pyesdb.cluster.admin.lost_logs import Recovery
+from pyesdb.cluster.admin.lost_logs import LostLogRecovery
 from pyesdb.cluster.logs.comparison import choose_history
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.streams import LogSize
 from pyesdb.cluster.members import cluster_of
 from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.upkeep.log_generation import LogGeneration
+from pyesdb.cluster.upkeep.log_generation import GenerationWatch
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import directory, reconcile
 from pyesdb.engine.node.log_records import ONLY_FIRST
@@ -208,12 +208,12 @@ def test_a_node_that_is_left_of_an_earlier_cluster_does_not_end_the_logs(
     with pyesdb.open(tmp_path / "b") as db:
         identity = node_of(db).database
         directory.join(tmp_path / "a", identity if same else str(uuid4()))
-        recovery = Recovery(cluster, server, rest, rest, rest, db)
+        recovery = LostLogRecovery(cluster, server, rest, rest, rest, db)
         peers: Any = SimpleNamespace(
             ask=lambda _member, request, _wait: recovery.generation_for(request.database)
         )
-        LogGeneration(tmp_path / "a", server, peers).follow()
-        LogGeneration(tmp_path / "new", server, peers).follow()
+        GenerationWatch(tmp_path / "a", server, peers).follow()
+        GenerationWatch(tmp_path / "new", server, peers).follow()
     assert asked == [begins, 2]
 
 
@@ -282,7 +282,7 @@ def recovery(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
         known = {record.incarnation for record in node.catalog.records().values()}
         server: Any = Servers(cluster)
         logs: Any = Logs({0, *known})
-        found: Any = Recovery(cluster, server, rest, logs, rest, db)
+        found: Any = LostLogRecovery(cluster, server, rest, logs, rest, db)
         found._sync_replicas = lambda: {"a": list_copies(node, ListCopies())}
         yield found
 

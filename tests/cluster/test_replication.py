@@ -67,7 +67,7 @@ def test_an_unexpected_answer_ends_neither_the_comparison_of_logs_nor_their_shor
 
     answers.call(compare(), 20)
     end = time.monotonic() + 20
-    with truncation.Truncation(answers, logs, answers, answers).running(PeriodicTasks()):
+    with truncation.LogTruncator(answers, logs, answers, answers).running(PeriodicTasks()):
         while answers.left:
             assert time.monotonic() < end
             time.sleep(0.001)
@@ -101,7 +101,7 @@ def test_a_log_learns_from_the_list_that_it_has_a_leader() -> None:
     answers: Any = Answers(page("a", ""))
     logs, led, other = Replication(answers, PLACED, answers), Mock(after=0), Mock(after=0)
     logs._receiver.logs = {"pyesdb-0": led, "pyesdb-1": other}
-    answers.call(logs._receiver._check(), 20)
+    answers.call(logs._receiver._poll_streams(), 20)
     assert (led.mark_available.call_count, other.mark_available.call_count) == (1, 0)
 
 
@@ -112,7 +112,7 @@ def test_the_next_comparison_waits_only_if_all_logs_have_answered(
     answers: Any = Answers(page(*leaders))
     logs, before = Replication(answers, PLACED, answers), time.monotonic()
     logs._receiver.logs = {"pyesdb-0": Mock(after=0), "pyesdb-1": Mock(after=0)}
-    answers.call(logs._receiver._check(), 20)
+    answers.call(logs._receiver._poll_streams(), 20)
     assert (logs._receiver._check_at < before) is is_due
 
 

@@ -14,7 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, StoreStatus, select
-from pyesdb.cluster.logs.new_streams import name_stream
+from pyesdb.cluster.logs.new_streams import new_stream_key
 from pyesdb.cluster.upkeep import sleeping, unused_streams
 from pyesdb.cluster.upkeep.replica_scrubbing import ReplicaScrubber
 from pyesdb.embedded.database import node_of
@@ -475,7 +475,7 @@ def test_a_stream_that_can_no_longer_be_recorded_is_deleted(
     fill(upgraded, 1)
     node, recorded = node_of(upgraded.databases[0]), set(logs.streams.stream_names())
     new, expired = (
-        {name_stream(now, 3, is_shared=shares).key for shares in (False, True)}
+        {new_stream_key(now, 3, is_shared=shares).key for shares in (False, True)}
         for now in (periods(upgraded).records.now() + 3_600_000_000, 0)
     )
     for key in new | expired:

@@ -18,7 +18,7 @@ from pyesdb.cluster.nats import stopped_replicas
 from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.process import find_server_pid
-from pyesdb.cluster.nats.stopped_replicas import StoppedReplicas
+from pyesdb.cluster.nats.stopped_replicas import StoppedReplicaWatch
 from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.nodes import start_log_servers
 from tests.support.waiting import until
@@ -45,7 +45,7 @@ class Servers:
         ]
         return {"routes": routes * 3}  # two servers have several connections
 
-    def restarts(self, watch: StoppedReplicas, seconds: int) -> list[float]:
+    def restarts(self, watch: StoppedReplicaWatch, seconds: int) -> list[float]:
         """When a node restarts its server during the next seconds."""
         found: list[float] = []
         monitor: Any = self
@@ -64,9 +64,9 @@ def servers(monkeypatch: pytest.MonkeyPatch) -> Servers:
     return made
 
 
-def watch_of(node: str, names: str = "abc") -> StoppedReplicas:
+def watch_of(node: str, names: str = "abc") -> StoppedReplicaWatch:
     members = [Member(name, LOOPBACK, 5000 + n, 6000 + n) for n, name in enumerate(names)]
-    return StoppedReplicas(cluster_of("shop", node, members, SECRET))
+    return StoppedReplicaWatch(cluster_of("shop", node, members, SECRET))
 
 
 @pytest.mark.parametrize(

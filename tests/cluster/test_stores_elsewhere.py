@@ -15,7 +15,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.model.health import NodeHealth
 from pyesdb.server.calls import forwarding
-from pyesdb.server.calls.forwarding import Router
+from pyesdb.server.calls.forwarding import CallRouter
 from tests.support.cluster.served import Served
 from tests.support.cluster.store_elsewhere import shop
 from tests.support.waiting import until
@@ -37,16 +37,16 @@ def test_a_call_goes_on_elsewhere_when_its_node_begins_to_stop(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, (first, second) = shop(served)
-    stopped, real = served.servers[first].app.service, Router.forward
+    stopped, real = served.servers[first].app.service, CallRouter.forward
 
-    def forward(router: Router, *args: Any) -> None:
+    def forward(router: CallRouter, *args: Any) -> None:
         if router._client.shared is stopped.shared:
             stopped.shared.health.is_stopping = True
             for caller in stopped.callers:
                 caller.observer.leave()
         real(router, *args)
 
-    monkeypatch.setattr(Router, "forward", forward)
+    monkeypatch.setattr(CallRouter, "forward", forward)
     both = f"{served.url(first).rstrip('/')},127.0.0.1:{served.servers[second].port}"
     with pyesdb.open(both, timeout=60) as db:
         assert db.store("shop").append("s", NewEvent("E", 1)).version == 1

@@ -19,7 +19,7 @@ from pyesdb.cluster import join
 from pyesdb.cluster.admin import take_over
 from pyesdb.cluster.admin.take_over import (
     TakeOver,
-    check_new,
+    check_no_stores,
     is_unfinished,
     make_logs,
     undo_take_over,
@@ -227,7 +227,7 @@ def test_logs_of_a_take_over_that_was_given_up_are_not_used(
         make_logs(tmp_path / "b", interrupted)
     shutil.rmtree(tmp_path / "b")
     taken = TakeOver(tmp_path / "a", None)
-    check_new(replication, replication._connection, clusters[0], tmp_path / "a")
+    check_no_stores(replication, replication._connection, clusters[0], tmp_path / "a")
     taken.finish()
     make_logs(tmp_path / "a", replication)
     (log,) = [log for log in replication.streams.sizes() if log.store_id == "shop"]

@@ -16,7 +16,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.client.credentials import get_tls_context
 from pyesdb.cluster.certificates import (
-    CheckedCopy,
+    CertificateCopy,
     Tls,
     certificate_problem,
     certificate_warnings,
@@ -127,7 +127,7 @@ def test_the_copy_for_nats_server_takes_only_checked_files(
         raise InvalidConfig("nats-server cannot read it")
 
     given = Tls(*authority.sign("a"), authority.ca)
-    copy = CheckedCopy(given, "127.0.0.1", tmp_path)
+    copy = CertificateCopy(given, "127.0.0.1", tmp_path)
     copy.make()
     first = copy.tls.cert.read_text()
     assert copy.tls.key.stat().st_mode & 0o777 == 0o600

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb import NewEvent, OutcomeUnknown, Unavailable
 from pyesdb.cluster.admin.lost_logs import is_replaced
-from pyesdb.cluster.admin.vanished_streams import VanishedStreams
+from pyesdb.cluster.admin.vanished_streams import VanishedStreamWatch
 from pyesdb.cluster.join import join
 from pyesdb.cluster.logs.comparison import ended_record
 from pyesdb.cluster.members import Member, cluster_of
@@ -113,7 +113,7 @@ class Shop:
         self.stream: str = self.record().current.stream
         peers: Any = nodes
         others = [Member(name, LOOPBACK, 0, 0) for name in "bc"]
-        self.upkeep = VanishedStreams(self.nodes[0], nodes.replications[0], peers, others)
+        self.upkeep = VanishedStreamWatch(self.nodes[0], nodes.replications[0], peers, others)
 
     def record(self) -> Any:
         self.nodes[0].system.catch_up(60)

@@ -12,7 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.cluster.logs.receiver import Receiver
+from pyesdb.cluster.logs.receiver import EntryReceiver
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.worker import Worker
 from tests.support.cluster.placement import hosts
@@ -46,8 +46,11 @@ def test_a_store_without_a_replica_on_the_node_is_served(
             rig.until(lambda: worker.status().stores)
             store = store_elsewhere(served, db)
             if not republished:  # only the periodic comparison of the logs reports entries
-                first, report = served.nodes.replications[0]._receiver, Receiver._report_message
-                compare = Receiver._compare_last_entry
+                first, report = (
+                    served.nodes.replications[0]._receiver,
+                    EntryReceiver._report_message,
+                )
+                compare = EntryReceiver._compare_last_entry
 
                 def comparing(stream: Any) -> None:
                     first._report_message = lambda *entry: report(first, *entry)

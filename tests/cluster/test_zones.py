@@ -23,7 +23,7 @@ from pyesdb.cluster.nats.connection import NO_SERVERS, NO_STREAM, StreamError
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import LogMover, next_change
-from pyesdb.cluster.upkeep.zones import Zones
+from pyesdb.cluster.upkeep.zones import ZoneRecorder
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.sharing import is_shared, replicas_of, shared_key
 from pyesdb.engine.node.lifecycle.nodes import set_drained, set_zone
@@ -283,7 +283,7 @@ def test_copies_and_logs_follow_the_zones(five: Five, servers: list[LogServer]) 
     zones = dict(zip(order, "xxyyz", strict=True))
     for server, node in zip(servers, five.all, strict=True):
         cluster = server.cluster._replace(zone=zones[server.cluster.node])
-        Zones(cluster, five.placement, node).record()
+        ZoneRecorder(cluster, five.placement, node).record()
     five.nodes.catch_up()
     before = five.move_until(spread)
     five.wait_for_copies(*names)

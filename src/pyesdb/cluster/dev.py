@@ -17,13 +17,7 @@ from pathlib import Path
 
 import msgspec
 
-from pyesdb.cluster.members import (
-    Cluster,
-    Member,
-    check_members,
-    cluster_of,
-    in_url,
-)
+from pyesdb.cluster.members import Cluster, Member, check_members, cluster_of, url_host
 from pyesdb.cluster.nats.ports import LOOPBACK, free_ports
 from pyesdb.cluster.nats.process import PID, find_server_pid
 from pyesdb.cluster.nats.program import find_program
@@ -55,7 +49,7 @@ class LocalNode:
 
     def __init__(self, cluster: Cluster, folder: Path, wrapper: Iterable[str] = ()) -> None:
         self.name = cluster.node
-        self.url = f"pyesdb://{in_url(cluster.own.host)}:{cluster.own.port}"
+        self.url = f"pyesdb://{url_host(cluster.own.host)}:{cluster.own.port}"
         self.data = folder / self.name
         self.log = folder / f"{self.name}.log"
         nodes = ",".join(map(str, cluster.members))

@@ -22,22 +22,18 @@ import msgspec
 
 from pyesdb.api.sync.database import Database
 from pyesdb.cluster.admin.erasure import Erasure
-from pyesdb.cluster.admin.lost_logs import REPORT_EVERY_S, Recovery
-from pyesdb.cluster.admin.status import Overview
+from pyesdb.cluster.admin.lost_logs import REPORT_EVERY_S, LostLogRecovery
+from pyesdb.cluster.admin.status import ClusterAdmin
 from pyesdb.cluster.admin.take_over import (
     TakeOver,
-    check_new,
+    check_no_stores,
     is_unfinished,
     make_logs,
     undo_take_over,
 )
 from pyesdb.cluster.admin.upgrade import begin_at_first_version
-from pyesdb.cluster.admin.vanished_streams import VanishedStreams
-from pyesdb.cluster.logs.catalog_log import (
-    DATABASE,
-    find_catalog,
-    find_or_make_catalog,
-)
+from pyesdb.cluster.admin.vanished_streams import VanishedStreamWatch
+from pyesdb.cluster.logs.catalog_log import DATABASE, find_catalog, find_or_make_catalog
 from pyesdb.cluster.logs.presence import others_with_stores, serve_presence
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Cluster
@@ -47,22 +43,22 @@ from pyesdb.cluster.peers import Peers
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.private_files import write_private
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
-from pyesdb.cluster.upkeep.checks import CLOCK_EVERY_S, EVERY_S, Checks
+from pyesdb.cluster.upkeep.checks import CLOCK_EVERY_S, EVERY_S, PeerChecks
 from pyesdb.cluster.upkeep.damaged_server import check_others_have_logs
 from pyesdb.cluster.upkeep.duplicates import check_no_duplicate
 from pyesdb.cluster.upkeep.health_watch import HealthWatch
-from pyesdb.cluster.upkeep.leadership import Leadership
-from pyesdb.cluster.upkeep.log_generation import LogGeneration
+from pyesdb.cluster.upkeep.leadership import LeadershipTransfer
+from pyesdb.cluster.upkeep.log_generation import GenerationWatch
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber
 from pyesdb.cluster.upkeep.missing_replicas import MissingReplicas
 from pyesdb.cluster.upkeep.moving_logs import EVERY_S as MOVE_EVERY_S
 from pyesdb.cluster.upkeep.moving_logs import LogMover
 from pyesdb.cluster.upkeep.replica_scrubbing import ReplicaScrubber
 from pyesdb.cluster.upkeep.sleeping import PeriodCloser
-from pyesdb.cluster.upkeep.trash import Trash
-from pyesdb.cluster.upkeep.truncation import Truncation
+from pyesdb.cluster.upkeep.trash import TrashScrubber
+from pyesdb.cluster.upkeep.truncation import LogTruncator
 from pyesdb.cluster.upkeep.zones import EVERY_S as ZONE_EVERY_S
-from pyesdb.cluster.upkeep.zones import Zones
+from pyesdb.cluster.upkeep.zones import ZoneRecorder
 from pyesdb.config.load import Config, load
 from pyesdb.embedded.database import node_of, open_directory
 from pyesdb.engine.node import directory
@@ -80,9 +76,9 @@ class JoinedNode(NamedTuple):
     """The parts of a node that has joined its cluster."""
 
     database: Database
-    overview: Overview
+    overview: ClusterAdmin
     peers: Peers
-    recovery: Recovery
+    recovery: LostLogRecovery
     health: HealthWatch
     placement: Placement
 
@@ -126,11 +122,11 @@ def join(
         peers = Peers(cluster, placement)
         stack.callback(peers.close)
         server = LogServer(cluster, base / "log")
-        generation = LogGeneration(base, server, peers)
+        generation = GenerationWatch(base, server, peers)
         generation.follow()
         _start_log_server(server, peers, base, stack)
         stack.enter_context(generation.running())
-        checks = Checks(server, generation.follow)
+        checks = PeerChecks(server, generation.follow)
         checks.wait()
         connection = _connect(server, stack)
         serve_presence(connection, cluster, base)
@@ -142,7 +138,7 @@ def join(
             checks.check_clock()
         replication = _start_replication(server, connection, placement, peers, stack)
         if takeover is not None:
-            check_new(replication, connection, cluster, base)
+            check_no_stores(replication, connection, cluster, base)
             takeover.finish()
             _claim_directory(cluster, base)
         has_log = _find_logs(replication, connection, cluster, base)
@@ -160,12 +156,15 @@ def join(
         )
         node = node_of(database)
         parts = cluster, replication, peers, database
-        overview, truncation = Overview(*parts), Truncation(*parts)
-        recovery = Recovery(cluster, server, connection, replication, peers, database)
-        catalog, zones = CatalogWatch(node, cluster.others, peers), Zones(cluster, placement, node)
+        overview, truncation = ClusterAdmin(*parts), LogTruncator(*parts)
+        recovery = LostLogRecovery(cluster, server, connection, replication, peers, database)
+        catalog, zones = (
+            CatalogWatch(node, cluster.others, peers),
+            ZoneRecorder(cluster, placement, node),
+        )
         moving = LogMover(server, connection, replication, node)
         node.confirm_elsewhere = peers.confirm
-        leadership = Leadership(server, connection, health.heartbeats)
+        leadership = LeadershipTransfer(server, connection, health.heartbeats)
         node.erasure = erasure = Erasure(node, server, replication, peers)
         for name, task, every_s in (
             ("compare nodes", checks.report, EVERY_S),
@@ -187,10 +186,10 @@ def join(
             leadership.running(),
             erasure.running(),
             PeriodCloser(node, replication, peers, cluster.others).running(),
-            VanishedStreams(node, replication, peers, cluster.others).running(),
+            VanishedStreamWatch(node, replication, peers, cluster.others).running(),
             LogScrubber(node, replication, truncation).running(node.periodic_tasks),
             ReplicaScrubber(node, placement).running(),
-            Trash(node, placement, peers).running(),
+            TrashScrubber(node, placement, peers).running(),
             overview.running(),
         ):
             _register_node(node, replication, zones, is_new=marker is None)
@@ -198,14 +197,16 @@ def join(
         catalog.raise_fatal_error()
 
 
-def _register_node(node: Node, replication: Replication, zones: Zones, *, is_new: bool) -> None:
+def _register_node(
+    node: Node, replication: Replication, zones: ZoneRecorder, *, is_new: bool
+) -> None:
     """Record this node's zone in the catalog. A new node also raises the machine version."""
     if is_new:
         begin_at_first_version(node, replication)
     zones.record()
 
 
-def _watch_clock(checks: Checks, health: HealthWatch, leadership: Leadership) -> None:
+def _watch_clock(checks: PeerChecks, health: HealthWatch, leadership: LeadershipTransfer) -> None:
     """While this node's clock is wrong, move its clients and log leadership to other nodes."""
     is_wrong = checks.is_clock_wrong()
     if is_wrong and not health.is_clock_wrong:

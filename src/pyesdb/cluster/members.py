@@ -43,7 +43,7 @@ class Member(NamedTuple):
 
     def __str__(self) -> str:
         """Format the member in the syntax that `parse_members` reads."""
-        return f"{self.name}={in_url(self.host)}:{self.port}:{self.log_port}"
+        return f"{self.name}={url_host(self.host)}:{self.port}:{self.log_port}"
 
 
 class Cluster(NamedTuple):
@@ -161,7 +161,7 @@ def check_members(members: Iterable[Member]) -> tuple[Member, ...]:
     return checked
 
 
-def in_url(host: str) -> str:
+def url_host(host: str) -> str:
     """Format a host for use before a port: an IPv6 address gets brackets."""
     return f"[{host}]" if ":" in host else host
 
@@ -273,7 +273,7 @@ def _check_distinct(members: tuple[Member, ...]) -> None:
             address = member.host.lower(), port
             if address in owners:
                 raise RequestError(
-                    f"{in_url(member.host)}:{port} is given twice, for {owners[address]} and "
+                    f"{url_host(member.host)}:{port} is given twice, for {owners[address]} and "
                     f"{member.name}: every node needs two ports of its own, one for clients and "
                     "one for logs."
                 )

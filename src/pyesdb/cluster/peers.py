@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from pyesdb.client.address import Address
 from pyesdb.client.database import SyncRemoteDatabase, open_server
-from pyesdb.cluster.logs.comparison import has_all
+from pyesdb.cluster.logs.comparison import has_all_entries
 from pyesdb.cluster.members import Cluster, Member
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.remedies import Remedy
@@ -145,7 +145,7 @@ class Peers:
                     replicas = self.ask(member, request)
                 except PyesdbError:
                     return False
-                if not any(replica.kept and has_all(replica, copy) for replica in replicas):
+                if not any(replica.kept and has_all_entries(replica, copy) for replica in replicas):
                     return False
         return True
 

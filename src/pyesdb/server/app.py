@@ -23,7 +23,7 @@ from pyesdb.server.native import session
 
 if TYPE_CHECKING:
     from pyesdb.api.sync.database import Database
-    from pyesdb.server.gateway.handles import Handles
+    from pyesdb.server.gateway.handles import HandlePool
     from pyesdb.server.site import Site
 
 _NO_LIBRARIES = (
@@ -53,17 +53,17 @@ class App:
         self._health = self.service.shared.health
 
     @cached_property
-    def handles(self) -> Handles:
+    def handles(self) -> HandlePool:
         """The database handles of the HTTP API, the console and KurrentDB's clients."""
-        from pyesdb.server.gateway.handles import Handles
+        from pyesdb.server.gateway.handles import HandlePool
 
-        return Handles(self.service)
+        return HandlePool(self.service)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
         match scope["type"]:
             case "websocket":
-                await session.connect(self.service, scope, receive, send)
+                await session.serve_websocket(self.service, scope, receive, send)
             case "http":
                 await Exchange(scope, receive, send, self._health).run(self._serve_http)
             case "lifespan":
@@ -114,7 +114,7 @@ class App:
             return
         accept = dict(scope["headers"]).get(b"accept", b"").decode("latin-1")
         source = self.service.shared.database, self.service.shared.meter
-        response = await asyncio.to_thread(metrics.answer, *source, identity, accept)
+        response = await asyncio.to_thread(metrics.render_metrics, *source, identity, accept)
         await _reply(send, 200, *response)
 
     def close(self) -> None:

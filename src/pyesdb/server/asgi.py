@@ -21,7 +21,7 @@ def forwarded_prefix(scope: Scope) -> str:
     return prefix.decode() if _PREFIX.fullmatch(prefix) else ""
 
 
-def address_of(scope: Scope) -> str:
+def peer_address(scope: Scope) -> str:
     """Return the host and port of the peer, which may be a proxy."""
     host, port = scope.get("client") or ("", 0)
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

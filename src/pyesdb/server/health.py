@@ -27,7 +27,7 @@ GRACE_S = 2.0
 slows down a client that keeps reconnecting to this node."""
 
 
-class Health:
+class HealthMonitor:
     """Holds the `NodeHealth`, and checks the thread pool (`submit`), directory and catalog.
 
     A failed store or a full disk does not fail the check: other stores and reads still work. A

@@ -81,6 +81,6 @@ def listen(host: str, port: int) -> Listener:
     return listener
 
 
-def raise_descriptors() -> int:
+def raise_file_limit() -> int:
     """Raise the limit on open files. Returns the number of clients that the limit allows."""
     return min(CONNECTIONS_MAX, raise_descriptor_limit() // 4)  # stores use up to two thirds

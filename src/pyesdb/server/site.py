@@ -12,13 +12,13 @@ from pyesdb.server.http.application import Api
 
 if TYPE_CHECKING:
     from pyesdb.server.asgi import Receive, Scope, Send
-    from pyesdb.server.gateway.handles import Handles
+    from pyesdb.server.gateway.handles import HandlePool
 
 
 class Site:
     """The ASGI application for all HTTP requests except health checks and metrics."""
 
-    def __init__(self, handles: Handles, origins: frozenset[str]) -> None:
+    def __init__(self, handles: HandlePool, origins: frozenset[str]) -> None:
         self.handles = handles
         self._api = with_cors(origins, Api(self.handles))
         self._console = Console(self.handles)

@@ -14,7 +14,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from pyesdb import NewEvent, operations
 from pyesdb.server.access.rights import Identity
-from pyesdb.server.access.tokens import Tokens
+from pyesdb.server.access.tokens import Authenticator
 from pyesdb.server.calls import service
 from pyesdb.server.gateway import handles
 from tests.support.server.fixtures import database, own_state, server
@@ -103,8 +103,10 @@ def test_the_catalog_is_read_only_for_an_unknown_token(
     monkeypatch.setattr(service, "_CHECK_S", 3600)
     client.get("/name")
     until(site.service._has_current_tokens)
-    reads, read = list[None](), Tokens._read_catalog
-    monkeypatch.setattr(Tokens, "_read_catalog", lambda self: reads.append(None) or read(self))
+    reads, read = list[None](), Authenticator._read_catalog
+    monkeypatch.setattr(
+        Authenticator, "_read_catalog", lambda self: reads.append(None) or read(self)
+    )
     assert [client.get("/name").json() for _ in range(3)] == ["app"] * 3
     assert not reads
     assert client.get("/name", headers={"authorization": "Bearer x"}).text == "unauthenticated"

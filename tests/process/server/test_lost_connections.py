@@ -15,7 +15,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.api.server_outage import Outage
-from pyesdb.server.calls.requests import Requests
+from pyesdb.server.calls.requests import RecentRequests
 from tests.support.server.proxy import Proxy, through_proxy
 from tests.support.server.reading import SOON_S, numbers
 from tests.support.server.tools import serving
@@ -92,7 +92,7 @@ def test_requests_are_carried_out_once_though_another_server_answers(
 
 def test_a_request_that_is_still_worked_on_is_not_begun_again() -> None:
     """The catalog does not know it yet."""
-    requests, answers = Requests(), []
+    requests, answers = RecentRequests(), []
     first, new = requests.get("client", b"id")
     assert new
     again, new = requests.get("client", b"id")

@@ -57,7 +57,7 @@ def truncate(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, database, replication in zip(*parts, strict=True):
         cluster = cluster_of("tests", name, members, "a secret of tests")
         peers: Any = nodes
-        truncation.Truncation(cluster, replication, peers, database).truncate()
+        truncation.LogTruncator(cluster, replication, peers, database).truncate()
 
 
 def firsts(nodes: Nodes) -> dict[str, int]:

@@ -19,7 +19,7 @@ from typing import Any, cast
 from uuid import uuid4
 
 from pyesdb import Database
-from pyesdb.cluster.logs.comparison import has_all
+from pyesdb.cluster.logs.comparison import has_all_entries
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.nats.connection import NatsConnection
@@ -216,6 +216,8 @@ class Nodes:
         for name, database in zip(self.names, self.databases, strict=True):
             backend: Any = database._backend
             found = backend.administer(wanted) if name in hosts else []
-            if name in hosts and not any(each.kept and has_all(each, copy) for each in found):
+            if name in hosts and not any(
+                each.kept and has_all_entries(each, copy) for each in found
+            ):
                 return False
         return True

@@ -8,7 +8,7 @@ from typing import Any
 
 from pyesdb import StoreFailed
 from pyesdb.client.address import Address
-from pyesdb.cluster.admin.status import Overview
+from pyesdb.cluster.admin.status import ClusterAdmin
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.embedded.database import node_of
 from pyesdb.model.access import Secret
@@ -20,12 +20,12 @@ from tests.support.server.proxy import Proxy
 SECRET, PEER = "the secret of the cluster", "the token of the nodes"
 
 
-def overview(nodes: Nodes, number: int = 0) -> Overview:
+def overview(nodes: Nodes, number: int = 0) -> ClusterAdmin:
     """The cluster as one of the nodes sees it."""
     members = [Member(name, "127.0.0.1", 1 + n, 10 + n) for n, name in enumerate(nodes.names)]
     cluster = cluster_of("shop", nodes.names[number], members, "a secret of tests")
     peers: Any = nodes
-    return Overview(cluster, nodes.replications[number], peers, nodes.databases[number])
+    return ClusterAdmin(cluster, nodes.replications[number], peers, nodes.databases[number])
 
 
 def reconfigure(application: Any, **options: Any) -> None:

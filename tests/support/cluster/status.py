@@ -15,12 +15,12 @@ from tests.support.contract.remote import Serving
 MEMBERS = [Member(name, "127.0.0.1", 1 + n, 10 + n) for n, name in enumerate(NAMES)]
 
 
-def of(nodes: Nodes, name: str = "a") -> status.Overview:
+def of(nodes: Nodes, name: str = "a") -> status.ClusterAdmin:
     """The cluster as one of the nodes sees it."""
     cluster = cluster_of("shop", name, MEMBERS, "a secret of tests")
     peers: Any = nodes
     at = NAMES.index(name)
-    return status.Overview(cluster, nodes.replications[at], peers, nodes.databases[at])
+    return status.ClusterAdmin(cluster, nodes.replications[at], peers, nodes.databases[at])
 
 
 @contextmanager

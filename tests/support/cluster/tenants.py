@@ -8,7 +8,7 @@ from typing import Any
 from uuid import uuid4
 
 from pyesdb import NewEvent, OutcomeUnknown, StreamState, Unavailable
-from pyesdb.cluster.admin.vanished_streams import VanishedStreams
+from pyesdb.cluster.admin.vanished_streams import VanishedStreamWatch
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.embedded.database import node_of
@@ -58,11 +58,11 @@ class Tenants:
         stores = self.records.stores_in(self.key)
         return {name for name, incarnation in self.incarnations.items() if incarnation in stores}
 
-    def upkeep(self, number: int = 0) -> VanishedStreams:
+    def upkeep(self, number: int = 0) -> VanishedStreamWatch:
         nodes: Any = self.nodes
         others = [Member(name, LOOPBACK, 0, 0) for name in nodes.names]
         del others[number]
-        return VanishedStreams(self.node(number), nodes.replications[number], nodes, others)
+        return VanishedStreamWatch(self.node(number), nodes.replications[number], nodes, others)
 
     def append(self, version: int, *store_ids: str, node: int = 0) -> None:
         """Append an event once, by default to all stores. Repeat the call while there is no log."""

@@ -12,7 +12,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from pyesdb.cluster.upkeep.sleeping import is_safe
+from pyesdb.cluster.upkeep.sleeping import is_durable
 from pyesdb.engine.log.catalog_periods import CatalogLog, has_missed_close, period_of
 from pyesdb.engine.log.periods import Period
 from pyesdb.engine.sqlite import files
@@ -161,7 +161,7 @@ class World:
 
     def is_synced(self, entry: int, *, needs_all: bool) -> bool:
         copies = {node.name: node.sync() for node in self.running()}
-        return is_safe(entry, "abc", copies, needs_all=needs_all)
+        return is_durable(entry, "abc", copies, needs_all=needs_all)
 
     # -- time
 

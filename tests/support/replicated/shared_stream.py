@@ -182,7 +182,7 @@ class Cluster:
         for _ in range(seconds):
             await asyncio.sleep(1)
             for node in self.running():
-                await node.logs._receiver._check()
+                await node.logs._receiver._poll_streams()
 
     async def until(self, is_reached: Callable[[], object]) -> None:
         for _ in range(200):

@@ -14,7 +14,7 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
-from pyesdb.cluster.admin.short_logs import ShortLogs
+from pyesdb.cluster.admin.short_logs import ShortLogRepair
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import NO_MESSAGE, NO_STREAM, StreamError, StreamMessage
 from pyesdb.cluster.placement import Placement
@@ -171,7 +171,7 @@ class Node:
         logs: Any = Replication(this.connection, Placement(NAMES, self.name, 3), this.cluster)
         logs._pool = Pool()
         self.connection.call(logs._roll_call.listen(), 0)
-        self.short_logs = ShortLogs(this, logs)
+        self.short_logs = ShortLogRepair(this, logs)
         self.log = logs.log("shop", STORE)
         clock = max([entry.time for entry in self.file], default=0)
         self.log.start(len(self.file), clock, self._apply)

@@ -15,7 +15,7 @@ from pyesdb import NewEvent, PyesdbError
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
 from pyesdb.server.gateway.bodies import read_body
-from pyesdb.server.gateway.handles import Handle, Handles
+from pyesdb.server.gateway.handles import Handle, HandlePool
 from pyesdb.server.gateway.streamed import StreamedResponse
 from tests.support.server.tools import Serving
 
@@ -25,7 +25,7 @@ class SmallSite:
 
     def __init__(self, server: Serving) -> None:
         self.service = server.app.service
-        self.handles = Handles(self.service)
+        self.handles = HandlePool(self.service)
         self.work: Callable[[Handle], Awaitable[Any]] | None = None
         """What /do runs."""
         self.active = 0

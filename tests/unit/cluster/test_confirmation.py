@@ -11,7 +11,7 @@ import pytest
 
 from pyesdb import LeaderUnavailable, Unavailable
 from pyesdb.cluster.admin.short_logs import newest_node
-from pyesdb.cluster.logs.confirmation import Extent, Verdict, find_missing, judge, within
+from pyesdb.cluster.logs.confirmation import Extent, Verdict, clamp_to_period, find_missing, judge
 from pyesdb.cluster.logs.roll_call import UNKNOWN, Question, RollCall
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.periods import Progress
@@ -62,7 +62,7 @@ def test_the_verdict_on_node_a(replicas: dict[str, tuple[int, ...]], verdict: Ve
 def test_entries_of_later_periods_are_not_expected_in_a_stream(
     progress: tuple[int, ...], end: int | None, limited: tuple[int, ...]
 ) -> None:
-    assert within(Progress(*progress), 10, end) == limited
+    assert clamp_to_period(Progress(*progress), 10, end) == limited
 
 
 def test_only_a_running_node_of_an_earlier_release_counts_without_an_answer() -> None:

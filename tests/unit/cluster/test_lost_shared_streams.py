@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from pyesdb.cluster.admin import lost_shared_streams
 from pyesdb.cluster.admin.lost_logs import has_same_end
-from pyesdb.cluster.admin.lost_shared_streams import LostSharedStreams, without_stream
+from pyesdb.cluster.admin.lost_shared_streams import SharedStreamRecovery, without_stream
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.parts import PartIndex
@@ -47,7 +47,7 @@ class World:
         patch.setattr(lost_shared_streams, "gather_answers", self._answers_of)
         patch.setattr(lost_shared_streams, "list_copies", lambda *_: ())
         world: Any = self
-        self.upkeep = LostSharedStreams(self.nodes[0], world, world, self.nodes[1:])
+        self.upkeep = SharedStreamRecovery(self.nodes[0], world, world, self.nodes[1:])
 
     def _node(self, name: str) -> SimpleNamespace:
         records = self if name == "a" else SimpleNamespace(abandoned=set())
@@ -111,7 +111,7 @@ class World:
             self.logs[store] = record
         on_done(self.logs[store] is record)
 
-    # -- as `SharedStreams` and `Streams`
+    # -- as `SharedStreams` and `StreamManager`
 
     def status(self, _: str) -> LogStatus:
         return LogStatus(self.state)

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from pyesdb.cluster.logs import new_streams
-from pyesdb.cluster.logs.new_streams import CREATING_MAX, LIFE_US, NewStreams, recordable_until
+from pyesdb.cluster.logs.new_streams import CREATING_MAX, LIFE_US, StreamCreator, recordable_until
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import is_shared, replicas_of
 from pyesdb.engine.node.replication import NewStream
@@ -19,7 +19,7 @@ class JetStream:
         self.requests: asyncio.Queue[tuple[str, asyncio.Future[None]]] = asyncio.Queue()
         self.deleted: asyncio.Queue[str] = asyncio.Queue()
         existing = Mock(prefix="pyesdb", request_deletion=self.deleted.put)
-        self.streams = NewStreams(Mock(ask=self._create), Placement("abc", "a", 3), existing)
+        self.streams = StreamCreator(Mock(ask=self._create), Placement("abc", "a", 3), existing)
 
     async def _create(self, subject: str, config: dict[str, Any]) -> dict[str, Any]:
         answer = asyncio.get_running_loop().create_future()
@@ -33,7 +33,7 @@ class JetStream:
 
 @pytest.mark.parametrize("shares", [False, True])
 def test_a_key_has_the_kind_and_the_expiry_of_its_stream(shares: bool) -> None:
-    stream = new_streams.name_stream(5_000_000, 5, is_shared=shares)
+    stream = new_streams.new_stream_key(5_000_000, 5, is_shared=shares)
     assert recordable_until(stream.key) == stream.until == 5_000_000 + LIFE_US
     assert is_shared(stream.key) is shares
     assert not shares or replicas_of(stream.key) == 5

@@ -12,7 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.upkeep.trash import Trash, missing_replicas
+from pyesdb.cluster.upkeep.trash import TrashScrubber, missing_replicas
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.backups.backup import find_in_trash, write_trash_backup
 from pyesdb.model.results import CopyState
@@ -51,6 +51,6 @@ def test_a_store_that_leaves_the_trash_during_its_copy_does_not_return(
                 db.erase_from_trash("shop")
 
         peers: Any = SimpleNamespace(fetch_removed=fetch)
-        Trash(node, Placement("a", "a", 1), peers).check()
+        TrashScrubber(node, Placement("a", "a", 1), peers).check()
         assert list(node.layout.trash.iterdir()) == ([] if is_erased else [file.parent])
         assert not list(node.layout.drafts.iterdir())

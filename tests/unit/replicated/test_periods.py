@@ -245,8 +245,8 @@ def test_only_equal_copies_of_its_own_nodes_replace_a_stream(
         node: CopyState("shop", STORE, entry, chain.hex(), marks={entry: chain})
         for node, (entry, chain) in copies.items()
     }
-    assert sleeping.is_safe(5, "abc", found, needs_all=True) is of_all
-    assert sleeping.is_safe(5, "abc", found, needs_all=False) is of_most
+    assert sleeping.is_durable(5, "abc", found, needs_all=True) is of_all
+    assert sleeping.is_durable(5, "abc", found, needs_all=False) is of_most
 
 
 @pytest.mark.parametrize("wakes", [False, True])

@@ -134,7 +134,7 @@ async def upload(body: bytes, step: int) -> tuple[dict[str, str], bytes]:
         for start in range(0, len(body), step):
             yield body[start : start + step]
 
-    fields, file = await uploads.read("multipart/form-data; boundary=edge", parts())
+    fields, file = await uploads.read_upload("multipart/form-data; boundary=edge", parts())
     return fields, b"".join([part async for part in file])
 
 

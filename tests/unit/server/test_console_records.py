@@ -9,7 +9,7 @@ import pyesdb
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model.errors import RateLimited
 from pyesdb.runtime.telemetry import clock
-from pyesdb.server.access.audit import record_for
+from pyesdb.server.access.audit import record_user_action
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.console import audit_log
 
@@ -23,8 +23,8 @@ def test_an_entry_needs_version_4_and_keeps_the_placement(
         placement = node.catalog.placement()
         with monkeypatch.context() as patch:
             patch.setattr(Applier, "next_machine", 3)
-            record_for(node, Identity("ops"), "$action-shop", "Before", {})
-        record_for(node, Identity("ops"), "$action-shop", "After", {})
+            record_user_action(node, Identity("ops"), "$action-shop", "Before", {})
+        record_user_action(node, Identity("ops"), "$action-shop", "After", {})
         assert [entry.type for entry in db.audit(store_id="shop")] == ["After"]
         assert node.catalog.placement() is placement  # computing it visits all stores
 

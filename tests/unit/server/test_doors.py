@@ -18,7 +18,7 @@ import pyesdb
 from pyesdb import operations
 from pyesdb.client.address import parse
 from pyesdb.model.errors import AccessDenied
-from pyesdb.server.access.audit import Refusals
+from pyesdb.server.access.audit import RefusalRecorder
 from pyesdb.server.access.tokens import check_browser
 from tests.support.server.tools import events, serving
 
@@ -100,7 +100,7 @@ def test_refusals_are_merged(database: Any) -> None:
             if n % 100 == 0:
                 await asyncio.sleep(0.001)  # it may write an event
 
-    refusals = Refusals(database._backend.node)
+    refusals = RefusalRecorder(database._backend.node)
     asyncio.run(strangers())
     refusals.close()
     found = events(database, "AccessRefused")

@@ -183,17 +183,17 @@ def test_converted_pages_make_a_token_expensive_and_its_requests_take_turns(
     clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(traffic, "time", clock)
-    everyone = shares.Shares(ThreadPoolExecutor(1), 10)
+    everyone = shares.TokenShares(ThreadPoolExecutor(1), 10)
     noisy, quiet = (traffic.Traffic(everyone, Mock()) for _ in range(2))
     quiet.share.on_calls_started(300)
     quiet.share.on_call_ended(300)
 
     async def finished_together() -> int:
-        requests = [asyncio.create_task(noisy.step_if_expensive()) for _ in range(20)]
+        requests = [asyncio.create_task(noisy.yield_if_expensive()) for _ in range(20)]
         await requests[0]
         return sum(request.done() for request in requests)
 
     assert asyncio.run(finished_together()) == 20
-    noisy.count_conversion(1 << 20)
+    noisy.charge_conversion(1 << 20)
     assert asyncio.run(finished_together()) == 1
     assert not quiet.share.is_expensive()

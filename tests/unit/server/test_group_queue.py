@@ -2,7 +2,12 @@
 
 from unittest.mock import Mock
 
-from pyesdb.server.kurrent.group_queue import RESERVED_CHECKS, Delivery, EventQueue, Reservations
+from pyesdb.server.kurrent.group_queue import (
+    RESERVED_CHECKS,
+    Delivery,
+    EventQueue,
+    SlotReservations,
+)
 
 
 def queue_with(position: int) -> EventQueue:
@@ -12,7 +17,7 @@ def queue_with(position: int) -> EventQueue:
 
 
 def test_a_reservation_follows_its_key_to_another_queue() -> None:
-    reservations, previous, current = Reservations(), queue_with(2), queue_with(3)
+    reservations, previous, current = SlotReservations(), queue_with(2), queue_with(3)
     reservations.add(1, "key", previous)
     assert (previous.first, current.first) == (None, current.deliveries[3])
     reservations.move("key", current)
@@ -22,7 +27,7 @@ def test_a_reservation_follows_its_key_to_another_queue() -> None:
 
 
 def test_a_reservation_expires_if_its_event_does_not_return() -> None:
-    reservations, queue = Reservations(), queue_with(2)
+    reservations, queue = SlotReservations(), queue_with(2)
     reservations.add(1, "", queue)
     for _ in range(RESERVED_CHECKS):
         assert queue.first is None

@@ -56,7 +56,7 @@ def test_commands_that_arrive_together_keep_their_order_if_the_catalog_halts_bet
         Mock(is_large=False, message=Mock(kind="command", store="shop")) for _ in range(3)
     ]
     caller = Mock(_is_halted=Mock(side_effect=[False, True, True]))
-    caller._history.holds.return_value = False
+    caller._history.defer_call.return_value = False
     caller._commands = Mock(start=steps.extend, forward_halted=lambda: steps.append("passed on"))
     caller._router.try_forward = lambda call, is_halted: is_halted and not steps.append(call)
     Caller._begin(caller, calls)

@@ -5,8 +5,8 @@ from typing import Any, get_args
 import pytest
 
 import pyesdb
-from pyesdb.cluster.admin.lost_logs import Recovery
-from pyesdb.cluster.admin.status import Overview
+from pyesdb.cluster.admin.lost_logs import LostLogRecovery
+from pyesdb.cluster.admin.status import ClusterAdmin
 from pyesdb.embedded.handlers import HANDLERS
 from pyesdb.engine.node.statistics import StoreSampler
 from pyesdb.model import administration as a
@@ -15,7 +15,7 @@ from pyesdb.wire import files
 
 def test_each_request_has_one_handler() -> None:
     kinds = [handler.kind for handler in HANDLERS] + list(get_args(files.TransferRequest))
-    for owner in StoreSampler, Overview, Recovery:
+    for owner in StoreSampler, ClusterAdmin, LostLogRecovery:
         kinds += [handler.kind for handler in object.__new__(owner).handlers()]
     assert sorted(kinds, key=str) == sorted(a.Request.__subclasses__(), key=str)
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 import pytest
 
 from pyesdb.server.calls import requests
-from pyesdb.server.calls.requests import Requests, RunningRequest
+from pyesdb.server.calls.requests import RecentRequests, RunningRequest
 
 
-def answered(kept: Requests, number: int) -> RunningRequest:
+def answered(kept: RecentRequests, number: int) -> RunningRequest:
     request, _ = kept.get("client", b"%d" % number)
     request.answer(b"")
     return request
 
 
-def is_known(kept: Requests, number: int) -> bool:
+def is_known(kept: RecentRequests, number: int) -> bool:
     return ("client", b"%d" % number) in kept._by_id
 
 
@@ -22,7 +22,7 @@ def test_the_oldest_answers_make_room_and_running_requests_stay(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(requests, "KEPT_MAX", 4)
-    kept = Requests()
+    kept = RecentRequests()
     kept.get("client", b"0")
     for number in range(1, 10):
         answered(kept, number)
@@ -30,7 +30,7 @@ def test_the_oldest_answers_make_room_and_running_requests_stay(
 
 
 def test_expired_answers_are_forgotten() -> None:
-    kept = Requests()
+    kept = RecentRequests()
     for request in [answered(kept, number) for number in range(3)][:2]:
         request.answered -= requests.KEPT_S + 1
     answered(kept, 3)

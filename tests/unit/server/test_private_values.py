@@ -17,7 +17,7 @@ from pyesdb.engine.node.lifecycle import listing
 from pyesdb.engine.sqlite.errors import translate
 from pyesdb.engine.store.writing import group_commit
 from pyesdb.model.error_text import message_of
-from pyesdb.server.access.paths import Paths
+from pyesdb.server.access.paths import PathRedactor
 from pyesdb.server.access.rights import Identity
 from pyesdb.wire import messages
 from pyesdb.wire.errors import decode_error
@@ -155,6 +155,6 @@ def test_a_directory_whose_name_looks_like_a_process(
         monkeypatch.undo()
         with pytest.raises(pyesdb.StoreNotFound) as caught:
             db.get_store_status(MINE)
-        paths, tenant = Paths(node), Identity("tenant", (MINE,), frozenset(["read"]))
+        paths, tenant = PathRedactor(node), Identity("tenant", (MINE,), frozenset(["read"]))
         assert paths.text(reason, tenant) == "a file of the server ~ 12 ~"
         assert str(paths.error(caught.value, tenant)).endswith(": a file of the server ~ 12 ~")

@@ -12,7 +12,7 @@ from pyesdb.model import queries as q
 from pyesdb.model.access import all_rights
 from pyesdb.model.errors import AccessDenied
 from pyesdb.model.names import SYSTEM
-from pyesdb.server.access.rights import Identity, needs
+from pyesdb.server.access.rights import Identity, required_rights
 from pyesdb.wire import files
 
 SHOWN_IN_PART = {
@@ -38,7 +38,7 @@ def made(kind: type[Any]) -> Any:
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: f"{kind.__module__}.{kind.__name__}")
 def test_a_client_without_rights_may_do_nothing(kind: type[Any]) -> None:
     assert files.WriteBackup in a.Request.__subclasses__()
-    wanted = needs(made(kind), "tenant-8")
+    wanted = required_rights(made(kind), "tenant-8")
     if kind.__name__ in SHOWN_IN_PART | OF_A_TRANSFER and not wanted:
         return
     with pytest.raises(AccessDenied):
@@ -63,7 +63,7 @@ def test_a_right_allows_exactly_the_expected_requests(right: Any) -> None:
     allowed = {
         kind.__name__
         for kind in (*a.Request.__subclasses__(), *a.Job.__subclasses__())
-        if all(client.may(*need) for need in needs(made(kind), "tenant-8"))
+        if all(client.may(*need) for need in required_rights(made(kind), "tenant-8"))
     }
     for_all = (SHOWN_IN_PART | OF_A_TRANSFER) - {"Audit"}  # this audit names a store
     assert allowed == for_all.union(*(ON_ITS_STORE.get(each, ()) for each in client.rights))
@@ -73,8 +73,8 @@ def test_a_call_that_declares_no_right_needs_an_administrator() -> None:
     manager = Identity("manager", ("*",), all_rights(["manage"]))
     of_a_store = a.SetCopyAside("tenant-8", 1)
     assert "RIGHT" not in vars(a.SetCopyAside)
-    assert needs(of_a_store, "tenant-8") == [("admin", SYSTEM)]
+    assert required_rights(of_a_store, "tenant-8") == [("admin", SYSTEM)]
     for unlisted in (a.Request(), a.Job(), of_a_store, a.VerifyCatalog(), object()):
         with pytest.raises(AccessDenied, match="may not administer"):
-            manager.check(needs(unlisted, "tenant-8"))
-        Identity("admin").check(needs(unlisted, "tenant-8"))
+            manager.check(required_rights(unlisted, "tenant-8"))
+        Identity("admin").check(required_rights(unlisted, "tenant-8"))

@@ -17,9 +17,9 @@ from pyesdb.engine.node import statistics
 from pyesdb.model import monitoring as m
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import visible
-from pyesdb.server.calls.shared import ServiceOptions, Shared
+from pyesdb.server.calls.shared import ServiceOptions, SharedState
 from pyesdb.server.monitoring import sampler as module
-from pyesdb.server.monitoring.sampler import Sampler, pause_s
+from pyesdb.server.monitoring.sampler import Sampler, sample_interval_s
 from pyesdb.wire import codec
 
 ADMIN, TENANT = Identity("admin"), Identity("tenant", ("a*",), frozenset(["read"]))
@@ -27,7 +27,7 @@ ADMIN, TENANT = Identity("admin"), Identity("tenant", ("a*",), frozenset(["read"
 
 class Server:
     def __init__(self, database: Any) -> None:
-        self.shared = Shared(database._backend, ServiceOptions({}))
+        self.shared = SharedState(database._backend, ServiceOptions({}))
         self.sample = self.shared.sampler.sample
 
     def ask(self, request: Any, identity: Identity = ADMIN) -> Any:
@@ -242,12 +242,14 @@ def test_requests_do_not_keep_reading_a_slow_store(
 
 
 def test_sampling_takes_two_percent_of_a_core() -> None:
-    assert pause_s(0.001, "idle", is_watched=False) == 15
-    assert pause_s(0.001, "changed", is_watched=True) == 3
+    assert sample_interval_s(0.001, "idle", is_watched=False) == 15
+    assert sample_interval_s(0.001, "changed", is_watched=True) == 3
     assert (
-        pause_s(1.0, "changed", is_watched=True) == pause_s(1.0, "backlog", is_watched=False) == 50
+        sample_interval_s(1.0, "changed", is_watched=True)
+        == sample_interval_s(1.0, "backlog", is_watched=False)
+        == 50
     )
-    assert pause_s(1.0, "idle", is_watched=False) == 500
+    assert sample_interval_s(1.0, "idle", is_watched=False) == 500
 
 
 def test_the_server_measures_its_calls(served: Server, clock: Any) -> None:

@@ -13,7 +13,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.model.access import new_secret
-from pyesdb.server.access.tokens import Tokens
+from pyesdb.server.access.tokens import Authenticator
 from tests.support.server.tools import Serving, events, serving
 
 
@@ -218,7 +218,7 @@ def test_the_secret_of_a_cluster_makes_the_first_token(database: Any) -> None:
 def test_it_is_refused_when_others_can_read_it(
     database: Any, scheme: str, host: str, in_clear: bool, accepted: bool
 ) -> None:
-    tokens = Tokens(database._backend.node, cluster="secret", cluster_in_clear=in_clear)
+    tokens = Authenticator(database._backend.node, cluster="secret", cluster_in_clear=in_clear)
     headers = [(b"host", b"192.0.2.1"), (b"authorization", b"Bearer secret")]
     asked = tokens.identify({"scheme": scheme, "client": (host, 1), "headers": headers})
     if accepted:

@@ -16,7 +16,7 @@ from pyesdb import NewEvent, operations, select
 from pyesdb.client.connection import StoreHistory
 from pyesdb.client.websocket import WebSocket
 from pyesdb.server.calls import caller as server_side
-from pyesdb.server.calls.requests import Requests
+from pyesdb.server.calls.requests import RecentRequests
 from pyesdb.wire import messages
 from tests.support.server.tools import Serving, serving
 from tests.support.server.waiting_call import Caller
@@ -203,7 +203,7 @@ def test_a_request_does_not_meet_its_own_success_after_a_restart(
 
         def lose(_: bytes) -> None:
             link.receive = receive
-            service._handlers.requests._running = Requests()
+            service._handlers.requests._running = RecentRequests()
             link.reconnector.hang_up()
 
         link.receive = lose

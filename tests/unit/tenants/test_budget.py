@@ -15,7 +15,7 @@ from pyesdb.engine.node.upkeep import budget, resources
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.operations.backup_schedule import BackupSchedule
 from pyesdb.operations.scavenge_schedule import ScavengeSchedule
-from pyesdb.server.monitoring.metrics import Meter, Metrics
+from pyesdb.server.monitoring.metrics import CallMeter, MetricsCollector
 from tests.support.scale.tools import node_of, open_ids, runtime_of, store_files, written_stores
 
 
@@ -132,7 +132,7 @@ def test_frequent_evictions_are_counted_and_cause_one_warning(
         store.append("s", NewEvent("E"))
     [warning] = caplog.messages
     assert advice in warning
-    metrics = Metrics(Meter(()), [], "", clients=None, budget=limits).collect()
+    metrics = MetricsCollector(CallMeter(()), [], "", clients=None, budget=limits).collect()
     values = {(s.name, *s.labels.values()): s.value for family in metrics for s in family.samples}
     assert (values["pyesdb_evictions_total", limit], values["pyesdb_stores_open",]) == (10, 2)
 

@@ -110,7 +110,7 @@ def serve(
     from pyesdb.server.access.login_link import LoginLink
     from pyesdb.server.access.origins import check_origins
     from pyesdb.server.calls.shared import ServiceOptions
-    from pyesdb.server.listening import listen, raise_descriptors
+    from pyesdb.server.listening import listen, raise_file_limit
     from pyesdb.server.monitoring.logs import logging_to_stderr
     from pyesdb.server.running import Server
     from pyesdb.server.systemd import notify
@@ -125,7 +125,7 @@ def serve(
     certificate = _load_certificate(cluster, host, tls_cert, tls_key, insecure)
     with ExitStack() as stack:
         stack.enter_context(logging_to_stderr(form))
-        clients_max = raise_descriptors()
+        clients_max = raise_file_limit()
         db, joined = stack.enter_context(_open_database(cluster))
         unguarded = cluster is None and not operations.tokens(db)
         if unguarded and not (on_loopback or insecure):

@@ -233,7 +233,7 @@ class Erasure:
                 replication.streams.stream_of(0, Period(key, 0))
                 for key in replication.streams.stream_names()
             }
-            if (files := leftovers.find(server, names)) is not None:
+            if (files := leftovers.find_files(server, names)) is not None:
                 left = {key: path for key, path in files.items() if left is None or key in left}
             return left == {}
 

@@ -85,7 +85,7 @@ _Records = tuple[LogRecord, LogRecord]
 """The record of a lost log, and the one that replaces it."""
 
 
-class Recovery:
+class LostLogRecovery:
     """Determines which logs are lost, and creates new logs for their stores."""
 
     def __init__(

@@ -62,7 +62,7 @@ def without_stream(
     return rest if best.node and best.entry >= rest.first else None
 
 
-class LostSharedStreams:
+class SharedStreamRecovery:
     """Finds lost shared streams without visiting their stores. `others` are the other nodes."""
 
     def __init__(

@@ -41,7 +41,7 @@ def newest_node(nodes: Collection[str], replicas: Mapping[str, Progress]) -> str
     return node
 
 
-class ShortLogs:
+class ShortLogRepair:
     """Replaces the short streams for which this node has the newest replica."""
 
     def __init__(self, node: Context, replication: Replication) -> None:

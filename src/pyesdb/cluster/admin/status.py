@@ -24,7 +24,7 @@ from pyesdb.cluster.certificates import certificate_problem, certificate_warning
 from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.streams import LogSize
-from pyesdb.cluster.members import Cluster, Member, in_url
+from pyesdb.cluster.members import Cluster, Member, url_host
 from pyesdb.cluster.peers import SILENT, Peers, ask_each, gather_answers
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upkeep.checks import CLOCK_S
@@ -85,7 +85,7 @@ class _NodeReport(NamedTuple):
     raft_group: str
 
 
-class Overview:
+class ClusterAdmin:
     """Answers requests about the cluster, and records when each node last answered."""
 
     def __init__(
@@ -104,7 +104,7 @@ class Overview:
     def running(self) -> Generator[None]:
         """Poll the other nodes in the background while the `with` block runs."""
         tasks, others = node_of(self._database).periodic_tasks, self._cluster.others
-        with tasks.running("overview", lambda: ask_each(others, self._poll, ASK_S), WATCH_S):
+        with tasks.running("overview", lambda: ask_each(others, self._poll_node, ASK_S), WATCH_S):
             tasks.run_soon("overview")
             yield
 
@@ -171,7 +171,7 @@ class Overview:
 
     def describe(self, pattern: str) -> ClusterState:
         """Return the state of the nodes, and of the stores whose ids match a pattern."""
-        reports = ask_each(self._cluster.others, self._poll, ASK_S)
+        reports = ask_each(self._cluster.others, self._poll_node, ASK_S)
         running = [
             peer for peer in self._cluster.others if isinstance(reports[peer.name], _NodeReport)
         ]
@@ -362,7 +362,7 @@ class Overview:
                 )
         return tuple(stores)
 
-    def _poll(self, member: Member) -> _NodeReport:
+    def _poll_node(self, member: Member) -> _NodeReport:
         """Ask a node for its version and its clock."""
         began = now_us()
         state = self._peers.ask(member, DescribeServer(), ASK_S)
@@ -378,7 +378,7 @@ class Overview:
         return report
 
     def _node(self, member: Member, answer: _NodeReport | PyesdbError | None) -> NodeState:
-        address = f"{in_url(member.host)}:{member.port}"
+        address = f"{url_host(member.host)}:{member.port}"
         if answer is None:  # the member is this node
             own = self._backend(member.name).administer(DescribeServer())
             return NodeState(member.name, address, None, own.version, 0.0, "", machine=own.machine)

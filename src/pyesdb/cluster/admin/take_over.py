@@ -23,12 +23,7 @@ from pathlib import Path
 
 import msgspec
 
-from pyesdb.cluster.logs.catalog_log import (
-    DATABASE,
-    delete_logs,
-    find_catalog,
-    find_leftover_logs,
-)
+from pyesdb.cluster.logs.catalog_log import DATABASE, delete_logs, find_catalog, find_leftover_logs
 from pyesdb.cluster.logs.presence import others_with_stores
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Cluster
@@ -276,7 +271,7 @@ def _read_plan(base: Path) -> list[PlannedLog]:
         return msgspec.json.decode((base / PLAN).read_bytes(), type=list[PlannedLog])
 
 
-def check_new(
+def check_no_stores(
     replication: Replication, connection: NatsConnection, cluster: Cluster, base: Path
 ) -> None:
     """Raise InvalidConfig if the cluster, or another node, has stores."""

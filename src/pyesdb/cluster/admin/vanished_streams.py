@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 
-from pyesdb.cluster.admin.lost_shared_streams import LostSharedStreams
-from pyesdb.cluster.admin.short_logs import ShortLogs
+from pyesdb.cluster.admin.lost_shared_streams import SharedStreamRecovery
+from pyesdb.cluster.admin.short_logs import ShortLogRepair
 from pyesdb.cluster.logs.comparison import ended_record
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Member
@@ -34,7 +34,7 @@ _ASK_S = 5.0
 _STUCK = State.GONE, State.NO_LEADER, State.FULL, State.SHORT
 
 
-class VanishedStreams:
+class VanishedStreamWatch:
     """A task that ends the periods whose streams have vanished. `others` are the other nodes."""
 
     def __init__(
@@ -47,8 +47,8 @@ class VanishedStreams:
         self._replication = replication
         self._peers = peers
         self._others = others
-        self._short_logs = ShortLogs(node, replication)
-        self._shared = LostSharedStreams(node, replication, peers, others)
+        self._short_logs = ShortLogRepair(node, replication)
+        self._shared = SharedStreamRecovery(node, replication, peers, others)
         self._missed: set[Period] = set()
         """The periods whose streams were missing in the previous round."""
         self._reported: set[Period] = set()
@@ -103,7 +103,7 @@ class VanishedStreams:
     def _end_or_report(self, incarnation: int, record: LogRecord) -> None:
         store_id, period = self._node.catalog.id_of(incarnation), record.periods[-1]
         try:
-            self._end(store_id, incarnation, record)
+            self._end_period(store_id, incarnation, record)
         except DatabaseClosed:
             raise
         except PyesdbError as error:
@@ -113,7 +113,7 @@ class VanishedStreams:
                     "Store %s has lost its stream, and takes no writes: %s", store_id, error
                 )
 
-    def _end(self, store_id: str, incarnation: int, record: LogRecord) -> None:
+    def _end_period(self, store_id: str, incarnation: int, record: LogRecord) -> None:
         """Ask the catalog to record that the open period has ended. Raises Unavailable."""
         until = self._records.now() + ANSWER_US
         request = AbandonStream(store_id, incarnation, record.periods[-1].stream)

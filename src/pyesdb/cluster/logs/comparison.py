@@ -222,7 +222,7 @@ def _may_be_prefix(replica: CopyState, other: CopyState) -> bool:
     return replica.entry <= other.entry and have_same_history(replica, other) is not False
 
 
-def has_all(one: CopyState, other: CopyState) -> bool:
+def has_all_entries(one: CopyState, other: CopyState) -> bool:
     """True if the replica `one` is usable and contains every entry of the replica `other`."""
     if one.incarnation != other.incarnation or one.problem or one.entry < other.entry:
         return False

@@ -40,7 +40,7 @@ class Verdict(Enum):
     """The node stops, because its replica and another replica have applied different entries."""
 
 
-def within(progress: Progress, after: int, end: int | None) -> Progress:
+def clamp_to_period(progress: Progress, after: int, end: int | None) -> Progress:
     """Limit a replica's progress to the period that begins after entry `after`.
 
     `end` is the period's last entry, if the catalog has recorded one.

@@ -23,7 +23,7 @@ VALID_S = 5.0
 """How long an announcement remains valid."""
 
 
-class FullServers:
+class FullServerTracker:
     """Announces that this node's server is full, and receives the announcements of all nodes."""
 
     def __init__(self, connection: NatsConnection) -> None:

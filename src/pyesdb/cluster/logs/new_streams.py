@@ -1,6 +1,6 @@
 """Creates the streams in which periods begin.
 
-Invariants of the keys that `name_stream` chooses:
+Invariants of the keys that `new_stream_key` chooses:
 - A key is requested once. A late request would otherwise bring a deleted stream back, empty.
 - A key contains the time until which the catalog may record the stream. After that time, any
   node may delete a stream that is not recorded (`upkeep.unused_streams`).
@@ -17,18 +17,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from pyesdb.cluster.logs.stream_info import (
-    has_majority,
-)
-from pyesdb.cluster.logs.streams import Streams
+from pyesdb.cluster.logs.stream_info import has_majority
+from pyesdb.cluster.logs.streams import StreamManager
 from pyesdb.cluster.nats.configuration import placement_on
-from pyesdb.cluster.nats.connection import (
-    API_S,
-    NO_SERVERS,
-    NO_STREAM,
-    NatsConnection,
-    StreamError,
-)
+from pyesdb.cluster.nats.connection import API_S, NO_SERVERS, NO_STREAM, NatsConnection, StreamError
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import shared_key
 from pyesdb.engine.node.replication import NewStream
@@ -57,7 +49,7 @@ def recordable_until(key: str) -> int | None:
     return match and int(match[1], 16) * 1_000_000
 
 
-def name_stream(now: int, replicas: int, *, is_shared: bool) -> NewStream:
+def new_stream_key(now: int, replicas: int, *, is_shared: bool) -> NewStream:
     """Choose the key of a stream, given the catalog's time (us)."""
     seconds = (now + LIFE_US) // 1_000_000
     unique = f"{seconds:x}x{secrets.token_hex(8)}"
@@ -65,10 +57,12 @@ def name_stream(now: int, replicas: int, *, is_shared: bool) -> NewStream:
     return NewStream(key, seconds * 1_000_000)
 
 
-class NewStreams:
+class StreamCreator:
     """Creates NATS streams. All methods except `config` run on the connection's thread."""
 
-    def __init__(self, connection: NatsConnection, placement: Placement, streams: Streams) -> None:
+    def __init__(
+        self, connection: NatsConnection, placement: Placement, streams: StreamManager
+    ) -> None:
         self._connection = connection
         self._placement = placement
         self._streams = streams
@@ -80,7 +74,7 @@ class NewStreams:
     async def create(self, now: Callable[[], int], replicas: int, *, is_shared: bool) -> NewStream:
         """Create an empty stream. `now()` is the catalog's time (us). Raises Unavailable."""
         async with self._turns:
-            stream = name_stream(now(), replicas, is_shared=is_shared)
+            stream = new_stream_key(now(), replicas, is_shared=is_shared)
             config = self.config(stream.key, replicas, 1 + secrets.randbelow(1000))
             request = asyncio.ensure_future(self._create_placed(config))
             await asyncio.wait([request], timeout=STUCK_S)

@@ -13,16 +13,10 @@ from typing import Any, NamedTuple
 
 from nats.aio.msg import Msg
 
-from pyesdb.cluster.logs.stream_info import (
-    has_majority,
-)
+from pyesdb.cluster.logs.stream_info import has_majority
 from pyesdb.cluster.logs.stream_log import StreamLink, StreamLog
-from pyesdb.cluster.logs.streams import Streams
-from pyesdb.cluster.nats.connection import (
-    API_S,
-    NatsConnection,
-    to_stream_message,
-)
+from pyesdb.cluster.logs.streams import StreamManager
+from pyesdb.cluster.nats.connection import API_S, NatsConnection, to_stream_message
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.model.errors import Unavailable
@@ -50,11 +44,11 @@ class _Outage(NamedTuple):
     """Whether a check has found that the outage has lasted longer than STALE_S."""
 
 
-class Receiver:
+class EntryReceiver:
     """Routes entries on the connection's thread. Other threads may read its public attributes."""
 
     def __init__(
-        self, connection: NatsConnection, streams: Streams, last_entry: Callable[[int], int]
+        self, connection: NatsConnection, streams: StreamManager, last_entry: Callable[[int], int]
     ) -> None:
         self._connection = connection
         self._streams = streams
@@ -141,20 +135,20 @@ class Receiver:
         """Repeat the requests that were lost with the connection, and find the missed entries."""
         for log in self.logs.values():
             log.resend()
-        self._connection.start(self._check())
+        self._connection.start(self._poll_streams())
 
     async def _check_periodically(self) -> None:
         while True:
             await asyncio.sleep(_CHECK_S)
             try:
                 if time.monotonic() >= self._check_at:
-                    await self._check()
+                    await self._poll_streams()
             except Unavailable as error:
                 logger.debug("The logs cannot be listed: %s", error)
             except Exception:  # noqa: BLE001  (a lost entry would never be noticed)
                 logger.exception("Comparing the logs failed.")
 
-    async def _check(self) -> None:
+    async def _poll_streams(self) -> None:
         """Pass each stream's state to its log, so that the log reads any entries that it missed."""
         self._check_at = time.monotonic() + len(self.logs) / _CHECKED_PER_S
         unchecked = dict(self.logs)

@@ -10,20 +10,15 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Protocol
 
-from pyesdb.cluster.logs.new_streams import NewStreams
-from pyesdb.cluster.logs.receiver import STALE_S, Receiver
+from pyesdb.cluster.logs.new_streams import StreamCreator
+from pyesdb.cluster.logs.receiver import STALE_S, EntryReceiver
 from pyesdb.cluster.logs.roll_call import Question, RollCall
 from pyesdb.cluster.logs.shared_stream import StreamContext
 from pyesdb.cluster.logs.shared_streams import SharedStreams
 from pyesdb.cluster.logs.stream_check import StreamCheck
 from pyesdb.cluster.logs.stream_log import StreamLog
-from pyesdb.cluster.logs.streams import Streams
-from pyesdb.cluster.nats.connection import (
-    API_S,
-    NO_STREAM,
-    NatsConnection,
-    StreamError,
-)
+from pyesdb.cluster.logs.streams import StreamManager
+from pyesdb.cluster.nats.connection import API_S, NO_STREAM, NatsConnection, StreamError
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.catalog_periods import SUCCESSOR, preceding_close
 from pyesdb.engine.log.contract import Log, State
@@ -75,9 +70,9 @@ class Replication:
         self._connection = connection
         self._peers = peers
         self.placement = placement
-        self.streams = Streams(connection, placement, prefix, self.last_entry)
-        self._new_streams = NewStreams(connection, placement, self.streams)
-        self._receiver = Receiver(connection, self.streams, self.last_entry)
+        self.streams = StreamManager(connection, placement, prefix, self.last_entry)
+        self._new_streams = StreamCreator(connection, placement, self.streams)
+        self._receiver = EntryReceiver(connection, self.streams, self.last_entry)
         self._roll_call = RollCall(connection, placement, prefix, self._answer_roll_call)
         self._read_progress: Callable[[str, int], Progress] | None = None
         self._pool = Relay("pyesdb-apply")

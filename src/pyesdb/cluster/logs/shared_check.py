@@ -50,7 +50,7 @@ class _UnconfirmedPeriod:
         """Whether the period has lacked entries for so long that it must be ended."""
 
 
-class SharedCheck:
+class SharedStreamCheck:
     """Decides which held logs of a stream may continue. It runs on the connection's thread.
 
     `recorded_end(period)` returns the period's last entry, if the catalog has recorded one.
@@ -78,12 +78,12 @@ class SharedCheck:
         doubt = self._doubts.get(period)
         return doubt.since if doubt else None
 
-    def interrupt(self) -> None:
+    def reset_verdicts(self) -> None:
         """Reset all verdicts, because the stream's leader may have changed."""
         for doubt in self._doubts.values():
             doubt.has_verdict, doubt.short_since, doubt.is_lost = False, None, False
 
-    def take_warnings(self, question: SharedQuestion) -> bool:
+    def record_warnings(self, question: SharedQuestion) -> bool:
         """Record a peer's reports of lost entries in confirmed periods. Return True if any."""
         is_warned = False
         for period, _, missing in question.periods:

@@ -19,7 +19,7 @@ from typing import NamedTuple
 import msgspec
 
 from pyesdb.cluster.logs.roll_call import RollCall
-from pyesdb.cluster.logs.shared_check import Info, SharedCheck
+from pyesdb.cluster.logs.shared_check import Info, SharedStreamCheck
 from pyesdb.cluster.logs.stream_info import has_majority, leadership_of
 from pyesdb.cluster.logs.stream_log import StreamLink, is_lasting, start_task
 from pyesdb.cluster.nats.connection import NO_MESSAGE, NatsConnection, StreamError, StreamMessage
@@ -54,7 +54,7 @@ class StreamContext(NamedTuple):
 
 
 class SharedStream(StreamLink[Flight]):
-    """Implements `log.part_log.Carrier` on a NATS stream. See `SharedCheck` for `recorded_end`."""
+    """A `log.part_log.Carrier` on a NATS stream. See `SharedStreamCheck` for `recorded_end`."""
 
     def __init__(
         self, node: StreamContext, key: str, recorded_end: Callable[[PeriodKey], int | None]
@@ -62,7 +62,7 @@ class SharedStream(StreamLink[Flight]):
         super().__init__(node.connection, f"{node.prefix}-{key}", f"{node.prefix}.log.{key}", 0)
         self._node = node
         self.logs = PartLogs(self)
-        self.check = SharedCheck(key, self.logs, node.roll_call, recorded_end)
+        self.check = SharedStreamCheck(key, self.logs, node.roll_call, recorded_end)
         self.indexed_since: float | None = None
         """When the index caught up with the current leader (monotonic seconds), or None."""
         self._next = 1
@@ -220,7 +220,7 @@ class SharedStream(StreamLink[Flight]):
             self._next, self._times, self._is_malformed = 1, {}, False
         if not is_same or leadership_of(info) != self._leadership:
             self._gap, self._unreadable = 0, {}
-            self.check.interrupt()
+            self.check.reset_verdicts()
         self._resume(info)
         self._judging = start_task(self._judge_held_logs(info))
         return True

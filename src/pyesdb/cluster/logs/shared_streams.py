@@ -123,7 +123,7 @@ class SharedStreams:
 
     async def _answer_roll_call(self, question: SharedQuestion) -> Answer:
         stream = self._streams.get(question.key)
-        if stream is not None and stream.check.take_warnings(question):
+        if stream is not None and stream.check.record_warnings(question):
             stream.resend()
         answer: Answer = []
         on_disk: list[tuple[PeriodKey, str]] = []

@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pyesdb.cluster.logs.confirmation import Extent, Verdict, find_missing, judge, within
+from pyesdb.cluster.logs.confirmation import Extent, Verdict, clamp_to_period, find_missing, judge
 from pyesdb.cluster.logs.roll_call import UNKNOWN, Question, RollCall
 from pyesdb.cluster.logs.stream_info import ask_leader, has_first_leader, leadership_of
 from pyesdb.cluster.nats.configuration import node_of
@@ -64,7 +64,7 @@ class PeriodCheck:
         """Record the answers to a roll call, and return the last entry that the stream needs."""
         self._end = self._recorded_end()
         self.replicas = {
-            node: within(replica, self.after, self._end)
+            node: clamp_to_period(replica, self.after, self._end)
             for node, replica in (answers | {self._roll_call.own_name: own}).items()
         }
         return max(self._end or 0, *[replica.entry for replica in self._known_replicas().values()])

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from pyesdb.cluster.nats.configuration import node_of
-from pyesdb.cluster.nats.connection import LEADER_S, NatsConnection, microseconds
+from pyesdb.cluster.nats.connection import LEADER_S, NatsConnection, to_epoch_us
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import is_shared, replicas_of
 
@@ -52,7 +52,7 @@ def nodes_of(stream: Mapping[str, Any]) -> frozenset[str]:
     return frozenset([node_of(name) for name in names if name])
 
 
-def late_nodes(stream: Mapping[str, Any]) -> frozenset[str]:
+def lagging_nodes(stream: Mapping[str, Any]) -> frozenset[str]:
     """Return the nodes whose log replica does not answer the leader, or lags far behind."""
     replicas: list[dict[str, Any]] = stream.get("cluster", {}).get("replicas") or []
     return frozenset(
@@ -112,4 +112,4 @@ def has_first_leader(stream: Mapping[str, Any]) -> bool:
     since = stream.get("cluster", {}).get("leader_since")
     if not since:
         return False
-    return abs(microseconds(since) - microseconds(stream["created"])) < _FIRST_ELECTION_US
+    return abs(to_epoch_us(since) - to_epoch_us(stream["created"])) < _FIRST_ELECTION_US

@@ -174,7 +174,7 @@ class StreamLink(ABC, Generic[_Sent]):
     def _resume(self, info: Mapping[str, Any]) -> None:
         self._confirmed.set()
         self._leadership, self._has_first_leader = leadership_of(info), has_first_leader(info)
-        self._oldest_time = c.microseconds(info["created"]) - _SKEW_US if "created" in info else 0
+        self._oldest_time = c.to_epoch_us(info["created"]) - _SKEW_US if "created" in info else 0
         self._last = max(self._last, self.after + info["state"]["last_seq"])
         if self.status.state in (State.NO_LEADER, State.FULL) and not self.status.error:
             self.mark_available()

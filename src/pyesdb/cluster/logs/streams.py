@@ -9,13 +9,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from pyesdb.cluster.logs.full_servers import FullServers
+from pyesdb.cluster.logs.full_servers import FullServerTracker
 from pyesdb.cluster.logs.stream_info import (
     ask_leader,
     incarnation_of,
     is_moving,
     key_of,
-    late_nodes,
+    lagging_nodes,
     leadership_of,
     nodes_of,
     wanted_replicas,
@@ -26,7 +26,7 @@ from pyesdb.cluster.nats.connection import (
     NO_STREAM,
     NatsConnection,
     StreamError,
-    microseconds,
+    to_epoch_us,
 )
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.parts import PartIndex
@@ -71,7 +71,7 @@ class LogSize(NamedTuple):
     """Whether the open period is in a shared stream. `bytes` and `began` describe that stream."""
 
 
-class Streams:
+class StreamManager:
     """Manages existing NATS streams. On the connection's thread, only coroutines may do I/O.
 
     A stream's name consists of `prefix` and a key. The key is `Period.stream`, or the store's
@@ -90,7 +90,7 @@ class Streams:
         self._placement = placement
         self._last_entry = last_entry
         self.prefix = prefix
-        self.full_servers = FullServers(connection)
+        self.full_servers = FullServerTracker(connection)
         self.records: LogRecords | None = None
 
     def record_of(self, incarnation: int) -> LogRecord:
@@ -220,7 +220,7 @@ class Streams:
             state["first_seq"],
             state["last_seq"],
             state["bytes"],
-            microseconds(state["first_ts"]) if state["messages"] else now_us(),
+            to_epoch_us(state["first_ts"]) if state["messages"] else now_us(),
             # in a single-node cluster, a log has no Raft group
             node_of(group.get("leader", "")) if group else self._placement.own,
             nodes,
@@ -228,7 +228,7 @@ class Streams:
             self._placement.is_crowded(nodes, config["num_replicas"]),
             is_moving(stream),
             self.full_servers.nodes() & (nodes or {self._placement.own}),
-            late_nodes(stream),
+            lagging_nodes(stream),
             is_shared=shares,
         )
 
@@ -237,7 +237,7 @@ class Streams:
         nodes = nodes_of(stream) or {self._placement.own}
         return 2 * len(self.full_servers.nodes() & nodes) >= len(nodes)
 
-    def numbers_from(self, key: str, first: int) -> list[int]:
+    def read_numbers(self, key: str, first: int) -> list[int]:
         """Read some messages from one replica of a stream, and return their numbers."""
         request = self._connection.read(f"{self.prefix}-{key}", first)
         return [message.number for message in self._connection.call(request, 4 * API_S)]

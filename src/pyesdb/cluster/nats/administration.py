@@ -8,7 +8,7 @@ import nats
 from nats.errors import Error
 
 from pyesdb.cluster.nats.configuration import SYSTEM_USER, NatsSettings
-from pyesdb.cluster.nats.connection import microseconds
+from pyesdb.cluster.nats.connection import to_epoch_us
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
@@ -59,7 +59,7 @@ async def _read_clock_offsets(settings: NatsSettings, count: int) -> dict[str, f
         await client.publish("$SYS.REQ.SERVER.PING", b"", reply=inbox)
         while len(offsets) < count:
             server = json.loads((await answers.next_msg(TIMEOUT_S)).data)["server"]
-            time, after = microseconds(server["time"]), now_us()
+            time, after = to_epoch_us(server["time"]), now_us()
             offsets[server["name"]] = (min(0, time - before) + max(0, time - after)) / 1e6
     except TimeoutError:
         pass  # a server has stopped in the meantime

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 
 from pyesdb.cluster.certificates import Tls
-from pyesdb.cluster.members import Cluster, in_url, listen_host
+from pyesdb.cluster.members import Cluster, listen_host, url_host
 from pyesdb.cluster.nats.monitoring import Monitor
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.process import PID
@@ -136,14 +136,14 @@ def _routes_block(cluster: Cluster, generation: int) -> str:
     name = cluster.name if generation == 1 else f"{cluster.name}.{generation}"
     own, password = cluster.own, route_password(name, cluster.secret)
     routes = "\n".join(
-        f'    "nats-route://{USER}:{password}@{in_url(member.host)}:{member.log_port}"'
+        f'    "nats-route://{USER}:{password}@{url_host(member.host)}:{member.log_port}"'
         for member in cluster.members
     )
     return f"""
 cluster {{
   name: {_quote(name)}
-  listen: "{in_url(listen_host(own.host))}:{own.log_port}"
-  advertise: "{in_url(own.host)}:{own.log_port}"
+  listen: "{url_host(listen_host(own.host))}:{own.log_port}"
+  advertise: "{url_host(own.host)}:{own.log_port}"
   # clients use the server of their own node only
   no_advertise: true
   ping_interval: "2s"

@@ -281,7 +281,7 @@ class NatsConnection:
             answer = _decode_answer(answers[0])
         message = answer["message"]
         return StreamMessage(
-            number, microseconds(message["time"]), b64decode(message.get("data", ""))
+            number, to_epoch_us(message["time"]), b64decode(message.get("data", ""))
         )
 
 
@@ -304,7 +304,7 @@ def _is_from_leader(data: bytes) -> bool:
 def to_stream_message(message: Msg) -> StreamMessage:
     """Convert a republished or directly read message to a `StreamMessage`."""
     headers = message.headers or {}
-    time = microseconds(headers["Nats-Time-Stamp"])
+    time = to_epoch_us(headers["Nats-Time-Stamp"])
     return StreamMessage(int(headers["Nats-Sequence"]), time, message.data)
 
 
@@ -312,6 +312,6 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 
 
-def microseconds(text: str) -> int:
+def to_epoch_us(text: str) -> int:
     """Convert a JetStream timestamp (RFC 3339, nanoseconds) to microseconds since 1970 UTC."""
     return (datetime.fromisoformat(text) - _EPOCH) // _MICROSECOND

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import msgspec
 
-from pyesdb.cluster.certificates import CheckedCopy
+from pyesdb.cluster.certificates import CertificateCopy
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.configuration import NatsSettings, configuration, new_server_name
 from pyesdb.cluster.nats.process import CONFIGURATION
@@ -48,9 +48,9 @@ class ServerData:
         self.began = 0
         """The size of nats-server.log when the node or the current log generation started."""
         self._lock: LockFile | None = None
-        self.certificate: CheckedCopy | None = None
+        self.certificate: CertificateCopy | None = None
         if cluster.tls is not None and cluster.others:
-            self.certificate = CheckedCopy(cluster.tls, cluster.own.host, folder)
+            self.certificate = CertificateCopy(cluster.tls, cluster.own.host, folder)
 
     def lock(self) -> None:
         """Create and lock the folder. Raises DatabaseLocked if another process uses it."""
@@ -179,7 +179,7 @@ class ServerData:
             raise InvalidConfig(f"nats-server refuses its configuration: {output:.500}")
         return digest[0]
 
-    def reason(self, start: int = 0) -> str:
+    def exit_reason(self, start: int = 0) -> str:
         """Return why the server exited: its last error after log offset `start`, or its output."""
         if errors := re.findall(r"\[(?:FTL|ERR)\] (.*)", self.log_tail(start)):
             return errors[-1]

@@ -5,7 +5,7 @@ import socket
 from contextlib import suppress
 from typing import Any
 
-from pyesdb.cluster.members import Cluster, Member, in_url
+from pyesdb.cluster.members import Cluster, Member, url_host
 from pyesdb.cluster.nats.administration import measure_clock_offsets, remove_server, step_down
 from pyesdb.cluster.nats.configuration import NatsSettings, node_of
 from pyesdb.cluster.nats.data import ServerData
@@ -112,7 +112,7 @@ class ServerGroup:
         }
         return list(servers.values())
 
-    def clocks(self) -> dict[str, float]:
+    def clock_offsets(self) -> dict[str, float]:
         """Return how many seconds the clock of each answering node is ahead of the local clock."""
         offsets = measure_clock_offsets(self._settings, len(self.connected_names()) + 1)
         return {node_of(name): seconds for name, seconds in offsets.items()}
@@ -133,7 +133,7 @@ class ServerGroup:
         if state is None:
             return f"{prefix}this node's log server does not answer; see {log}"
         if state.get("disabled"):
-            return f"{prefix}this node's log server cannot use its disk: {self._data.reason()}"
+            return f"{prefix}this node's log server cannot use its disk: {self._data.exit_reason()}"
         if missing := self.missing_members():
             return prefix + describe_missing(missing)
         group: dict[str, Any] = state.get("meta_cluster") or {}
@@ -148,7 +148,7 @@ class ServerGroup:
 
 def describe_missing(missing: tuple[Member, ...]) -> str:
     """Return the error message for members whose servers are not connected."""
-    hosts = ", ".join([f"{peer.name} ({in_url(peer.host)}:{peer.log_port})" for peer in missing])
+    hosts = ", ".join([f"{peer.name} ({url_host(peer.host)}:{peer.log_port})" for peer in missing])
     return (
         f"no connection to {hosts}. Start these nodes with the same cluster name, secret and list "
         "of nodes, and check that the ports can be reached"
@@ -159,5 +159,5 @@ def _addresses(member: Member) -> set[str]:
     """Resolve the addresses of a member's server, in the format that nats-server logs."""
     with suppress(OSError):
         results = socket.getaddrinfo(member.host, member.log_port, type=socket.SOCK_STREAM)
-        return {f"{in_url(str(address[0]))}:{member.log_port}" for *_, address in results}
+        return {f"{url_host(str(address[0]))}:{member.log_port}" for *_, address in results}
     return set()

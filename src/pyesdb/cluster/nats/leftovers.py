@@ -20,7 +20,7 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.errors import Unavailable
 
 
-def find(server: LogServer, existing: Collection[str]) -> dict[int, Path] | None:
+def find_files(server: LogServer, existing: Collection[str]) -> dict[int, Path] | None:
     """Return the files that belong to none of the streams named in `existing`.
 
     They are keyed by inode, because a deletion may rename their folders. Returns None if a folder

@@ -10,7 +10,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
 
-from pyesdb.cluster.members import Cluster, in_url, listen_host
+from pyesdb.cluster.members import Cluster, listen_host, url_host
 from pyesdb.engine.sqlite.locks import command_of
 from pyesdb.model.errors import Fault
 
@@ -34,13 +34,13 @@ def wait_for_log_port(cluster: Cluster) -> None:
             if error.errno != errno.EADDRINUSE:
                 return
         if time.monotonic() >= deadline:
-            raise Fault(f"nats-server did not start: {in_use(host, port)}")
+            raise Fault(f"nats-server did not start: {in_use_message(host, port)}")
         time.sleep(0.05)
 
 
-def in_use(host: str, port: int) -> str:
+def in_use_message(host: str, port: int) -> str:
     """Return the error message for an address on which another process listens."""
-    prefix = f"{in_url(host)}:{port}: address already in use"
+    prefix = f"{url_host(host)}:{port}: address already in use"
     pids = find_port_holders(host, port)
     if not pids:
         return (

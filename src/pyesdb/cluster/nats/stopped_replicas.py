@@ -17,7 +17,7 @@ from typing import Any
 
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.configuration import node_of
-from pyesdb.cluster.nats.connection import microseconds
+from pyesdb.cluster.nats.connection import to_epoch_us
 from pyesdb.cluster.nats.monitoring import Monitor
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
@@ -41,7 +41,7 @@ _NOT_RUNNING = re.compile(
 )
 
 
-class StoppedReplicas:
+class StoppedReplicaWatch:
     """Watches the health of one node's server."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -97,7 +97,7 @@ class StoppedReplicas:
         others, cutoff = {peer.name for peer in self._cluster.others}, now_us() - CONNECTED_S * 1e6
         starts = [(node_of(route.get("remote_name", "")), route["start"]) for route in routes]
         connected = others.intersection(node for node, _ in starts)
-        steady = others.intersection(node for node, at in starts if microseconds(at) <= cutoff)
+        steady = others.intersection(node for node, at in starts if to_epoch_us(at) <= cutoff)
         majority = len(self._cluster.members) // 2 + 1
         if not others or len(steady) >= majority or len(connected) + 1 < majority:
             return True

@@ -23,11 +23,11 @@ from pyesdb.cluster.nats.configuration import USER, NatsSettings
 from pyesdb.cluster.nats.data import ServerData
 from pyesdb.cluster.nats.group import ServerGroup, describe_missing
 from pyesdb.cluster.nats.monitoring import Monitor
-from pyesdb.cluster.nats.port_holder import in_use, wait_for_log_port
+from pyesdb.cluster.nats.port_holder import in_use_message, wait_for_log_port
 from pyesdb.cluster.nats.ports import LOOPBACK, OF_LOG_SERVERS, free_ports
 from pyesdb.cluster.nats.process import end_process, find_server_pid
 from pyesdb.cluster.nats.program import find_program
-from pyesdb.cluster.nats.stopped_replicas import StoppedReplicas
+from pyesdb.cluster.nats.stopped_replicas import StoppedReplicaWatch
 from pyesdb.engine.sqlite.files import size_of
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.access import Secret
@@ -183,7 +183,7 @@ class LogServer:
         deadline = time.monotonic() + START_S
         while not self.group.accepts_clients():
             if time.monotonic() >= deadline or (self._damage and not self.cluster.others):
-                reason = self.data.reason(self.data.began)
+                reason = self.data.exit_reason(self.data.began)
                 raise Fault(self._damage or f"nats-server did not start: {reason}")
             time.sleep(POLL_S)
 
@@ -225,7 +225,7 @@ class LogServer:
                 return
             with self._process_lock:
                 if self._pid() is None:
-                    raise Fault(f"nats-server has stopped: {self.data.reason()}")
+                    raise Fault(f"nats-server has stopped: {self.data.exit_reason()}")
             if time.monotonic() >= began + timeout_s:
                 raise LeaderUnavailable(self.group.explain_timeout(state, timeout_s))
             time.sleep(POLL_S)
@@ -266,7 +266,7 @@ class LogServer:
             ports = free_ports(settings.port, settings.monitor_port, among=OF_LOG_SERVERS)
             if not move and ports != [settings.port, settings.monitor_port]:
                 port = settings.port if ports[0] != settings.port else settings.monitor_port
-                raise Fault(in_use(LOOPBACK, port))
+                raise Fault(in_use_message(LOOPBACK, port))
             settings.port, settings.monitor_port = ports
             digest = self.data.configure(program, settings)
             log_offset = self._launch_offset = size_of(self.data.log)
@@ -293,7 +293,7 @@ class LogServer:
                 time.sleep(POLL_S)
             if self.data.find_damage(log_offset):
                 return  # treat it as started; `_watch` repairs the damage
-            reason = self.data.reason(log_offset)
+            reason = self.data.exit_reason(log_offset)
             if not _PORT_TAKEN.search(reason):  # another program may have just taken the port
                 break
         raise Fault(f"nats-server did not start: {reason}")
@@ -301,7 +301,7 @@ class LogServer:
     def _watch(self) -> None:
         """Restart the server if it exits or stops working; remove former servers from the group."""
         tidied_at = polled_at = -inf
-        replicas = StoppedReplicas(self.cluster)
+        replicas = StoppedReplicaWatch(self.cluster)
         while not self._stopping.wait(WATCH_S):
             try:
                 if time.monotonic() > polled_at + STATE_S:
@@ -319,7 +319,7 @@ class LogServer:
                 with self._process_lock:
                     if self._pid() is None:
                         code = self._process.returncode if self._process else None
-                        reason = f": {self.data.reason()}" if code and code > 0 else ""
+                        reason = f": {self.data.exit_reason()}" if code and code > 0 else ""
                         logger.warning("nats-server has ended, and is started again%s", reason)
                         self._restart()
                         tidied_at = -inf
@@ -414,7 +414,7 @@ class LogServer:
             return
         self._caught_up_at = time.monotonic() + CATCH_UP_S
         if shutil.disk_usage(self.folder).free >= ROOM_BYTES:
-            reason = self.data.reason(self.data.began)
+            reason = self.data.exit_reason(self.data.began)
             logger.warning("nats-server takes no entries, and is started again: %s", reason)
             with self._process_lock:
                 self._stop_process()

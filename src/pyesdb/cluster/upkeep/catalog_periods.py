@@ -75,7 +75,7 @@ class CatalogPeriods:
             self._node.system.catch_up(_ASK_S)
 
     def _is_synced(self, entry: int) -> bool:
-        """Whether enough nodes have synced the `Close` at `entry`; see `sleeping.is_safe`."""
+        """Whether enough nodes have synced the `Close` at `entry`; see `sleeping.is_durable`."""
         request, placement = (
             ListCopies(SYSTEM, durable=True, marks=True),
             self._replication.placement,
@@ -86,7 +86,7 @@ class CatalogPeriods:
         since = self._waiting_since.get(entry, time.monotonic())
         self._waiting_since = {entry: since}
         needs_all = time.monotonic() - since < sleeping.AWAY_S
-        return sleeping.is_safe(entry, placement.hosts(0), copies, needs_all=needs_all)
+        return sleeping.is_durable(entry, placement.hosts(0), copies, needs_all=needs_all)
 
     def names(self) -> list[str]:
         """See `log.catalog_periods.CatalogStreams`."""

@@ -12,7 +12,7 @@ import socket
 import time
 from collections.abc import Callable, Iterable
 
-from pyesdb.cluster.members import Member, in_url
+from pyesdb.cluster.members import Member, url_host
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep.duplicates import duplicate_node_error
@@ -31,7 +31,7 @@ _PROBE_S = 1.0
 _POLL_S = 0.1
 
 
-class Checks:
+class PeerChecks:
     """Checks this node against the other nodes, through its nats-server.
 
     `follow` deletes this node's logs and returns True if another node has a newer log generation.
@@ -89,7 +89,7 @@ class Checks:
 
     def check_clock(self) -> None:
         """Raise InvalidConfig if the clock of this node differs from most other clocks."""
-        ahead = self.server.group.clocks()
+        ahead = self.server.group.clock_offsets()
         differing = [peer for peer in self._others if abs(ahead.get(peer.name, 0)) > CLOCK_S]
         if differing:
             seconds = ahead[differing[0].name]
@@ -102,8 +102,8 @@ class Checks:
 
     def is_clock_wrong(self) -> bool:
         """Whether a majority of all nodes agrees on a time that differs from this node's."""
-        ahead = self.server.group.clocks()
-        return is_outvoted([ahead.get(peer.name, 0.0) for peer in self._others])
+        ahead = self.server.group.clock_offsets()
+        return is_clock_outvoted([ahead.get(peer.name, 0.0) for peer in self._others])
 
     def report(self) -> None:
         """Run the startup checks again, and log the error instead of raising it."""
@@ -119,7 +119,7 @@ class Checks:
         logger.warning("%s: %s", problem, remedy)
 
 
-def is_outvoted(ahead: list[float]) -> bool:
+def is_clock_outvoted(ahead: list[float]) -> bool:
     """True if a majority of the nodes agrees on a time that differs from this node's clock.
 
     `ahead` lists the clock offset of each other node, in seconds. If all clocks differ, no node is
@@ -139,4 +139,4 @@ def _is_reachable(member: Member) -> bool:
 
 
 def _format_names(members: Iterable[Member]) -> str:
-    return " and ".join([f"{member.name} ({in_url(member.host)})" for member in members])
+    return " and ".join([f"{member.name} ({url_host(member.host)})" for member in members])

@@ -26,7 +26,7 @@ after four."""
 _ANSWER_S = 1.0
 
 
-class Leadership:
+class LeadershipTransfer:
     """Transfers leadership away from this node's server, for streams and for the server group."""
 
     def __init__(

@@ -22,7 +22,7 @@ EVERY_S = 3.0
 _ASK_S = 3.0
 
 
-class LogGeneration:
+class GenerationWatch:
     """Compares this node's log generation with the other nodes. `base` is the node's directory."""
 
     def __init__(self, base: Path, server: LogServer, peers: Peers) -> None:

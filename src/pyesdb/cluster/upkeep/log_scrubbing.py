@@ -18,7 +18,7 @@ from pyesdb.cluster.logs.record_changes import retire_streams
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.stream_info import key_of
 from pyesdb.cluster.logs.streams import LogSize
-from pyesdb.cluster.upkeep.truncation import Truncation
+from pyesdb.cluster.upkeep.truncation import LogTruncator
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.context import Context
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
@@ -46,7 +46,7 @@ A read counts as PAUSE_S at most, so one that times out causes no long pause."""
 class LogScrubber:
     """A task that checks the logs for gaps, one at a time."""
 
-    def __init__(self, node: Context, replication: Replication, truncation: Truncation) -> None:
+    def __init__(self, node: Context, replication: Replication, truncation: LogTruncator) -> None:
         self._node = node
         self._replication = replication
         self._truncation = truncation
@@ -112,7 +112,7 @@ class LogScrubber:
                 if self._stopped.wait(max(PAUSE_S, _PAUSE_FACTOR * min(read_s, PAUSE_S))):
                     return 0
                 began = time.monotonic()
-                numbers = self._replication.streams.numbers_from(key, first)
+                numbers = self._replication.streams.read_numbers(key, first)
                 read_s = time.monotonic() - began
                 gap = max(gap, last_gap(first, numbers))
                 reached = max([reached, *numbers])

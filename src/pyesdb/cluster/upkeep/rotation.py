@@ -24,7 +24,7 @@ STALLED_S = 30.0
 """Old streams retire one at a time, unless no store has left the previous one for this long."""
 
 
-class Rotation:
+class StreamRotation:
     """Maintains the list of shared streams, without visiting their stores."""
 
     def __init__(self, node: Context, replication: Replication) -> None:

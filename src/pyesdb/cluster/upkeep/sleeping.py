@@ -6,7 +6,7 @@ of its other nodes a little later.
 
 Invariants:
 - A period is dropped only after the catalog has recorded its end, and the store's nodes
-  have synced that entry (`is_safe`).
+  have synced that entry (`is_durable`).
 - A period leaves its record only after its own stream was deleted, unless the log is lost.
 """
 
@@ -24,7 +24,7 @@ from pyesdb.cluster.logs.comparison import have_same_history
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.peers import Peers, gather_answers
-from pyesdb.cluster.upkeep.rotation import Rotation
+from pyesdb.cluster.upkeep.rotation import StreamRotation
 from pyesdb.cluster.upkeep.unused_streams import delete_unused_streams
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period
 from pyesdb.engine.log.sharing import is_shared
@@ -89,7 +89,7 @@ _Step = tuple[str, int, int]
 """The action, the store's incarnation, and the entry after which its period began."""
 
 
-def is_safe(
+def is_durable(
     last: int, hosts: Collection[str], copies: Mapping[str, CopyState], *, needs_all: bool
 ) -> bool:
     """True if all of a store's `hosts`, or a majority, have the same history up to entry `last`.
@@ -165,7 +165,7 @@ class PeriodCloser:
         self._surveyed: tuple[int, int] | None = None
         """The catalog position and the log records' version at the last survey."""
         self._next_survey = 0.0
-        self.rotation = Rotation(node, replication)
+        self.rotation = StreamRotation(node, replication)
         self._writing: set[int] = set()
         """The stores whose log record is being written to the catalog."""
         self._earliest = self._next_round = 0.0
@@ -220,7 +220,7 @@ class PeriodCloser:
             self._surveyed, self._next_survey = state, now + SURVEY_S * len(records.listed.streams)
         return {store: log for store in self._unfit if (log := records.of(store)).periods}
 
-    def _waited_s(self, step: _Step) -> float:
+    def _mark_due(self, step: _Step) -> float:
         """Record that a step is due, and return how long it has been due."""
         now = time.monotonic()
         self._due[step] = self._since.get(step, now)
@@ -229,7 +229,7 @@ class PeriodCloser:
     def _is_my_turn(self, step: _Step) -> bool:
         """Record that a step is due. Return whether the preceding nodes have had their turns."""
         turn_s = TURN_S * (_DELETE_TURNS if step[0] == "delete" else 1)
-        return self._waited_s(step) >= self._rank(step[1]) * turn_s
+        return self._mark_due(step) >= self._rank(step[1]) * turn_s
 
     def _rank(self, incarnation: int) -> int:
         """Return this node's index among a store's hosts. A non-host ranks last."""
@@ -253,7 +253,7 @@ class PeriodCloser:
             entry = runtime.applier.newest if runtime else self._replication.last_entry(incarnation)
             if runtime is not None and log_of(runtime).end.entry > period.after:
                 if self._is_my_turn(step := ("record", incarnation, period.after)):
-                    closed[runtime] = self._waited_s(step) - self._rank(incarnation) * TURN_S
+                    closed[runtime] = self._mark_due(step) - self._rank(incarnation) * TURN_S
             elif not self._periods.fits(incarnation, period):
                 if self._must_leave(incarnation, period, entry):
                     unfit[incarnation] = entry - period.after
@@ -294,7 +294,7 @@ class PeriodCloser:
         if is_shared(period.stream) and period.stream not in self._records.listed.streams:
             return True
         is_empty = period != FIRST and entry <= period.after
-        is_due = self._waited_s(step) >= (EMPTY_S if is_empty else IDLE_S)
+        is_due = self._mark_due(step) >= (EMPTY_S if is_empty else IDLE_S)
         return is_due and self._node.catalog.is_ready(incarnation)
 
     @property
@@ -353,7 +353,7 @@ class PeriodCloser:
             if (ended_periods := log.ended_periods())
         }
         waited = {
-            (store, period): self._waited_s(("delete", store, period.after))
+            (store, period): self._mark_due(("delete", store, period.after))
             for store, periods in ended.items()
             for period in periods
         }
@@ -382,7 +382,7 @@ class PeriodCloser:
             safe = {
                 period
                 for period, last in ends.items()
-                if is_safe(last, hosts, copies[store], needs_all=(store, period) in needing_all)
+                if is_durable(last, hosts, copies[store], needs_all=(store, period) in needing_all)
             }
             if ended_periods := list(takewhile(safe.__contains__, ends)):
                 unneeded[store] = ended_periods

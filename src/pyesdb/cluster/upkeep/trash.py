@@ -62,7 +62,7 @@ def missing_replicas(
     }
 
 
-class Trash:
+class TrashScrubber:
     """A task that checks each replica in the trash after a start, and then once a day."""
 
     def __init__(self, node: Node, placement: Placement, peers: Peers) -> None:
@@ -110,7 +110,7 @@ class Trash:
                 return
             pause_s = self._due[key][1]
             try:
-                self._repair(record, key[1])
+                self._repair_replica(record, key[1])
             except DatabaseClosed:
                 raise
             except PyesdbError as error:
@@ -129,7 +129,7 @@ class Trash:
     def _is_in_trash(self, record: Record) -> bool:
         return purging.find(self._node, record.store_id, record.incarnation) is not None
 
-    def _repair(self, record: Record, last: int) -> None:
+    def _repair_replica(self, record: Record, last: int) -> None:
         """Replace a replica unless it is intact up to entry `last`. Raises PyesdbError."""
         path, entry = self._file(record), -1
         in_place = self._node.layout.file(record.store_id)
@@ -140,14 +140,14 @@ class Trash:
             if path.exists() and not pages.find_damaged(path, self._pause, 1):
                 entry = commit.last_entry(path, None)
                 min_entry = entry + 1
-        if entry < last and self._fetch(record, min_entry) < last:
+        if entry < last and self._fetch_replica(record, min_entry) < last:
             raise Unavailable("No running node has its last entry.")
 
     def _pause(self, *_: int) -> None:
         if self._stopped.wait(replica_scrubbing.PAUSE_S):
             raise DatabaseClosed
 
-    def _fetch(self, record: Record, min_entry: int) -> int:
+    def _fetch_replica(self, record: Record, min_entry: int) -> int:
         """Copy another node's replica that has `min_entry` to the trash; returns its last entry."""
         with drafts.new_draft(self._node) as draft:
             if not self._is_in_trash(record):  # an erasure waits only for the drafts that it finds

@@ -58,7 +58,7 @@ AGE_US = 24 * 3600 * 1_000_000
 """A log whose first entry is older than this is truncated, regardless of its size."""
 
 
-class Truncation:
+class LogTruncator:
     """A task that truncates the logs for which this node is currently responsible."""
 
     def __init__(
@@ -85,7 +85,7 @@ class Truncation:
             log
             for log in self._replication.streams.sizes(own_streams)
             if (log.incarnation not in self._retry_at or log.bytes >= FULL_BYTES)
-            and self._is_mine(log)
+            and self._is_my_turn(log)
             and is_due(log, now)
         ]
         if not due:
@@ -116,7 +116,7 @@ class Truncation:
         self._replication.streams.truncate(log.incarnation, first)
         logger.info("The log of store %s begins with entry %d now.", log.store_id, first)
 
-    def _is_mine(self, log: LogSize) -> bool:
+    def _is_my_turn(self, log: LogSize) -> bool:
         """Whether it is this node's turn for the log. Turns rotate, in case a node is down."""
         members = [member.name for member in self._cluster.members]
         if log.incarnation == 0 and len(members) == 1:

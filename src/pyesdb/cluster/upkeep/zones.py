@@ -16,7 +16,7 @@ from pyesdb.runtime.telemetry.log import logger
 EVERY_S = 10.0
 
 
-class Zones:
+class ZoneRecorder:
     """Records the zone of one node, and logs each warning about the layout once."""
 
     def __init__(self, cluster: Cluster, placement: Placement, node: Context) -> None:

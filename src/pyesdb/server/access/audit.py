@@ -34,7 +34,7 @@ _OTHERS = "others"
 
 
 @dataclass
-class _Client:
+class _ClientRefusals:
     """The refusals of a client since its last audit event."""
 
     count: int = 0
@@ -47,20 +47,20 @@ class _Client:
     waiting: bool = False
 
 
-class Refusals:
+class RefusalRecorder:
     """Collects and records the refusals of one server. Any thread may call `add`."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._mutex = threading.Lock()
-        self._clients: dict[str, _Client] = {}
+        self._clients: dict[str, _ClientRefusals] = {}
         self._thread = ShrinkingPool(1, "pyesdb-refusals")
 
     def add(self, loop: asyncio.AbstractEventLoop, name: str, host: str, reason: str) -> None:
         """Count a refusal. `name` is the name of the client's token, or `model.access.UNKNOWN`."""
         now = time.monotonic()
         with self._mutex:
-            client = self._clients.setdefault(name, _Client())
+            client = self._clients.setdefault(name, _ClientRefusals())
             client.count += 1
             client.since = client.since or to_datetime(now_us())
             _count(client.hosts, host)
@@ -90,7 +90,9 @@ class Refusals:
             }
             host = next(iter(client.hosts))
             due = time.monotonic() + client.pause_s
-            self._clients[name] = _Client(pause_s=min(LONGEST_S, client.pause_s * 2), due=due)
+            self._clients[name] = _ClientRefusals(
+                pause_s=min(LONGEST_S, client.pause_s * 2), due=due
+            )
         try:
             with on_behalf_of(name, host, ""):
                 append_to_catalog(self._node.system, PREFIX + name, ANY, REFUSED, data)
@@ -104,7 +106,7 @@ class Refusals:
             self._record(name)
 
 
-def record_for(
+def record_user_action(
     node: Node, identity: Identity, stream: str, kind: str, data: dict[str, object]
 ) -> None:
     """Record what a user has done in the console. It blocks until the entry is stored."""

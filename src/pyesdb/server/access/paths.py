@@ -34,7 +34,7 @@ _PATH_PLACEHOLDER = "a file of the server"
 _LOGGED_MAX = 1000
 
 
-class Paths:
+class PathRedactor:
     """Hides the paths of one server."""
 
     def __init__(self, node: Node) -> None:
@@ -93,14 +93,14 @@ class Paths:
         text = self._redact_message(self._redact_quoted_causes(error, identity), identity)
         if text == str(error):
             return error
-        self._log(str(error))
+        self._log_once(str(error))
         fields = {
             name: self._redact_paths(value, identity) if isinstance(value, str) else value
             for name, value in error.__dict__.items()
         }
         return error_for(error.code, text, fields)
 
-    def _log(self, text: str) -> None:
+    def _log_once(self, text: str) -> None:
         """Log the full message, once for each distinct error."""
         if text in self._logged:
             return

@@ -62,7 +62,7 @@ _WRITER_QUERIES = (q.CommandOutcome, q.TrackedPosition)
 """Queries that need "write" instead of "read": a writer runs them to resume after a crash."""
 
 
-def needs(what: object, store_id: str) -> list[Need]:
+def required_rights(what: object, store_id: str) -> list[Need]:
     """Return the rights that a command, query, request or job needs, on all stores involved.
 
     `store_id` is the store to which the call is sent. A call of an unknown type needs "admin".

@@ -44,7 +44,7 @@ class Access(TypedDict, total=False):
     """The origins of the web pages that may use the HTTP API, like "https://app.example.com"."""
 
 
-class Tokens:
+class Authenticator:
     """Authenticates requests against the tokens of a database."""
 
     def __init__(self, node: Node, **access: Unpack[Access]) -> None:

@@ -27,7 +27,7 @@ from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import visible
 from pyesdb.server.calls.loop import StandbyLoop
-from pyesdb.server.calls.shared import Shared
+from pyesdb.server.calls.shared import SharedState
 from pyesdb.server.calls.shares import SMALL_BYTES, Work
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
@@ -85,7 +85,7 @@ class PendingWork(Protocol):
 class ClientState:
     """The state that all calls of one client share."""
 
-    def __init__(self, shared: Shared, identity: Identity) -> None:
+    def __init__(self, shared: SharedState, identity: Identity) -> None:
         self.shared = shared
         self.identity = identity
         self.share = shared.shares.join(identity)
@@ -257,11 +257,11 @@ class ClientCall:
             except BaseException as error:  # noqa: BLE001  (every call is answered)
                 self.fail(error)
 
-    def on_loop(self, step: Callable[..., object], *arguments: Any) -> None:
+    def run_on_loop(self, step: Callable[..., object], *arguments: Any) -> None:
         """From a thread: continue the call with a step on the event loop."""
         self.client.loop.call_soon_threadsafe(self.attempt, step, *arguments)
 
-    def on_thread(self, step: Callable[..., None], *arguments: Any) -> None:
+    def run_on_thread(self, step: Callable[..., None], *arguments: Any) -> None:
         """Run a step on a thread, once the token's share has a free thread.
 
         The step also waits while the client has too many unread answers. If a lone caller makes
@@ -279,7 +279,7 @@ class ClientCall:
             step(self, *arguments)
 
         def work() -> None:
-            if client.hold_if_slow(self.reply, partial(self.on_thread, step, *arguments)):
+            if client.hold_if_slow(self.reply, partial(self.run_on_thread, step, *arguments)):
                 return
             if is_cpu_bound:
                 share.step(partial(self.attempt, begin))

@@ -17,11 +17,11 @@ from pyesdb.server.access.tokens import stuck_catalog_error
 from pyesdb.server.calls import visible
 from pyesdb.server.calls.call import ClientCall, ClientState, Reply, halted_error, shutdown_error
 from pyesdb.server.calls.commands import ClientCommands
-from pyesdb.server.calls.forwarding import PeerTracker, Router
+from pyesdb.server.calls.forwarding import CallRouter, PeerTracker
 from pyesdb.server.calls.history import HistoryCheck
-from pyesdb.server.calls.queries import ClientQueries, QuickQueries, find
+from pyesdb.server.calls.queries import ClientQueries, QuickQueries, find_store
 from pyesdb.server.calls.requests import RequestRunner, start_job
-from pyesdb.server.calls.shared import Shared
+from pyesdb.server.calls.shared import SharedState
 from pyesdb.server.calls.watches import ClientWatches
 from pyesdb.wire import messages as m
 
@@ -57,7 +57,7 @@ class Caller:
 
     def __init__(
         self,
-        shared: Shared,
+        shared: SharedState,
         handlers: CommonHandlers,
         identity: Identity,
         address: str,
@@ -73,12 +73,12 @@ class Caller:
         self._queries = ClientQueries(handlers.quick)
         self._requests = handlers.requests
         self._history = HistoryCheck(self._dispatch)
-        self._router: Router | None = None
+        self._router: CallRouter | None = None
         # A peer's calls concern this node's replicas or are already forwarded. Never forward them.
         forwarding = None if identity.is_peer else handlers.forwarding
         self._watches = ClientWatches(client, forwarding and self.start)
         if forwarding is not None:
-            self._router = Router(forwarding, client, self._begin_locally, self._watches.start)
+            self._router = CallRouter(forwarding, client, self._begin_locally, self._watches.start)
         self._callers = callers
         callers.add(self)
         shared.meter.connect(self)
@@ -101,13 +101,13 @@ class Caller:
         elif client.share.calls_per_second is None:
             self._begin(calls)
         else:
-            self._begin([call for call in calls if self._is_within_rate(call)])
+            self._begin([call for call in calls if self._admit_or_delay(call)])
         return calls
 
-    def _is_within_rate(self, call: ClientCall) -> bool:
+    def _admit_or_delay(self, call: ClientCall) -> bool:
         """Return True if a call may begin now. Otherwise it begins later, or fails."""
         try:
-            wait_s = self.client.share.count_call()
+            wait_s = self.client.share.reserve_call()
         except RateLimited as error:
             call.fail(error)
             return False
@@ -119,7 +119,7 @@ class Caller:
         self._begin([call])
 
     def _begin(self, calls: list[ClientCall]) -> None:
-        router, is_held = self._router, self._history.holds
+        router, is_held = self._router, self._history.defer_call
         commands: list[ClientCall] = []
         halted_stores: set[str] = set()
         for call in calls:
@@ -161,7 +161,7 @@ class Caller:
         return shared.needs_halted_catalog(message) or shared.reads_halted_replica(message)
 
     def _begin_locally(self, call: ClientCall) -> None:
-        if not self._history.holds(call):
+        if not self._history.defer_call(call):
             self._dispatch(call)
 
     def _dispatch(self, call: ClientCall) -> None:
@@ -173,9 +173,9 @@ class Caller:
             case "watch":
                 self._watches.start(call)
             case "find":
-                call.on_thread(find)
+                call.run_on_thread(find_store)
             case "request" if call.is_large:
-                call.on_thread(self._requests.start, self._router)
+                call.run_on_thread(self._requests.start, self._router)
             case "request":
                 self._requests.start(call, self._router)
             case "job":

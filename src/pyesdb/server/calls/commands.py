@@ -19,7 +19,7 @@ from pyesdb.model import limits
 from pyesdb.model.admission import admit
 from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.outcomes import Outcome, Refused
-from pyesdb.server.access.rights import needs
+from pyesdb.server.access.rights import required_rights
 from pyesdb.server.calls.call import ClientCall, ClientState, deadline_error, halted_error
 from pyesdb.wire import codec
 
@@ -59,7 +59,7 @@ class ClientCommands:
             sent = call.message
             try:
                 if call.is_large:
-                    call.on_thread(self._admit_large)
+                    call.run_on_thread(self._admit_large)
                     continue
                 command = codec.decode_command(call.message.body)
                 is_append = command.__class__ is AppendEvents
@@ -79,7 +79,7 @@ class ClientCommands:
                 call.fail(error)
 
     def _admit_large(self, call: ClientCall) -> None:
-        call.on_loop(self._route, _check_command(call, codec.decode_command(call.message.body)))
+        call.run_on_loop(self._route, _check_command(call, codec.decode_command(call.message.body)))
 
     def _route(self, call: ClientCall, command: Command) -> EmbeddedStore | None:
         """Pass an admitted command to its store. Returns the store if the command was queued."""
@@ -88,15 +88,15 @@ class ClientCommands:
             call.operation = "append"
         store = self._client.shared.cached_store(call.message.store, call.message.incarnation)
         if isinstance(command, full_disk.FREEING) or (store is None and not call.forward):
-            call.on_thread(_submit, command)
+            call.run_on_thread(_submit, command)
         elif store is None:  # no thread waits while a store wakes, and the call can be forwarded
-            call.on_thread(self._look_up, command)
+            call.run_on_thread(self._look_up_store, command)
         else:
             return self._queue_when_open(call, command, store)
         return None
 
-    def _look_up(self, call: ClientCall, command: Command) -> None:
-        call.on_loop(self._queue_when_open, command, call.store())
+    def _look_up_store(self, call: ClientCall, command: Command) -> None:
+        call.run_on_loop(self._queue_when_open, command, call.store())
 
     def _queue_when_open(
         self, call: ClientCall, command: Command, store: EmbeddedStore
@@ -185,7 +185,7 @@ class ClientCommands:
 
 def _check_command(call: ClientCall, command: Command) -> Command:
     """Return the command of a call, after checking the client's rights and the command itself."""
-    call.client.guard(needs(command, call.message.store))
+    call.client.guard(required_rights(command, call.message.store))
     admit(command)
     return command
 

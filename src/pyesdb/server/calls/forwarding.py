@@ -126,7 +126,7 @@ def _is_stale(database: EmbeddedDatabase, runtime: StoreRuntime) -> bool:
     return database.administer(a.DescribeStore(runtime.store_id)).stale_since is not None
 
 
-class Router:
+class CallRouter:
     """Decides which node answers each call of one client."""
 
     def __init__(
@@ -316,7 +316,7 @@ class Forwarder:
         """Forward more queries, unless the client is slow."""
         while self._queries and self._in_flight < QUERIES_MAX and not self._queries[0].is_slow():
             self._in_flight += 1
-            self._queries.popleft().ask_next()
+            self._queries.popleft().try_next_node()
 
     def query_ended(self) -> None:
         """Forward waiting queries in the next loop turn, once this answer counts as unread."""
@@ -434,7 +434,7 @@ class ForwardedCall:
         if self._call.kind == "query":
             self._forwarder.put(self)
         else:
-            self.ask_next()
+            self.try_next_node()
 
     def cancel(self) -> None:
         """Withdraw the call. A command that is still queued on the other node is not stored."""
@@ -447,7 +447,7 @@ class ForwardedCall:
         if self._call.kind == "query":
             self._forwarder.query_ended()
 
-    def ask_next(self) -> None:
+    def try_next_node(self) -> None:
         """Send the call to the next node, unless the call was withdrawn."""
         is_abandoned = self._cancelled or self._forwarder.closed
         must_stop = is_abandoned or self._loop.time() >= self._deadline
@@ -457,7 +457,7 @@ class ForwardedCall:
         elif not must_stop and self._should_retry():
             self._untried_nodes, self._permanent_errors = list(self._nodes), 0
             self._postponed.clear()
-            self._loop.call_later(self._pause_s, self.ask_next)
+            self._loop.call_later(self._pause_s, self.try_next_node)
             self._pause_s = min(PAUSE_MAX_S, 2 * self._pause_s)
         else:
             self._end_with(b"", 0, self._error or _no_replica_error(self._sent.store))
@@ -472,12 +472,12 @@ class ForwardedCall:
 
     def _on_connected(self, task: asyncio.Task[RemoteConnection]) -> None:
         if self._cancelled or not _is_usable(task):
-            self.ask_next()
+            self.try_next_node()
             return
         if task.result().link.moving.outage and self.node and self.node not in self._postponed:
             self._postponed.add(self.node)
             self._untried_nodes.append(self.node)
-            self.ask_next()
+            self.try_next_node()
             return
         self.connection = task.result()
         sent = self._sent.within(max(0.001, self._deadline - self._loop.time()))
@@ -501,7 +501,7 @@ class ForwardedCall:
         self._permanent_errors += not isinstance(error, (ConnectionLost, StoreStarting))
         if not _is_store_elsewhere(error):
             self._error = self._error or error
-        self.ask_next()
+        self.try_next_node()
 
 
 def _id_of(call: m.Call) -> bytes:

@@ -35,7 +35,7 @@ class HistoryCheck:
         self._confirmed: set[_Key] = set()
         self._waiting: dict[_Key, list[ClientCall]] = {}
 
-    def holds(self, call: ClientCall) -> bool:
+    def defer_call(self, call: ClientCall) -> bool:
         """Return True if the call must wait for a check. It is then resumed or failed later."""
         sent = call.message
         key = sent.store, sent.incarnation

@@ -28,7 +28,7 @@ from pyesdb.model.errors import RequestError
 from pyesdb.model.events import RecordedEvent, count_fitting
 from pyesdb.model.sql import check_statement
 from pyesdb.model.subscriptions import ParkedEvent
-from pyesdb.server.access.rights import needs
+from pyesdb.server.access.rights import required_rights
 from pyesdb.server.calls.call import ClientCall, shutdown_error
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
@@ -60,7 +60,7 @@ class ClientQueries:
     def start(self, call: ClientCall) -> None:
         """Answer a query at once if it is quick, and otherwise on a thread."""
         if not self._answer_nowait(call):
-            call.on_thread(self._answer_on_thread)
+            call.run_on_thread(self._answer_on_thread)
 
     def _answer_nowait(self, call: ClientCall) -> bool:
         client, sent = call.client, call.message
@@ -74,15 +74,15 @@ class ClientQueries:
         ):
             return False
         query = codec.decode_query(call.message.body)
-        client.guard(needs(query, sent.store))
+        client.guard(required_rights(query, sent.store))
         return self._quick.answer(store.runtime, query, call.succeed)
 
     def _answer_on_thread(self, call: ClientCall) -> None:
         query = codec.decode_query(call.message.body)
-        call.client.guard(needs(query, call.message.store))
+        call.client.guard(required_rights(query, call.message.store))
         store = call.store()
         if call.message.applied > store.runtime.applier.newest:  # the client saw a later log entry
-            call.on_loop(self._answer_after_catch_up, store, query)
+            call.run_on_loop(self._answer_after_catch_up, store, query)
         else:
             _run_query(call, store, query)
 
@@ -93,7 +93,7 @@ class ClientQueries:
             try:
                 remaining_s = min(call.message.left_ms / 1000, limits.TIMEOUT_MAX_S)
                 await store.runtime.catch_up_async(remaining_s, call.client.loop)
-                call.on_thread(_run_query, store, query)
+                call.run_on_thread(_run_query, store, query)
             except Exception as error:  # noqa: BLE001  (every call is answered)
                 call.fail(error)
 
@@ -139,7 +139,7 @@ def _queue_sql(call: ClientCall, store: EmbeddedStore, query: q.Sql) -> None:
     client.share.sql.put(work)
 
 
-def find(call: ClientCall) -> None:
+def find_store(call: ClientCall) -> None:
     """On a thread: look up a store, and choose its home node from the client's list of hosts."""
     client, sent, remaining_s = call.client, call.message, call.message.left_ms / 1000
     client.guard([("write" if client.identity.may("write", sent.store) else "read", sent.store)])

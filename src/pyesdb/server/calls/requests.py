@@ -29,10 +29,10 @@ from pyesdb.engine.store.reading.read import AllRead
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
 from pyesdb.model.errors import CommandMismatch, StoreStarting, Unavailable
-from pyesdb.server.access.rights import needs
+from pyesdb.server.access.rights import required_rights
 from pyesdb.server.calls import keyed, visible
 from pyesdb.server.calls.call import ClientCall
-from pyesdb.server.calls.forwarding import Router, catch_up_for, needs_newer_replica
+from pyesdb.server.calls.forwarding import CallRouter, catch_up_for, needs_newer_replica
 from pyesdb.wire import codec, files
 
 KEPT_S = 900.0
@@ -46,13 +46,13 @@ class RequestRunner:
     """Runs the requests of all clients."""
 
     def __init__(self, database: EmbeddedDatabase) -> None:
-        self._running = Requests()
+        self._running = RecentRequests()
         self._recorded = RecordedRequests(database)
 
-    def start(self, call: ClientCall, router: Router | None) -> None:
+    def start(self, call: ClientCall, router: CallRouter | None) -> None:
         """From any thread: run a request, or wait for the answer to its first attempt."""
         client, request = call.client, codec.decode_request(call.message.body)
-        client.guard(needs(request, call.message.store))
+        client.guard(required_rights(request, call.message.store))
         if _needs_other_node(call, request, router) and router is not None:
             client.post(router.forward, call, None)
             return
@@ -68,7 +68,7 @@ class RequestRunner:
             queue = client.share.long if request.LONG else client.share.waiting
             queue.put(partial(self._run, call, request, running))
         else:
-            call.on_thread(self._run, request, running)
+            call.run_on_thread(self._run, request, running)
 
     def _run(self, call: ClientCall, request: a.Request[Any], running: RunningRequest) -> None:
         """On a thread: run a request, even if its client disconnects, since it may reconnect."""
@@ -96,7 +96,7 @@ class RequestRunner:
             running.answer(answer)
 
 
-def _needs_other_node(call: ClientCall, request: a.Request[Any], router: Router | None) -> bool:
+def _needs_other_node(call: ClientCall, request: a.Request[Any], router: CallRouter | None) -> bool:
     """True if another node has the file, or the newest events, that a request needs."""
     is_stale = needs_newer_replica(call.client.shared.database, request)
     if is_stale and call.client.identity.is_forwarded:
@@ -145,7 +145,7 @@ def _deliver(call: ClientCall, answer: Any, error: BaseException | None) -> None
 def start_job(call: ClientCall) -> None:
     """Run a long job on one store. Unlike a request, a job ends when its client disconnects."""
     client, job = call.client, codec.decode_job(call.message.body)
-    client.guard(needs(job, call.message.store))
+    client.guard(required_rights(job, call.message.store))
 
     def on_step(done: int, total: int) -> None:
         _check_cancelled(call, cancelled=call.cancelled or client.closed)
@@ -297,7 +297,7 @@ class RunningRequest:
             on_value(value, error)
 
 
-class Requests:
+class RecentRequests:
     """Recent requests, by client and id."""
 
     def __init__(self) -> None:

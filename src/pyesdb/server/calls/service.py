@@ -20,13 +20,13 @@ from pyesdb.model.health import NodeHealth
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.access.rights import Identity
-from pyesdb.server.access.tokens import Tokens, check_browser
+from pyesdb.server.access.tokens import Authenticator, check_browser
 from pyesdb.server.asgi import Scope
 from pyesdb.server.calls.caller import Caller, CommonHandlers, Observer
 from pyesdb.server.calls.forwarding import PeerTracker
 from pyesdb.server.calls.queries import QuickQueries
 from pyesdb.server.calls.requests import RequestRunner
-from pyesdb.server.calls.shared import ServiceOptions, Shared
+from pyesdb.server.calls.shared import ServiceOptions, SharedState
 
 DRAIN_S = 10.0
 """How long calls in flight may take after the server begins to stop."""
@@ -41,15 +41,15 @@ class Service:
     """Serves one database to clients."""
 
     def __init__(self, database: EmbeddedDatabase, options: ServiceOptions) -> None:
-        self.shared = Shared(database, options)
-        self.tokens = Tokens(database.node, **options.access)
+        self.shared = SharedState(database, options)
+        self.tokens = Authenticator(database.node, **options.access)
         self.callers: set[Caller] = set()
         self._authenticate = options.authenticate
         forwarding = options.nodes and PeerTracker(options.nodes)
         self._handlers = CommonHandlers(QuickQueries(), RequestRunner(database), forwarding)
         self._watch_task: asyncio.Task[None] | None = None
         self._refresh_waiter: AsyncWaiter | None = None
-        """Registered by `_watch` for the tokens it has read; a catalog change unregisters it."""
+        """Registered for the tokens that `_watch_connections` read, until the catalog changes."""
 
     async def identify(self, scope: Scope) -> Identity:
         """Return the identity of the sender of an ASGI request.
@@ -59,7 +59,7 @@ class Service:
         return await self._identify(scope, None, is_request=False)
 
     async def identify_request(self, scope: Scope, digest: bytes | None) -> Identity:
-        """Like `identify`, for the HTTP API and the console. For `digest`, see `Tokens.identify`.
+        """Like `identify`, for the HTTP API and the console. For `digest`, see `Authenticator`.
 
         It reads the catalog only if the tokens may have changed. It refuses other origins even with
         an application's `authenticate`, which may accept cookies.
@@ -99,7 +99,7 @@ class Service:
         observer = observer or Observer()
         caller = Caller(self.shared, self._handlers, identity, address, observer, self.callers)
         if self._watch_task is None or self._watch_task.done():
-            self._watch_task = asyncio.create_task(self._watch())
+            self._watch_task = asyncio.create_task(self._watch_connections())
         self._check_token(caller)
         return caller
 
@@ -109,7 +109,7 @@ class Service:
                 Unauthenticated("The token was removed or replaced. Connect with a new one.")
             )
 
-    async def _watch(self) -> None:
+    async def _watch_connections(self) -> None:
         """End the connections that are stuck, or whose token was removed by any process."""
         node = self.shared.database.node
         changes = node.system.changes

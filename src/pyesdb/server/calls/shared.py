@@ -18,23 +18,23 @@ from pyesdb.model.errors import StoreNotFound, StoreRemoved
 from pyesdb.model.monitoring import MeasureServer
 from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
-from pyesdb.server.access.audit import Refusals
-from pyesdb.server.access.paths import Paths
+from pyesdb.server.access.audit import RefusalRecorder
+from pyesdb.server.access.paths import PathRedactor
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.asgi import Scope
-from pyesdb.server.calls.shares import THREADS, Shares
-from pyesdb.server.calls.space import Space
+from pyesdb.server.calls.shares import THREADS, TokenShares
+from pyesdb.server.calls.space import TransferSpace
 from pyesdb.server.calls.transfers import Transfers
-from pyesdb.server.health import Health
-from pyesdb.server.monitoring.load import measure
-from pyesdb.server.monitoring.metrics import Meter
+from pyesdb.server.health import HealthMonitor
+from pyesdb.server.monitoring.load import measure_server
+from pyesdb.server.monitoring.metrics import CallMeter
 from pyesdb.server.monitoring.sampler import Sampler
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnProgress
     from pyesdb.client.address import Address
-    from pyesdb.cluster.admin.lost_logs import Recovery
-    from pyesdb.cluster.admin.status import Overview
+    from pyesdb.cluster.admin.lost_logs import LostLogRecovery
+    from pyesdb.cluster.admin.status import ClusterAdmin
     from pyesdb.embedded.database import EmbeddedDatabase
     from pyesdb.embedded.store import EmbeddedStore
     from pyesdb.model.results import CertificateState, ServerState, StoreFigures
@@ -60,8 +60,8 @@ class ServiceOptions(NamedTuple):
     certificate: Callable[[], CertificateState | None] = lambda: None
     backups: Mapping[str, float] | None = None
     """The start time of each store's latest scheduled backup."""
-    overview: Overview | None = None
-    recovery: Recovery | None = None
+    overview: ClusterAdmin | None = None
+    recovery: LostLogRecovery | None = None
     nodes: Callable[[int | None], Sequence[Address]] | None = None
     """Returns the other nodes of the cluster, in the order to try for a store's incarnation."""
     places: Callable[[int], Sequence[tuple[str, int]]] | None = None
@@ -74,26 +74,26 @@ class ServiceOptions(NamedTuple):
     """True if the database was opened read-only, so that the console offers no changes."""
 
 
-class Shared:
+class SharedState:
     """The server state that all calls share."""
 
     def __init__(self, database: EmbeddedDatabase, options: ServiceOptions) -> None:
         self.database = database
         self.options = options
         self.pool = ShrinkingPool(THREADS, "pyesdb-query")
-        self.shares = Shares(self.pool, options.connections_max)
-        self.refusals = Refusals(database.node)
-        self.paths = Paths(database.node)
+        self.shares = TokenShares(self.pool, options.connections_max)
+        self.refusals = RefusalRecorder(database.node)
+        self.paths = PathRedactor(database.node)
         self._stores: dict[str, EmbeddedStore] = {}
         self._prune_at = FORGET_AT
-        self.meter = Meter(self._stores, options.certificate, options.backups)
+        self.meter = CallMeter(self._stores, options.certificate, options.backups)
         overview = options.overview
         self.sampler = Sampler(database, self.meter, overview and overview.samples)
-        space = Space(
+        space = TransferSpace(
             database.node.layout.base, options.max_transfer_bytes, options.keep_free_bytes
         )
         self.transfers = Transfers(database, space)
-        self.health = Health(database.node, self.pool.submit)
+        self.health = HealthMonitor(database.node, self.pool.submit)
         self.closed = False
         """True once long-running work must be aborted."""
 
@@ -203,7 +203,7 @@ class Shared:
         """Return the handlers of the requests about this server."""
         return (
             Handler(a.ListClients, lambda _, __: self.meter.clients()),
-            Handler(MeasureServer, lambda _, request: measure(self.sampler, request)),
+            Handler(MeasureServer, lambda _, request: measure_server(self.sampler, request)),
             Handler(a.DescribeServer, self._describe),
         )
 

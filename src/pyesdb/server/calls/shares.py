@@ -282,7 +282,7 @@ class Share:
 
     # -- limits
 
-    def count_call(self) -> float:
+    def reserve_call(self) -> float:
         """Return the seconds that a call must wait to stay within the token's rate limit.
 
         A client that makes one call at a time is delayed, but never refused. Raises RateLimited if
@@ -307,7 +307,7 @@ def _start_thread(work: Work) -> None:
     threading.Thread(target=work, name="pyesdb-job", daemon=True).start()
 
 
-class Shares:
+class TokenShares:
     """The shares of all tokens."""
 
     def __init__(self, pool: Executor, connections_max: int) -> None:

@@ -33,7 +33,7 @@ class SpaceClaim:
         """The bytes that are already written."""
 
 
-class Space:
+class TransferSpace:
     """The disk space that is available to transfers."""
 
     def __init__(self, folder: Path, max_transfer_bytes: int | None, keep_free: int | None) -> None:

@@ -34,7 +34,7 @@ from pyesdb.model.results import BackupInfo
 from pyesdb.runtime.concurrency.timer import timer
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.templates import check_template
-from pyesdb.server.calls.space import Space, SpaceClaim
+from pyesdb.server.calls.space import SpaceClaim, TransferSpace
 from pyesdb.wire import files
 
 TRANSFERS_MAX, TOKEN_TRANSFERS_MAX = 32, 8
@@ -101,7 +101,7 @@ class Transfer:
             file.seek(offset)
             return files.part(offset, file.read(files.PART_BYTES))
 
-    def write(self, part: files.Part, total: int, space: Space) -> int:
+    def write(self, part: files.Part, total: int, space: TransferSpace) -> int:
         """Write a part, and return the number of contiguous bytes received.
 
         Repeated parts are ignored. `total` is the file size that the client has announced.
@@ -137,7 +137,7 @@ class Transfer:
 class Transfers:
     """The transfers of all clients, by client and id."""
 
-    def __init__(self, database: EmbeddedDatabase, space: Space) -> None:
+    def __init__(self, database: EmbeddedDatabase, space: TransferSpace) -> None:
         self._database = database
         self.space = space
         self._mutex = threading.Lock()

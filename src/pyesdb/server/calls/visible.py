@@ -25,7 +25,7 @@ from pyesdb.model.events import RecordedEvent
 from pyesdb.model.queries import Page
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.templates import check_template, hidden_templates
-from pyesdb.server.calls.shared import Shared
+from pyesdb.server.calls.shared import SharedState
 from pyesdb.server.monitoring.lists import MonitoringQueries
 
 DEFAULT = "default"
@@ -35,7 +35,7 @@ _STORE_ID_FIELDS = ("as", "from")
 
 
 def administer(
-    shared: Shared,
+    shared: SharedState,
     identity: Identity,
     request: a.Request[Any],
     on_progress: Callable[[int, int], None] | None,

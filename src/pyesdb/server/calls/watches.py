@@ -55,7 +55,7 @@ class ClientWatches:
             return
         store = store or self._client.shared.cached_store(sent.store, sent.incarnation)
         if store is None:
-            call.on_thread(self._look_up)
+            call.run_on_thread(self._look_up_store)
             return
         if sent.incarnation not in (None, store.incarnation):
             raise StoreRemoved(
@@ -70,8 +70,8 @@ class ClientWatches:
                 self._add(call, store, watch)
         call.succeed(None, store.runtime if isinstance(store, EmbeddedStore) else None)
 
-    def _look_up(self, call: ClientCall) -> None:
-        call.on_loop(self.start, call.store())
+    def _look_up_store(self, call: ClientCall) -> None:
+        call.run_on_loop(self.start, call.store())
 
     def _add(self, call: ClientCall, store: EmbeddedStore | RemoteStore, watch: m.Watch) -> None:
         client, key = self._client, (store.store_id, store.incarnation)

@@ -39,7 +39,7 @@ from pyesdb.server.http.problems import usual_status
 if TYPE_CHECKING:
     from pyesdb.model.access import Right
     from pyesdb.server.asgi import Receive, Scope, Send
-    from pyesdb.server.gateway.handles import Handles
+    from pyesdb.server.gateway.handles import HandlePool
 
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
@@ -70,11 +70,11 @@ class _Endpoint(NamedTuple):
 class Console:
     """Answers the requests of browsers."""
 
-    def __init__(self, handles: Handles) -> None:
+    def __init__(self, handles: HandlePool) -> None:
         load_pages()
         self._handles = handles
         self._key = signing_key(handles.options.access.get("cluster"))
-        self._submissions = forms.Submissions()
+        self._submissions = forms.RecentSubmissions()
         self._logouts = Logouts()
         self._allowance = audit_log.AuditQuota()
         table: list[tuple[str, list[str], Handler]] = [
@@ -154,7 +154,7 @@ class Console:
         if visit.request.method != "POST":
             if not visit.may(needs):
                 raise e.AccessDenied(f"This action needs a token with the right {needs!r}.")
-            return await _render_question(visit, action)
+            return await _render_form(visit, action)
         form = await forms.read_form(visit)
         local_handle = visit.handle
         if visit.options.nodes:  # a lagging replica could still have the replaced object
@@ -169,7 +169,7 @@ class Console:
             visit.handle = local_handle
             if visit.may(needs):
                 await forms.drain_upload(form)
-            return await _render_question(visit, action, form, error)
+            return await _render_form(visit, action, form, error)
         if isinstance(result, View):
             return await _render_view(visit, result)
         frame.set_flash_message(visit, result)
@@ -192,7 +192,7 @@ async def _render_view(visit: Visit, view: View, status: int = 200) -> Response:
     return await render(visit, view, status, frame=await frame.build_frame(visit, view))
 
 
-async def _render_question(
+async def _render_form(
     visit: Visit,
     action: Action,
     form: Form | None = None,
@@ -218,7 +218,7 @@ async def _submit(
     if is_limited:
         allowance.check(user)
     question = await action(visit)
-    await forms.check_answer(visit, question, form)
+    await forms.check_confirmation(visit, question, form)
     result = await question.submit(form)
     if isinstance(result, ActionResult):
         if is_limited and result.audit:
@@ -269,7 +269,7 @@ async def _serve_static_file(visit: Visit) -> Response:
 
 
 async def _save_preferences(visit: Visit) -> Response:
-    fields = forms.decode(await read_body(visit.request.scope, forms.SMALL_FORM_BYTES))
+    fields = forms.decode_form(await read_body(visit.request.scope, forms.SMALL_FORM_BYTES))
     if fields.get("theme") in THEMES:
         visit.cookies.set("theme", [fields["theme"]], YEAR_S)
     if zone := fields.get("zone"):

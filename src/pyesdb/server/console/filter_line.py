@@ -120,7 +120,7 @@ def selector_terms(terms: list[Term]) -> list[Term]:
     return [term for term in terms if term.kind != "word"]
 
 
-def search(line: str, within: Previews) -> Previews | TextSearch:
+def build_search(line: str, within: Previews) -> Previews | TextSearch:
     """Return the query for the events of `within` that match a line. Raises InvalidSelector."""
     terms = parse(line)
     within = replace(within, select=selector(selector_terms(terms)))
@@ -128,7 +128,7 @@ def search(line: str, within: Previews) -> Previews | TextSearch:
     return TextSearch(within, words) if words else within
 
 
-def as_words(terms: list[Term]) -> str:
+def to_text_search(terms: list[Term]) -> str:
     """Return a line that searches all text for the values of these terms."""
     return " ".join(
         word if _PLAIN.fullmatch(word) and ":" not in word else _quote(word)

@@ -77,7 +77,7 @@ async def target_digest(visit: Visit, question: ActionForm) -> str:
     return sha256(repr((incarnation, question.subject)).encode()).hexdigest()[:32]
 
 
-async def check_answer(visit: Visit, question: ActionForm, form: Form) -> None:
+async def check_confirmation(visit: Visit, question: ActionForm, form: Form) -> None:
     """Raise if the action's target has changed, or the user mistyped the confirmation name."""
     subject = form.text("subject")  # empty for `ui.post` forms, which skip confirmation
     if subject and subject != await target_digest(visit, question):
@@ -89,7 +89,7 @@ async def check_answer(visit: Visit, question: ActionForm, form: Form) -> None:
         raise RequestError(f"Nothing was changed. To confirm, type {question.name_to_type!r}.")
 
 
-def decode(body: bytes) -> dict[str, str]:
+def decode_form(body: bytes) -> dict[str, str]:
     """Return the fields of a form. Browsers send each line break as CR LF, which is undone."""
     try:
         pairs = parse_qsl(
@@ -106,11 +106,11 @@ async def read_form(visit: Visit) -> Form:
     """Read the form of an authenticated user."""
     content_type, file = visit.request.headers.get("content-type", ""), None
     if content_type.startswith("multipart/"):
-        values, file = await uploads.read(content_type, iter_body_parts(visit.request.scope))
+        values, file = await uploads.read_upload(content_type, iter_body_parts(visit.request.scope))
         body = repr(values).encode()
     else:
         body = await read_body(visit.request.scope)
-        values = await visit.handle.decode(body, decode)
+        values = await visit.handle.decode(body, decode_form)
     if not values.get(KEY):
         raise RequestError(
             "The form has no idempotency key, so nothing was changed. Reload the page."
@@ -129,7 +129,7 @@ async def drain_upload(form: Form) -> None:
                 pass
 
 
-class Submissions:
+class RecentSubmissions:
     """Gives a repeated submission the result of the first one, as after a double click."""
 
     def __init__(self) -> None:

@@ -13,7 +13,7 @@ Limits = Mapping[str, Any]
 """Limits by setting name. None means unlimited; an omitted setting uses the server's value."""
 
 
-def confirm(form: Form, streams: str, before: Limits, after: Limits) -> None:
+def confirm_limits(form: Form, streams: str, before: Limits, after: Limits) -> None:
     """Raise ConfirmationRequired if a retention limit on `streams` may become stricter."""
     sentences: list[str] = []
     for name in SETTINGS:

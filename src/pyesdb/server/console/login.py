@@ -20,13 +20,13 @@ from pyesdb.server.gateway.bodies import read_body
 
 if TYPE_CHECKING:
     from pyesdb.server.console.visit import Visit
-    from pyesdb.server.gateway.handles import Handles
+    from pyesdb.server.gateway.handles import HandlePool
 
 _RECORD_S = 5.0
 """How long a logout waits for a majority of the nodes."""
 
 
-async def authenticate(handles: Handles, logouts: Logouts, visit: Visit) -> None:
+async def authenticate(handles: HandlePool, logouts: Logouts, visit: Visit) -> None:
     """Authenticate, and set `visit.handle`. Raises Unauthenticated if the user must log in."""
     options, session = visit.options, visit.cookies.get("session")
     needs_no_cookie = options.authenticate or options.access.get("open_to_all")
@@ -40,7 +40,7 @@ async def authenticate(handles: Handles, logouts: Logouts, visit: Visit) -> None
     visit.handle = handles.use(visit.request.scope, identity, linearizable=False)
 
 
-def _has_ended(handles: Handles, logouts: Logouts, token: str, session: str) -> bool:
+def _has_ended(handles: HandlePool, logouts: Logouts, token: str, session: str) -> bool:
     """True if this process or the catalog has recorded a logout for the session."""
     now = clock.now_us()
     return logouts.refuses(token, session, now) or handles.logouts.refuses(token, session, now)
@@ -56,7 +56,7 @@ def ask_to_log_in(visit: Visit) -> Response:
     )
 
 
-async def log_in(handles: Handles, logouts: Logouts, visit: Visit) -> Response:
+async def log_in(handles: HandlePool, logouts: Logouts, visit: Visit) -> Response:
     """Show the login form, or begin a session for its token or for a link's code."""
     try:
         digest = await _read_token_digest(visit)
@@ -79,7 +79,7 @@ async def log_in(handles: Handles, logouts: Logouts, visit: Visit) -> Response:
 
 async def _read_token_digest(visit: Visit) -> bytes | None:
     if visit.request.method == "POST":
-        fields = forms.decode(await read_body(visit.request.scope, forms.SMALL_FORM_BYTES))
+        fields = forms.decode_form(await read_body(visit.request.scope, forms.SMALL_FORM_BYTES))
         return digest_of(fields.get("token", "").strip())
     if visit.request.method != "GET" or not visit.text("code"):
         return None
@@ -92,7 +92,7 @@ async def _read_token_digest(visit: Visit) -> bytes | None:
     return digest_of(visit.options.access.get("local", ""))
 
 
-async def log_out(handles: Handles, logouts: Logouts, visit: Visit) -> Response:
+async def log_out(handles: HandlePool, logouts: Logouts, visit: Visit) -> Response:
     """End the session, which invalidates any copy of its cookie, and delete the cookies."""
     response: Response = RedirectResponse(visit.url("/login"), 303)
     try:
@@ -111,7 +111,7 @@ async def log_out(handles: Handles, logouts: Logouts, visit: Visit) -> Response:
     return response
 
 
-async def _end_session(handles: Handles, logouts: Logouts, visit: Visit) -> None:
+async def _end_session(handles: HandlePool, logouts: Logouts, visit: Visit) -> None:
     await authenticate(handles, logouts, visit)
     token, session = visit.handle.identity.name, visit.cookies.id_of("session")
     now = clock.now_us()

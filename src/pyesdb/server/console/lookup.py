@@ -23,7 +23,7 @@ class SearchResult(NamedTuple):
     url: str
 
 
-async def in_store(
+async def search_store(
     visit: Visit, store_id: str, text: str, limit: int = SHOWN_MAX
 ) -> list[SearchResult]:
     """Return the event that a text names, and up to `limit` streams."""
@@ -44,7 +44,7 @@ async def in_store(
         )
         for row in ([] if isinstance(page, PyesdbError) else page.streams)
     ]
-    position = await attempt(_position(visit, store_id, text))
+    position = await attempt(_find_position(visit, store_id, text))
     if isinstance(position, int) and position:
         url = visit.url("/stores/{store}", store=store_id, as_of=position, event=position)
         places.insert(
@@ -53,7 +53,7 @@ async def in_store(
     return places
 
 
-async def _position(visit: Visit, store_id: str, text: str) -> int:
+async def _find_position(visit: Visit, store_id: str, text: str) -> int:
     """Return the position of the event that a number or an id names, or 0."""
     if position := parse_whole_number(text.removeprefix("#")):
         return position if position <= await visit.handle.ask(store_id, q.Head()) else 0

@@ -14,7 +14,7 @@ from pyesdb.server.console import payloads
 from pyesdb.server.console.visit import Visit, attempt
 
 
-class Panel(NamedTuple):
+class EventPanel(NamedTuple):
     """An opened event. `previous` and `next` are the positions above and below it in its list."""
 
     event: RecordedEvent
@@ -41,7 +41,7 @@ async def read_event_at(visit: Visit, position: int) -> RecordedEvent:
     return events[0]
 
 
-async def load_panel(visit: Visit, position: int, listed: Sequence[int] = ()) -> Panel:
+async def load_panel(visit: Visit, position: int, listed: Sequence[int] = ()) -> EventPanel:
     """Load an event. `listed` are the positions of the list around it. Raises NotFound."""
     event = await read_event_at(visit, position)
     query = b.Previews(after=position - 1, before=position + 1, limit=1, system=True)
@@ -54,10 +54,10 @@ async def load_panel(visit: Visit, position: int, listed: Sequence[int] = ()) ->
     index = rows.index(position) if position in listed else None
     neighbours = (None, None) if index is None else (rows[index - 1], rows[index + 1])
     type_number = previews.events[0].type_number if previews.events else 1
-    return Panel(event, type_number, raw_metadata(event), deliveries, *neighbours)
+    return EventPanel(event, type_number, raw_metadata(event), deliveries, *neighbours)
 
 
-async def load_open_event(visit: Visit, listed: Sequence[int]) -> Panel | PyesdbError | None:
+async def load_open_event(visit: Visit, listed: Sequence[int]) -> EventPanel | PyesdbError | None:
     """Load the event that the parameter `event` names, if there is one."""
     position = visit.number("event")
     return None if position is None else await attempt(load_panel(visit, position, listed))

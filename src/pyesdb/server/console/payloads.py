@@ -97,7 +97,7 @@ def fields(start: bytes, content_type: str, size: int) -> list[tuple[str, str]]:
     if text is not None and is_json(content_type) and text.lstrip().startswith("{"):
         short_fields = [
             (name, value)
-            for name, value in members(text)
+            for name, value in iter_json_members(text)
             if len(name) + len(value) <= _VALUE_CHARACTERS_MAX
         ]
         return short_fields[:_FIELDS_MAX]
@@ -106,7 +106,7 @@ def fields(start: bytes, content_type: str, size: int) -> list[tuple[str, str]]:
     return []
 
 
-def members(text: str) -> Iterator[tuple[str, str]]:
+def iter_json_members(text: str) -> Iterator[tuple[str, str]]:
     """Yield the complete members of a JSON object. Nested values stay JSON, strings are decoded."""
     depth = 0
     member: list[str] = []
@@ -127,4 +127,4 @@ def metadata_fields(metadata: bytes) -> list[tuple[str, str]] | None:
     """Return the metadata's name-value pairs, or None if it is too large to list."""
     if len(metadata) > _LISTED_BYTES_MAX:
         return None
-    return list(members(metadata.decode(errors="replace")))
+    return list(iter_json_members(metadata.decode(errors="replace")))

@@ -9,7 +9,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar
 from uuid import UUID
 
-from pyesdb.server.console.visit import Values, Visit
+from pyesdb.server.console.visit import InputValues, Visit
 
 if TYPE_CHECKING:
     from starlette.responses import Response
@@ -33,7 +33,7 @@ class ConfirmationRequired(Exception):
         self.digest = sha256("\0".join((consequence, *inputs)).encode()).hexdigest()[:32]
 
 
-class Form(Values):
+class Form(InputValues):
     """The fields of a submitted form."""
 
     def __init__(

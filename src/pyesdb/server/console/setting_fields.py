@@ -54,7 +54,7 @@ def format_duration_input(seconds: float) -> str:
     return format_duration(seconds) if seconds % 1 == 0 else f"{seconds:.6f}".rstrip("0") + "s"
 
 
-def field(name: str, value: Any, *, is_half: bool = False) -> Field:
+def build_field(name: str, value: Any, *, is_half: bool = False) -> Field:
     """Build the form field for a setting. The field is empty if `value` is None."""
     words = text.choices(name)
     hint = f"{formats.sentence(BY_NAME[name].about)} {_FORMATS.get(text.KINDS[name], '')}"

@@ -17,7 +17,7 @@ _BOUNDARY = re.compile(r'multipart/form-data;\s*boundary="?([\w\'()+,./:=?-]{1,7
 _FIELD = re.compile(rb'; name="(\w+)"[^\r]*\r\n\r\n(.*)', re.DOTALL)
 
 
-async def read(
+async def read_upload(
     content_type: str, body: AsyncIterator[bytes]
 ) -> tuple[dict[str, str], AsyncIterator[bytes]]:
     """Return the form's fields and file chunks. Parsing and iterating may raise RequestError."""

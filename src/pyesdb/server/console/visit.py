@@ -33,7 +33,7 @@ _BLANKS = "".join(filter(str.isspace, map(chr, range(0x3001)))) + "\u200b\u200e\
 """White space, and the invisible characters that come with text from documents and chats."""
 
 
-class Values:
+class InputValues:
     """Typed access to URL parameters or form fields. Invalid values raise RequestError."""
 
     def __init__(self, values: Mapping[str, str], zone: tzinfo) -> None:
@@ -112,8 +112,8 @@ async def attempt(call: Awaitable[T]) -> T | PyesdbError:
         return error
 
 
-class Visit(Values):
-    """One request. The methods of `Values` read its query parameters."""
+class Visit(InputValues):
+    """One request. The methods of `InputValues` read its query parameters."""
 
     handle: Handle
     """Set once the user is authenticated, so only the login page lacks it."""

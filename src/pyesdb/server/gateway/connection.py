@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from pyesdb.server.gateway.exchange import Exchange
     from pyesdb.server.gateway.traffic import Traffic
-    from pyesdb.server.health import Health
+    from pyesdb.server.health import HealthMonitor
     from pyesdb.server.listening import Listener
 
 READ_BYTES = 8 << 10
@@ -207,7 +207,7 @@ class HttpConnection(asyncio.BufferedProtocol):
             health = exchange.health
             self._stop_listening = health.listen(partial(self._close_in_outage, health))
 
-    def _close_in_outage(self, health: Health) -> None:
+    def _close_in_outage(self, health: HealthMonitor) -> None:
         """Close an idle connection, because its next request would wait until its deadline."""
         if health.record.outage and self._exchange is None:
             self._transport.close()

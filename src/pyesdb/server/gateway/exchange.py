@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from pyesdb.server.asgi import Application, Message, Receive, Scope, Send
     from pyesdb.server.gateway.traffic import Traffic
-    from pyesdb.server.health import Health
+    from pyesdb.server.health import HealthMonitor
 
 CONNECTION: ContextVar[Callable[[], Connection | None]] = ContextVar("pyesdb.connection")
 """A weak reference to the connection of this request. Only `pyesdb serve` sets it."""
@@ -121,7 +121,7 @@ class BaseExchange(ABC):
 class Exchange(BaseExchange):
     """One HTTP request and its response."""
 
-    def __init__(self, scope: Scope, receive: Receive, send: Send, health: Health) -> None:
+    def __init__(self, scope: Scope, receive: Receive, send: Send, health: HealthMonitor) -> None:
         super().__init__()
         self.health = health
         self._scope, self._receive, self._send = scope, receive, send

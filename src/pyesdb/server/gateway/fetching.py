@@ -18,7 +18,7 @@ CATCHING_UP_S = 0.02
 _EVENTS_MAX, _BYTES_MAX = 100, 256 << 10
 
 
-async def fetch(
+async def fetch_batch(
     follower: AsyncFollower, wait_s: float | None, take: Callable[[RecordedEvent], object]
 ) -> None:
     """Wait for one event, then call `take` for it and for further events that are ready.

@@ -19,7 +19,7 @@ from pyesdb.model.console_records import Logouts
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, StoreRemoved
 from pyesdb.model.outcomes import Outcome
 from pyesdb.model.queries import Query
-from pyesdb.server.access.audit import record_for
+from pyesdb.server.access.audit import record_user_action
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.asgi import Scope
 from pyesdb.server.calls.service import Service
@@ -105,7 +105,7 @@ class Handle:
         except StoreRemoved:
             self._stores.clear()
             result = await handler()
-        await self._traffic.step_if_expensive()
+        await self._traffic.yield_if_expensive()
         return result
 
     async def backend(self, store_id: str) -> AsyncStoreBackend:
@@ -115,7 +115,7 @@ class Handle:
     async def ask(self, store_id: str, query: Query[T], timeout_s: float | None = None) -> T:
         """Run a query that has no public method."""
         answer = await (await self.backend(store_id)).ask(query, timeout_s)
-        await self._traffic.step_if_expensive()
+        await self._traffic.yield_if_expensive()
         return answer
 
     async def submit(
@@ -135,7 +135,7 @@ class Handle:
 
         def work() -> None:
             try:
-                record_for(node, self.identity, stream, kind, data)
+                record_user_action(node, self.identity, stream, kind, data)
                 future.set_result(None)
             except Exception as error:  # noqa: BLE001  (the request raises it)
                 future.set_exception(error)
@@ -168,7 +168,7 @@ class Handle:
             return decode()
         future: Future[T] = Future()
         share = self._traffic.share
-        self._traffic.count_conversion(size)
+        self._traffic.charge_conversion(size)
 
         def work() -> None:
             if future.set_running_or_notify_cancel():
@@ -188,7 +188,7 @@ class Handle:
         self._link.reconnector.shut_down(DatabaseClosed())
 
 
-class Handles:
+class HandlePool:
     """Authenticates HTTP requests, and gives them handles."""
 
     def __init__(self, service: Service) -> None:

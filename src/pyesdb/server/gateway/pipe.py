@@ -118,7 +118,7 @@ class _Pipe(Reconnector):
 
 
 class _ServerEnd:
-    """Emulates a WebSocket for the session: ASGI's `receive` and `send`, plus `Direct`."""
+    """Emulates a WebSocket for the session: ASGI's `receive` and `send`, plus `DirectSocket`."""
 
     def __init__(self, deliver: Callable[[bytes], None], traffic: Traffic) -> None:
         self._deliver, self._traffic = deliver, traffic
@@ -135,7 +135,7 @@ class _ServerEnd:
     async def send(self, message: Message) -> None:
         if message["type"] == "websocket.send":
             if len(message["bytes"]) > SMALL_BYTES:
-                self._traffic.count_conversion(len(message["bytes"]))
+                self._traffic.charge_conversion(len(message["bytes"]))
                 await self._traffic.make_room()  # meanwhile the session holds back its queries
             # A link expects its messages from a callback of the loop, and not from a task.
             asyncio.get_running_loop().call_soon(self._deliver, message["bytes"])

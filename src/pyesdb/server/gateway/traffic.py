@@ -7,7 +7,7 @@ import time
 
 from pyesdb.model import limits
 from pyesdb.server.access.rights import Identity
-from pyesdb.server.calls.shares import PAUSE_S, Shares
+from pyesdb.server.calls.shares import PAUSE_S, TokenShares
 
 _CHECK_S = 0.02
 REQUEST_S, BYTE_S = 5e-4, 1e-7
@@ -18,7 +18,7 @@ converted from or to JSON or protobuf."""
 class Traffic:
     """Tracks one token's connections and unsent responses, and schedules its event loop work."""
 
-    def __init__(self, shares: Shares, identity: Identity) -> None:
+    def __init__(self, shares: TokenShares, identity: Identity) -> None:
         self._shares, self.identity = shares, identity
         self.share = shares.join(identity)
         self.leave()
@@ -39,13 +39,13 @@ class Traffic:
         await self._starts.acquire()
         asyncio.get_running_loop().call_soon(self._starts.release)
         self.share.add_cost(time.monotonic(), REQUEST_S)
-        await self.step_if_expensive()
+        await self.yield_if_expensive()
 
-    def count_conversion(self, size: int) -> None:
+    def charge_conversion(self, size: int) -> None:
         """Charge the token for encoding or decoding `size` bytes."""
         self.share.add_cost(time.monotonic(), size * BYTE_S)
 
-    async def step_if_expensive(self) -> None:
+    async def yield_if_expensive(self) -> None:
         """Yield to other tokens if this token counts as expensive."""
         if self.share.is_expensive():
             await self.step()

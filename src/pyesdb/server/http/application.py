@@ -16,7 +16,7 @@ from pyesdb.model.versions import Token
 from pyesdb.server.http import decoding
 from pyesdb.server.http.fields import JSON, Keyed, Parameters, Reading
 from pyesdb.server.http.problems import PROBLEM, to_problem, with_status
-from pyesdb.server.http.repetitions import Repetitions
+from pyesdb.server.http.repetitions import ResultCache
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import PATH_PARAMETERS, PREFIX, Route
 from pyesdb.server.http.table import ROUTES
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable
 
     from pyesdb.server.asgi import Message, Receive, Scope, Send
-    from pyesdb.server.gateway.handles import Handles
+    from pyesdb.server.gateway.handles import HandlePool
 
 _GRACE_S = 0.25
 """A command gets this much time after the deadline to report that it was not stored."""
@@ -38,9 +38,9 @@ _NO_CONTENT = re.compile(rb'\s*+(\{\s*+\}|null|"")?\s*+')
 class Api:
     """Answers the requests under /api/."""
 
-    def __init__(self, handles: Handles) -> None:
+    def __init__(self, handles: HandlePool) -> None:
         self._handles = handles
-        self._repetitions = Repetitions()
+        self._repetitions = ResultCache()
         by_path: dict[str, dict[str, Route]] = {}
         for route in ROUTES:
             by_path.setdefault(route.path, {})[route.method] = route

@@ -175,13 +175,13 @@ _DEPTH_MAX = 1000
 _NOT_STRUCTURE = bytes(byte for byte in range(256) if byte not in b'[]{}"')
 
 
-class _Shape(NamedTuple):
+class _JsonShape(NamedTuple):
     """The nesting of objects and arrays in a type. User-supplied JSON (`Raw`) is opaque."""
 
-    fields: "dict[str, _Shape | None] | None"
+    fields: "dict[str, _JsonShape | None] | None"
     """If the value may be an object: the shapes of its fields."""
     is_array: bool
-    item: "_Shape | None"
+    item: "_JsonShape | None"
     omissible: frozenset[str]
     """The optional fields for which null is treated as omitted."""
 
@@ -193,17 +193,17 @@ def _is_omissible(field: inspect.Field) -> bool:
     )
 
 
-def _build_shape(kind: inspect.Type) -> _Shape | None:
+def _build_shape(kind: inspect.Type) -> _JsonShape | None:
     fields, is_array, item, omissible = None, False, None, frozenset[str]()
     for member in _union_members(kind):
         if isinstance(member, inspect.StructType | inspect.TypedDictType):
             fields = {field.encode_name: _build_shape(field.type) for field in member.fields}
             omissible = frozenset(f.encode_name for f in member.fields if _is_omissible(f))
         elif isinstance(member, inspect.DictType):
-            fields = dict[str, _Shape | None]()
+            fields = dict[str, _JsonShape | None]()
         elif isinstance(member, inspect.CollectionType):
             is_array, item = True, _build_shape(member.item_type)
-    return _Shape(fields, is_array, item, omissible) if is_array or fields is not None else None
+    return _JsonShape(fields, is_array, item, omissible) if is_array or fields is not None else None
 
 
 class _ObjectKey(str):
@@ -256,7 +256,7 @@ class _BodyChecker:
         self._names.add(name)
         return _ObjectKey(name)
 
-    def check(self, shape: _Shape, text: bytes | msgspec.Raw, path: str) -> None:
+    def check(self, shape: _JsonShape, text: bytes | msgspec.Raw, path: str) -> None:
         first_byte = bytes(memoryview(text)[:1])
         if first_byte == b"[" and shape.is_array:
             if (
@@ -278,7 +278,7 @@ class _BodyChecker:
 
 
 @cache
-def _decoder_and_shape(kind: Any) -> tuple[msgspec.json.Decoder[Any], _Shape | None]:
+def _decoder_and_shape(kind: Any) -> tuple[msgspec.json.Decoder[Any], _JsonShape | None]:
     return msgspec.json.Decoder(kind), _build_shape(inspect.type_info(kind))
 
 
@@ -290,7 +290,7 @@ def _is_too_deep(body: bytes) -> bool:
     return deeper_than(b"".join(structure.replace(b'""', b"").split(b'"')[::2]), _DEPTH_MAX)
 
 
-def _without_nulls(shape: _Shape | None, text: msgspec.Raw) -> Any:
+def _without_nulls(shape: _JsonShape | None, text: msgspec.Raw) -> Any:
     """Return checked JSON without the omissible fields that are null. Users' JSON is unchanged."""
     first_byte = bytes(memoryview(text)[:1])
     if shape is not None and first_byte == b"[" and shape.item is not None:

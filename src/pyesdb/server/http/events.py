@@ -71,7 +71,7 @@ def data_fields(data: bytes, content_type: str = encoding.JSON) -> dict[str, Any
     return {"data_base64": data}
 
 
-def raw_object(stored: bytes) -> Raw:
+def metadata_json(stored: bytes) -> Raw:
     """Return stored metadata as a JSON object: as written, or empty if it is not JSON."""
     return Raw(stored) if stored and encoding.json_problem(stored) is None else _EMPTY
 
@@ -88,7 +88,7 @@ def to_api_event(event: RecordedEvent) -> Event:
         event.created,
         event.time,
         event.tags,
-        raw_object(metadata),
+        metadata_json(metadata),
         content_type,
         **data_fields(event.data, content_type),
     )

@@ -80,7 +80,7 @@ class StoreListing(Reading, kw_only=True):
     page: PageParameter = None
 
 
-class Pages:
+class CursorCodec:
     """Encodes and decodes cursors for keyset pagination. For `read`, see `encode_cursor`."""
 
     def __init__(self, *read: object) -> None:

@@ -28,7 +28,7 @@ class _CachedResult(NamedTuple):
     expiry: asyncio.TimerHandle
 
 
-class Repetitions:
+class ResultCache:
     """The recent results of one server, oldest first. Errors are not kept."""
 
     def __init__(self) -> None:

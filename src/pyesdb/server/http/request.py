@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from pyesdb.model.outcomes import Outcome
     from pyesdb.server.asgi import Scope
     from pyesdb.server.gateway.handles import Handle
-    from pyesdb.server.http.repetitions import Repetitions
+    from pyesdb.server.http.repetitions import ResultCache
 
 T = TypeVar("T")
 STEP_EVENTS = 100
@@ -43,7 +43,7 @@ class Request:
 
     handle: Handle
 
-    def __init__(self, scope: Scope, repetitions: Repetitions) -> None:
+    def __init__(self, scope: Scope, repetitions: ResultCache) -> None:
         self.scope = scope
         self._repetitions = repetitions
         self.headers = Headers(raw=scope["headers"])

@@ -102,7 +102,7 @@ def with_filter(query: type[P]) -> type[P]:
     return cast("type[P]", defstruct(query.__name__, fields, bases=(query,), kw_only=True))
 
 
-def filter_of(query: Parameters) -> Selector | None:
+def parse_filter(query: Parameters) -> Selector | None:
     """Build a selector from the `with_filter` fields, if any. May raise InvalidSelector."""
     parameters = {name: getattr(query, name) for name in _FILTER}
     return filter_selector(parameters, lambda reason: InvalidSelector(f"The parameter {reason}."))

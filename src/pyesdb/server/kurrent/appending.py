@@ -52,7 +52,7 @@ def _decode_event(encoded: bytes) -> NewEvent:
     return new_event(decode_uuid(event.id), type_, event.data, event.metadata, is_json=is_json)
 
 
-async def _store(request: Request, target: m.Target, events: list[NewEvent]) -> m.Appended:
+async def _store_events(request: Request, target: m.Target, events: list[NewEvent]) -> m.Appended:
     """Append events, or set metadata. Raises WrongExpectedVersion at a conflict."""
     stream, expected = target.stream.name, decode_expected(target)
     try:
@@ -89,7 +89,7 @@ async def append(request: Request) -> None:
         proposed.add([m.AppendRequest.FromString(data).event])
     events = await proposed.decode(_decode_event)
     try:
-        success = await request.handle.run(lambda: _store(request, target, events))
+        success = await request.handle.run(lambda: _store_events(request, target, events))
     except e.WrongExpectedVersion as error:
         fields = _conflict_fields(error)
         old = {f"old_{name}": value for name, value in fields.items()}
@@ -170,7 +170,7 @@ class _Batch:
             raise e.DeadlineExceeded
         request, target = self._request, self._head.target
         async with asyncio.timeout_at(self._deadline):
-            return await request.handle.run(lambda: _store(request, target, self._events))
+            return await request.handle.run(lambda: _store_events(request, target, self._events))
 
 
 def _timeout_s(target: m.Target) -> float | None:

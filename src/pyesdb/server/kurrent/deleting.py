@@ -5,7 +5,7 @@ from __future__ import annotations
 from pyesdb.model import errors as e
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.kurrent import messages as m
-from pyesdb.server.kurrent.existence import exists
+from pyesdb.server.kurrent.existence import stream_exists
 from pyesdb.server.kurrent.request import Request
 from pyesdb.server.kurrent.status import Code, Failure, stream_deleted
 from pyesdb.server.kurrent.writing import check_writable, code_of, decode_expected
@@ -18,7 +18,7 @@ async def delete(request: Request, *, tombstone: bool = False) -> None:
     target = (await request.receive(m.DeleteRequest)).target
     stream, expected = target.stream.name, decode_expected(target)
     check_writable(stream)
-    actual = await request.run(lambda: _delete(request, stream, expected, tombstone=tombstone))
+    actual = await request.run(lambda: _try_delete(request, stream, expected, tombstone=tombstone))
     if actual is not None:
         raise Failure(
             Code.FAILED_PRECONDITION,
@@ -33,7 +33,7 @@ async def delete(request: Request, *, tombstone: bool = False) -> None:
     await request.send(m.DeleteResponse(position={"commit": head, "prepare": head}))
 
 
-async def _delete(
+async def _try_delete(
     request: Request, stream: str, expected: ExpectedVersion, *, tombstone: bool
 ) -> int | None:
     """Delete the stream. Return None on success, or its actual revision on a conflict."""
@@ -52,8 +52,8 @@ async def _delete(
         info = await request.stream_info(stream)
         if info is None:
             return -1
-        if expected is StreamState.EXISTS and exists(info):
-            return await _delete(request, stream, StreamState.ANY, tombstone=tombstone)
+        if expected is StreamState.EXISTS and stream_exists(info):
+            return await _try_delete(request, stream, StreamState.ANY, tombstone=tombstone)
         # Deleting twice is not an error, and neither is deleting a stream that has only metadata.
         return None if expected in (*_MAY_BE_MISSING, info.version) else info.version
     return None

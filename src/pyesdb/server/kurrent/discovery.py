@@ -10,7 +10,7 @@ from uuid import uuid4
 
 from pyesdb.runtime.telemetry import clock
 from pyesdb.server.access.tokens import uses_tls
-from pyesdb.server.health import Health
+from pyesdb.server.health import HealthMonitor
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.call import Call
 from pyesdb.server.kurrent.request import Request
@@ -29,7 +29,7 @@ _METHOD_FEATURES = {
 }
 
 
-async def gossip(call: Call, health: Health) -> None:
+async def answer_gossip(call: Call, health: HealthMonitor) -> None:
     """Report this node as the only member and the leader, at the address the client used.
 
     A node that is not ready fails the call, so that the client asks its next address.

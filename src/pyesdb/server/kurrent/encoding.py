@@ -79,7 +79,7 @@ def synthetic_event(
     return RecordedEvent(*location, type_, data, None, id_, created_us, None, b"", b"")
 
 
-class Encoder:
+class ResponseEncoder:
     """Encodes the events of one read or subscription.
 
     If `virtual_stream` is set, events are sent as the links that this stream would have.

@@ -10,7 +10,7 @@ from pyesdb.server.kurrent.repeats import StreamEnd, store_once
 from pyesdb.server.kurrent.request import Request
 
 
-def exists(info: StreamInfo | None) -> bool:
+def stream_exists(info: StreamInfo | None) -> bool:
     """True if a stream is active, or has metadata and has never had events."""
     if info is None:
         return False
@@ -31,6 +31,6 @@ async def _relax_expected_state(request: Request, part: Append) -> Append:
     """Return the part, without its expected state if metadata alone satisfies that state."""
     if part.expected is StreamState.EXISTS:
         info = await request.stream_info(str(part.stream))
-        if info is not None and info.version < 0 and exists(info):
+        if info is not None and info.version < 0 and stream_exists(info):
             return Append(part.stream, part.events)
     return part

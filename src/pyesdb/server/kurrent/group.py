@@ -79,7 +79,7 @@ class Group(msgspec.Struct, frozen=True):
     @property
     def name(self) -> str:
         """The name of the subscription."""
-        return name_of(self.source, self.group)
+        return subscription_name(self.source, self.group)
 
     @property
     def is_virtual(self) -> bool:
@@ -116,12 +116,12 @@ class Group(msgspec.Struct, frozen=True):
         }
 
 
-def name_of(source: str, group: str) -> str:
+def subscription_name(source: str, group: str) -> str:
     """Return the name of a group's subscription. Clients expect it in the confirmation."""
     return f"{source}::{group}"
 
 
-def requested_group(options: m.SaveGroupOptions) -> Group:
+def parse_group(options: m.SaveGroupOptions) -> Group:
     """Return the group that a client asks for. Raises Failure if it cannot exist."""
     if options.HasField("all"):
         source, selection = ALL, selection_of_filter(options.all.filter)
@@ -178,10 +178,10 @@ def group_of(info: SubscriptionInfo) -> Group | None:
     return group if group.name == info.name else None
 
 
-async def load(store: AsyncStore, source: str, name: str) -> tuple[Group, SubscriptionInfo]:
+async def load_group(store: AsyncStore, source: str, name: str) -> tuple[Group, SubscriptionInfo]:
     """Return a group and its subscription. Raises Failure if there is no such group."""
     try:
-        info = await store.subscription_info(name_of(source, name))
+        info = await store.subscription_info(subscription_name(source, name))
     except SubscriptionNotFound:
         raise not_found_status(source, name) from None
     group = group_of(info)

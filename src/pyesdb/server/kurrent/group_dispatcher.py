@@ -34,8 +34,8 @@ from pyesdb.model.queries import from_any_replica
 from pyesdb.server.calls.shares import SMALL_BYTES, STEP_S
 from pyesdb.server.gateway.exchange import EXCHANGE, SCOPE_KEY, BaseExchange
 from pyesdb.server.kurrent.encoding import resolve_link, source_stream_of
-from pyesdb.server.kurrent.group import ALL, dropped_status, load, not_found_status
-from pyesdb.server.kurrent.group_queue import Delivery, EventQueue, Reservations
+from pyesdb.server.kurrent.group import ALL, dropped_status, load_group, not_found_status
+from pyesdb.server.kurrent.group_queue import Delivery, EventQueue, SlotReservations
 from pyesdb.server.kurrent.status import Failure, to_failure
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from pyesdb.api.consuming.consumer import ConsumerSteps
     from pyesdb.model.events import RecordedEvent
     from pyesdb.model.subscriptions import DeliveredEvent, Lease
-    from pyesdb.server.gateway.handles import Handles
+    from pyesdb.server.gateway.handles import HandlePool
     from pyesdb.server.gateway.traffic import Traffic
     from pyesdb.server.kurrent.group import Group
     from pyesdb.server.kurrent.group_member import Member
@@ -64,14 +64,18 @@ _AHEAD_MAX = 1000
 _KEY_CHARACTERS_MAX = limits.STREAM_NAME_BYTES_MAX
 
 
-class Dispatcher(BaseExchange):
+class GroupDispatcher(BaseExchange):
     """Consumes one group for one token, until the last member leaves.
 
     It outlives the call that has started it, so it holds the token's handle like a request.
     """
 
     def __init__(
-        self, handles: Handles, first: Request, group: Group, closing: Iterable[asyncio.Task[None]]
+        self,
+        handles: HandlePool,
+        first: Request,
+        group: Group,
+        closing: Iterable[asyncio.Task[None]],
     ) -> None:
         """`closing` are the tasks of earlier dispatchers, whose events must be delivered first."""
         super().__init__()
@@ -91,7 +95,7 @@ class Dispatcher(BaseExchange):
         """Recent acks that the engine may have ignored, because it had taken their events back."""
         self._blocked: dict[str, int] = {}
         """For `Pinned`: the first position of each stream that was requeued since `distribute`."""
-        self._reservations = Reservations()
+        self._reservations = SlotReservations()
         self._has_claimed_ahead = False
         """While False, the engine itself delivers retries first, and nothing is reserved."""
         self._changed = asyncio.Event()
@@ -438,5 +442,5 @@ class Dispatcher(BaseExchange):
                 self._fail(error)
 
     async def _is_current(self) -> bool:
-        group, _ = await load(self._store, self.group.source, self.group.group)
+        group, _ = await load_group(self._store, self.group.source, self.group.group)
         return group.generation == self.group.generation

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from pyesdb.model import limits
 from pyesdb.model.errors import RateLimited
 from pyesdb.server.gateway.exchange import PART_BYTES
-from pyesdb.server.kurrent.encoding import Encoder
+from pyesdb.server.kurrent.encoding import ResponseEncoder
 from pyesdb.server.kurrent.group_queue import EVENT_BYTES, Delivery, EventQueue
 from pyesdb.server.kurrent.status import to_failure
 
@@ -49,7 +49,7 @@ class Member:
         self._late: dict[bytes, DeliveredEvent] = {}
         """The events that have timed out here, by the id that the client knows."""
         self._can_send = asyncio.Event()
-        self._encoder = Encoder(
+        self._encoder = ResponseEncoder(
             ids_as_text=options.uuid_form.HasField("text"),
             resolve_links=group.settings.resolve_links,
             virtual_stream=group.source if group.is_virtual else None,

@@ -72,7 +72,7 @@ class EventQueue:
         del self._positions[bisect_left(self._positions, position)]
 
 
-class Reservations:
+class SlotReservations:
     """Reserves queue slots for requeued events, so that later events cannot overtake them.
 
     All reservations of a key are in one queue, which also has the key's unsent events.

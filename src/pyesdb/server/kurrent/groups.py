@@ -19,12 +19,12 @@ from pyesdb.server.kurrent.group import (
     dropped_status,
     failed_status,
     group_of,
-    load,
+    load_group,
     not_found_status,
-    requested_group,
+    parse_group,
     status,
 )
-from pyesdb.server.kurrent.group_dispatcher import Action, Dispatcher
+from pyesdb.server.kurrent.group_dispatcher import Action, GroupDispatcher
 from pyesdb.server.kurrent.group_member import Member
 from pyesdb.server.kurrent.request import END
 from pyesdb.server.kurrent.status import Code, Failure
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from pyesdb.model.subscriptions import SubscriptionInfo
-    from pyesdb.server.gateway.handles import Handles
+    from pyesdb.server.gateway.handles import HandlePool
     from pyesdb.server.kurrent.request import Request
 
 _SERVICE = "/event_store.client.persistent_subscriptions.PersistentSubscriptions/"
@@ -57,24 +57,24 @@ def _source_of(options: _StreamOptions) -> str:
     return ALL if options.HasField("all") else options.stream.name
 
 
-class Groups:
+class GroupService:
     """The groups of all stores of a server."""
 
-    def __init__(self, handles: Handles) -> None:
+    def __init__(self, handles: HandlePool) -> None:
         self._handles = handles
-        self._running: dict[tuple[str, str], list[Dispatcher]] = {}
+        self._running: dict[tuple[str, str], list[GroupDispatcher]] = {}
         """Dispatchers by store and subscription: one per token, plus any that are closing."""
 
     def methods(self) -> dict[str, Callable[[Request], Awaitable[None]]]:
         """Return the handlers by path."""
         return {
-            _SERVICE + "Create": _create,
-            _SERVICE + "Update": self._update,
-            _SERVICE + "Delete": self._delete,
+            _SERVICE + "Create": _create_group,
+            _SERVICE + "Update": self._update_group,
+            _SERVICE + "Delete": self._delete_group,
             _SERVICE + "Read": self._read,
             _SERVICE + "GetInfo": self._get_info,
-            _SERVICE + "List": self._list,
-            _SERVICE + "ReplayParked": _replay,
+            _SERVICE + "List": self._list_groups,
+            _SERVICE + "ReplayParked": _replay_parked,
             _SERVICE + "RestartSubsystem": self._restart,
         }
 
@@ -88,12 +88,12 @@ class Groups:
 
     # -- changing
 
-    async def _update(self, request: Request) -> None:
-        requested = requested_group((await request.receive(m.SaveGroupRequest)).options)
+    async def _update_group(self, request: Request) -> None:
+        requested = parse_group((await request.receive(m.SaveGroupRequest)).options)
 
         async def update() -> None:
             store = request.store
-            previous, info = await load(store, requested.source, requested.group)
+            previous, info = await load_group(store, requested.source, requested.group)
             group = replace(
                 requested,
                 selection=previous.selection,
@@ -113,12 +113,12 @@ class Groups:
 
         await _run_change(request, requested.source, requested.group, update)
 
-    async def _delete(self, request: Request) -> None:
+    async def _delete_group(self, request: Request) -> None:
         options = (await request.receive(m.DeleteGroupRequest)).options
         source = _source_of(options)
 
         async def delete() -> None:
-            group, _ = await load(request.store, source, options.group)
+            group, _ = await load_group(request.store, source, options.group)
             await request.store.remove_subscription(group.name)
             self._end_dispatchers(request, group, not_found_status(source, options.group))
 
@@ -138,7 +138,7 @@ class Groups:
 
     # -- consuming
 
-    def _active_dispatchers(self, request: Request, group: Group) -> list[Dispatcher]:
+    def _active_dispatchers(self, request: Request, group: Group) -> list[GroupDispatcher]:
         """Return the dispatchers that serve this generation of a group."""
         running = self._running.get((request.store_id, group.name), ())
         return [d for d in running if d.group.generation == group.generation and not d.has_ended]
@@ -147,7 +147,7 @@ class Groups:
         options = (await request.receive(m.JoinRequest)).options
         request.handle.require(request.store_id, "read", "write")  # another call may do the claims
         source = _source_of(options)
-        group, _ = await request.run(lambda: load(request.store, source, options.group))
+        group, _ = await request.run(lambda: load_group(request.store, source, options.group))
         if group.live_after is None:
             group = replace(group, live_after=await request.head())
         member = Member(request, options, group)
@@ -171,7 +171,7 @@ class Groups:
                     _settle(dispatcher, member, data)
             dispatcher.leave(member)
 
-    def _dispatcher_for(self, request: Request, group: Group) -> Dispatcher:
+    def _dispatcher_for(self, request: Request, group: Group) -> GroupDispatcher:
         """Return the dispatcher of the caller's token. Raises Failure if the group is full."""
         running, identity = self._active_dispatchers(request, group), request.handle.identity
         if 0 < group.settings.max_subscribers <= sum(len(other.members) for other in running):
@@ -192,12 +192,12 @@ class Groups:
                 return other
         key = request.store_id, group.name
         closing = [other.task for other in self._running.get(key, ()) if other.has_ended]
-        dispatcher = Dispatcher(self._handles, request, group, closing)
+        dispatcher = GroupDispatcher(self._handles, request, group, closing)
         self._running.setdefault(key, []).append(dispatcher)
         dispatcher.task.add_done_callback(lambda _: self._forget_dispatcher(key, dispatcher))
         return dispatcher
 
-    def _forget_dispatcher(self, key: tuple[str, str], dispatcher: Dispatcher) -> None:
+    def _forget_dispatcher(self, key: tuple[str, str], dispatcher: GroupDispatcher) -> None:
         self._running[key].remove(dispatcher)
         if not self._running[key]:
             del self._running[key]
@@ -208,18 +208,18 @@ class Groups:
         options = (await request.receive(m.GroupInfoRequest)).options
 
         async def describe() -> m.GroupInfo:
-            group_and_info = await load(request.store, _source_of(options), options.group)
-            return await self._describe(request, *group_and_info)
+            group_and_info = await load_group(request.store, _source_of(options), options.group)
+            return await self._describe_group(request, *group_and_info)
 
         await request.send(m.GroupInfos(infos=[await request.run(describe)]))
 
-    async def _list(self, request: Request) -> None:
+    async def _list_groups(self, request: Request) -> None:
         options = (await request.receive(m.ListGroupsRequest)).options
         source = _source_of(options.source) if options.HasField("source") else None
 
         async def describe() -> list[m.GroupInfo]:
             return [
-                await self._describe(request, group, info)
+                await self._describe_group(request, group, info)
                 for info in await request.store.subscriptions()
                 if (group := group_of(info)) and source in (None, group.source)
             ]
@@ -229,7 +229,7 @@ class Groups:
             raise not_found_status(source, "")
         await request.send(m.GroupInfos(infos=infos))
 
-    async def _describe(
+    async def _describe_group(
         self, request: Request, group: Group, info: SubscriptionInfo
     ) -> m.GroupInfo:
         def text_of(number: int | None) -> str:
@@ -268,8 +268,8 @@ async def _run_change(
     await request.send(m.Flag())
 
 
-async def _create(request: Request) -> None:
-    requested = requested_group((await request.receive(m.SaveGroupRequest)).options)
+async def _create_group(request: Request) -> None:
+    requested = parse_group((await request.receive(m.SaveGroupRequest)).options)
 
     async def create() -> None:
         await request.is_past_head(END)  # brings this node up to date
@@ -310,13 +310,13 @@ async def _position_before(request: Request, group: Group) -> int:
         return read.head if first is None else first.position - 1
 
 
-async def _replay(request: Request) -> None:
+async def _replay_parked(request: Request) -> None:
     options = (await request.receive(m.ReplayRequest)).options
     source = _source_of(options)
 
     async def replay() -> None:
         store, positions = request.store, None
-        group, _ = await load(store, source, options.group)
+        group, _ = await load_group(store, source, options.group)
         if options.HasField("count"):
             parked = store.parked(group.name, limit=max(0, min(options.count, END)))
             positions = [entry.event.position async for entry in parked]
@@ -325,7 +325,7 @@ async def _replay(request: Request) -> None:
     await _run_change(request, source, options.group, replay)
 
 
-def _settle(dispatcher: Dispatcher, member: Member, data: bytes) -> int:
+def _settle(dispatcher: GroupDispatcher, member: Member, data: bytes) -> int:
     """Apply a message of acks or nacks, and return its number of ids. Unknown ids are ignored."""
     message = m.JoinRequest.FromString(data)
     is_nack = message.HasField("nack")

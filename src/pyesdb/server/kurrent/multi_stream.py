@@ -22,7 +22,7 @@ from pyesdb.model.refusals import over_limit
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.gateway.steps import in_steps
 from pyesdb.server.kurrent import messages as m
-from pyesdb.server.kurrent.existence import exists, store_parts
+from pyesdb.server.kurrent.existence import store_parts, stream_exists
 from pyesdb.server.kurrent.repeats import StreamEnd
 from pyesdb.server.kurrent.request import END, Request
 from pyesdb.server.kurrent.status import SIZE_SETTINGS, Code, Failure, pack_detail, to_failure
@@ -277,7 +277,7 @@ async def _find_violations(
         elif isinstance(expected, int):
             holds = expected == last
         elif expected is StreamState.EXISTS:
-            holds = exists(info)
+            holds = stream_exists(info)
         else:
             holds = expected is StreamState.ANY or actual < 0
         if not holds:

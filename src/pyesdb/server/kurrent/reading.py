@@ -15,9 +15,9 @@ from pyesdb.model.names import EVENTS
 from pyesdb.model.selectors import select
 from pyesdb.server.calls.shares import STEP_S
 from pyesdb.server.gateway.exchange import PART_BYTES
-from pyesdb.server.gateway.fetching import CATCHING_UP_S, fetch
+from pyesdb.server.gateway.fetching import CATCHING_UP_S, fetch_batch
 from pyesdb.server.kurrent import messages as m
-from pyesdb.server.kurrent.encoding import Encoder, synthetic_event
+from pyesdb.server.kurrent.encoding import ResponseEncoder, synthetic_event
 from pyesdb.server.kurrent.filters import Selection, selection_of_filter, selection_of_stream
 from pyesdb.server.kurrent.metadata import METADATA_PREFIX, read_metadata
 from pyesdb.server.kurrent.request import END, now
@@ -105,7 +105,7 @@ class _Reader(ABC):
         self.start: int | None = start
         self.store, self.stream = request.store, options.stream.stream.name
         self.count = min(options.count, END)
-        self._encoder = Encoder(
+        self._encoder = ResponseEncoder(
             ids_as_text=options.uuid_form.HasField("text"),
             resolve_links=options.resolve_links,
             virtual_stream=virtual_stream,
@@ -193,7 +193,7 @@ class _Reader(ABC):
         else:
             await self.request.handle.yield_to_others()
         events: list[RecordedEvent] = []
-        await fetch(follower, wait_s, events.append)
+        await fetch_batch(follower, wait_s, events.append)
         return events
 
 

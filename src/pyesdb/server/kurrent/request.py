@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from pyesdb.model.results import StreamInfo
     from pyesdb.server.access.rights import Identity
     from pyesdb.server.asgi import Scope
-    from pyesdb.server.gateway.handles import Handle, Handles
+    from pyesdb.server.gateway.handles import Handle, HandlePool
     from pyesdb.server.kurrent.call import Call
 
 T = TypeVar("T")
@@ -112,7 +112,7 @@ class Request:
             return None
 
 
-async def authenticate(handles: Handles, call: Call) -> Request:
+async def authenticate(handles: HandlePool, call: Call) -> Request:
     """Authenticate a call and select its store. Raises an error if the token is rejected."""
     headers, connection = call.headers, call.connection
     user, token = _parse_credentials(headers.get(b"authorization", b""))
@@ -146,7 +146,7 @@ async def authenticate(handles: Handles, call: Call) -> Request:
     return Request(call, handle, handle.db.store(store_id).id, user)
 
 
-async def _identify(handles: Handles, scope: Scope, token: str) -> Identity:
+async def _identify(handles: HandlePool, scope: Scope, token: str) -> Identity:
     if handles.is_open_to_all:  # programs keep sending the password that KurrentDB needed
         with suppress(Unauthenticated):  # the first token has just been added
             return await handles.identify(scope, b"")

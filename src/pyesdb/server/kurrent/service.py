@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING
 from pyesdb.runtime.telemetry.tracing import untraced
 from pyesdb.server.kurrent import appending, deleting, discovery, multi_stream, reading
 from pyesdb.server.kurrent.connection import Http2Connection
-from pyesdb.server.kurrent.groups import Groups
+from pyesdb.server.kurrent.groups import GroupService
 from pyesdb.server.kurrent.request import Request, authenticate
 from pyesdb.server.kurrent.status import Code, Failure
 
 if TYPE_CHECKING:
     from pyesdb.server.gateway.connection import HttpConnection
-    from pyesdb.server.gateway.handles import Handles
+    from pyesdb.server.gateway.handles import HandlePool
     from pyesdb.server.kurrent.call import Call
 
 ALPN_PROTOCOLS = ["http/1.1", "h2"]
@@ -48,10 +48,10 @@ METHODS: dict[str, Callable[[Request], Awaitable[None]]] = {
 class KurrentService:
     """Serves the clients of KurrentDB on the connections of a server."""
 
-    def __init__(self, handles: Handles) -> None:
+    def __init__(self, handles: HandlePool) -> None:
         self._handles = handles
         self._connections: set[Http2Connection] = set()
-        self._groups = Groups(handles)
+        self._groups = GroupService(handles)
         self._methods = METHODS | self._groups.methods()
         self._features = discovery.features_response([*self._methods, _GOSSIP, _FEATURES])
         self._is_stopping = False
@@ -83,7 +83,7 @@ class KurrentService:
             return
         call.admit_without_token()
         if path == _GOSSIP:
-            await discovery.gossip(call, self._handles.health)
+            await discovery.answer_gossip(call, self._handles.health)
         elif path == _FEATURES:
             await call.send(self._features)
         else:

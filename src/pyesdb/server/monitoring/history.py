@@ -31,7 +31,7 @@ def _step_index(time: float, step: int) -> int:
     return ceil(time / step) - 1
 
 
-class _Ring:
+class _RingBuffer:
     """A ring buffer with the values of one series, up to its last change."""
 
     __slots__ = ("changed", "since", "values")
@@ -55,13 +55,13 @@ class _Ring:
         self.changed = now
 
 
-class History:
+class SeriesHistory:
     """Series that are sampled together. Times are seconds since 1970. It is not thread-safe."""
 
     def __init__(self, now: float) -> None:
         self.began = self.now = self._previous = now
         """The times of the first sample, the last one, and the one before it."""
-        self._rings: OrderedDict[Hashable, _Ring] = OrderedDict()
+        self._rings: OrderedDict[Hashable, _RingBuffer] = OrderedDict()
         """The ring buffers, least recently changed first."""
         self._lost_until = now
         """A series without a ring has been constant since this time."""
@@ -80,7 +80,7 @@ class History:
             if not self._make_room():
                 self._lost_until = self.now
                 return
-            ring = self._rings[key] = _Ring(old, self._previous, since)
+            ring = self._rings[key] = _RingBuffer(old, self._previous, since)
         ring.change(old, new, self._previous, self.now)
         self._rings.move_to_end(key)
 
@@ -98,13 +98,13 @@ class History:
         self._lost_until = max(self._lost_until, oldest.changed)
         return True
 
-    def trace(
+    def window(
         self,
         series: Iterable[tuple[Hashable, float]],
         period: Period,
         combine: Callable[[Iterable[float]], float] = sum,
         since: float = 0.0,
-    ) -> Trace:
+    ) -> SeriesWindow:
         """Combine series over a period. Pass each series as (key, last value)."""
         step, steps = PERIODS[period]
         last = _step_index(self.now, step)
@@ -123,10 +123,10 @@ class History:
         if constants or not arrays:
             arrays.append(array("d", [combine(constants or [0.0])]) * (steps + 1))
         values = list(arrays[0] if len(arrays) == 1 else map(combine, zip(*arrays, strict=True)))
-        return Trace((last - steps + 1) * step, step, values, since, self.now)
+        return SeriesWindow((last - steps + 1) * step, step, values, since, self.now)
 
 
-class Trace:
+class SeriesWindow:
     """The values of a series at the start of a period, and at the end of each of its steps."""
 
     def __init__(

@@ -17,8 +17,8 @@ from pyesdb.model.checks import check_int
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.results import StoreStatus
 from pyesdb.server.access.rights import Identity
-from pyesdb.server.monitoring.history import PERIODS, Trace
-from pyesdb.server.monitoring.paging import Key, page_of
+from pyesdb.server.monitoring.history import PERIODS, SeriesWindow
+from pyesdb.server.monitoring.paging import Key, paginate
 from pyesdb.server.monitoring.sampled import NEARLY_FULL, SampledStore, SampledSubscription
 from pyesdb.server.monitoring.sampler import STORE_SERIES, Sampler, now
 
@@ -119,7 +119,7 @@ class MonitoringQueries:
             stores = _filter_stores(stores, request)
             sort_value = _STORE_SORT_VALUES[request.sort]
             keyed = (((sort_value(store), store.record.store_id, ""), store) for store in stores)
-            page, next_page = page_of(keyed, request)
+            page, next_page = paginate(keyed, request)
         if not is_fresh:
             sampler.refresh(page)
         with sampler.mutex:
@@ -149,16 +149,16 @@ class MonitoringQueries:
             parked=sum([subscription.parked for subscription in figures.subscriptions]),
             lag_s=store.lag_s,
             attention=self._worst_problems(store.attention),
-            rates=period and self._trace(store, ("position",), _position(store), period).rates(),
+            rates=period and self._window(store, ("position",), _position(store), period).rates(),
         )
 
-    def _trace(
+    def _window(
         self, store: SampledStore, key: tuple[object, ...], value: float | None, period: m.Period
-    ) -> Trace:
+    ) -> SeriesWindow:
         """Return one series of a store. `value` is None if it has no history yet."""
         since = float("inf") if value is None else store.since
         series = [((store.record.incarnation, *key), value or 0)]
-        return self._sampler.history.trace(series, period, since=since)
+        return self._sampler.history.window(series, period, since=since)
 
     # -- totals
 
@@ -213,26 +213,26 @@ class MonitoringQueries:
         recorded = [
             (store.record.incarnation, store.recorded) for store in stores if store.recorded
         ]
-        traces: list[Trace] = []
+        traces: list[SeriesWindow] = []
         levels: list[m.Curve] = []
         for name in STORE_SERIES:
             if self._identity.may_see_all:
-                trace = sampler.overall_trace(name, period)
+                trace = sampler.overall_window(name, period)
             else:
                 series = [((key, name), getattr(figures, name)) for key, figures in recorded]
-                trace = sampler.history.trace(series, period, since=sampler.known_since)
+                trace = sampler.history.window(series, period, since=sampler.known_since)
             total = sum([getattr(figures, name) for _, figures in recorded])
             traces.append(trace)
             levels.append(trace.levels(total - trace.values[-1]))
         if self._identity.may_see_all:
-            lag = sampler.overall_trace("lag_s", period)
+            lag = sampler.overall_window("lag_s", period)
         else:
             lags = [
                 ((store.record.incarnation, name, 1), subscription.lag_s)
                 for store in stores
                 for name, subscription in store.recorded_subscriptions.items()
             ]
-            lag = sampler.history.trace(lags, period, max, since=sampler.known_since)
+            lag = sampler.history.window(lags, period, max, since=sampler.known_since)
         appended = round(traces[0].growth)
         return m.TotalCurves(traces[0].rates(), levels[1], levels[2], lag.levels(), appended)
 
@@ -255,7 +255,7 @@ class MonitoringQueries:
                     ):
                         names = (name, store_id) if request.sort == "name" else (store_id, name)
                         keyed.append(((sort_value(subscription), *names), (store, name)))
-        page, next_page = page_of(keyed, request)
+        page, next_page = paginate(keyed, request)
         if not is_fresh:
             sampler.refresh(list({store: None for store, _ in page}))
         with sampler.mutex:
@@ -273,7 +273,7 @@ class MonitoringQueries:
     ) -> m.SubscriptionListRow:
         sampled, recorded = store.subscriptions[name], store.recorded_subscriptions.get(name)
         curves = [
-            period and self._trace(store, (name, number), value, period).levels()
+            period and self._window(store, (name, number), value, period).levels()
             for number, value in enumerate(recorded.gauges() if recorded else [None] * 4)
         ]
         figures = sampled.figures

@@ -11,12 +11,12 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.server.monitoring.sampler import Sampler
 
 
-def measure(sampler: Sampler, request: m.MeasureServer) -> m.ServerFigures:
+def measure_server(sampler: Sampler, request: m.MeasureServer) -> m.ServerFigures:
     """Answer `MeasureServer`."""
     meter, stores = sampler.meter, sampler.stores(bool)
     with sampler.mutex:
         calls, failed, seconds, free = (
-            sampler.overall_trace(name, request.period)
+            sampler.overall_window(name, request.period)
             for name in ("calls", "failed", "seconds", "disk_free")
         )
     steps = zip(pairwise(calls.values), pairwise(seconds.values), strict=True)

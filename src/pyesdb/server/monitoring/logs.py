@@ -20,7 +20,7 @@ def _timestamp(record: logging.LogRecord) -> str:
     return datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
 
 
-class Text(logging.Formatter):
+class TextFormatter(logging.Formatter):
     """Formats the time, level and message on one line, followed by any traceback."""
 
     def format(self, record: logging.LogRecord) -> str:
@@ -29,7 +29,7 @@ class Text(logging.Formatter):
         return f"{text}\n{self.formatException(record.exc_info)}" if record.exc_info else text
 
 
-class Json(logging.Formatter):
+class JsonFormatter(logging.Formatter):
     """Formats each record as one JSON object per line. Each item of `extra` becomes a field."""
 
     def format(self, record: logging.LogRecord) -> str:
@@ -55,7 +55,7 @@ def _one_line(text: str) -> str:
 def logging_to_stderr(form: Form) -> Generator[None]:
     """Write the records of the server to stderr, until the end of the block."""
     handler = logging.StreamHandler()
-    handler.setFormatter(Json() if form == "json" else Text())
+    handler.setFormatter(JsonFormatter() if form == "json" else TextFormatter())
     previous_levels = {name: logging.getLogger(name).level for name in _LOGGERS}
     for name, level in _LOGGERS.items():
         logging.getLogger(name).setLevel(level)

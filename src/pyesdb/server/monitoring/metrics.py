@@ -66,7 +66,7 @@ class ListedClient(Protocol):
         ...
 
 
-class Meter:
+class CallMeter:
     """Counts the calls of all clients. `stores` holds the ids of the stores that they looked up."""
 
     def __init__(
@@ -147,8 +147,8 @@ class Meter:
             self.stores.pop(store_id, None)
 
 
-def answer(
-    database: EmbeddedDatabase, meter: Meter, identity: Identity, accept: str
+def render_metrics(
+    database: EmbeddedDatabase, meter: CallMeter, identity: Identity, accept: str
 ) -> tuple[bytes, str]:
     """Return the /metrics response for a client, and its content type. May take seconds."""
     from prometheus_client.exposition import choose_encoder
@@ -162,18 +162,18 @@ def answer(
         budget = database.node.open_stores.budget
         backup = control.status(database.node)
     encode, content_type = choose_encoder(accept)
-    metrics: Any = Metrics(
+    metrics: Any = MetricsCollector(
         meter, stores, str(database), clients=clients, census=census, budget=budget, backup=backup
     )
     return encode(metrics), content_type
 
 
-class Metrics:
+class MetricsCollector:
     """A prometheus_client collector that produces one /metrics response."""
 
     def __init__(
         self,
-        meter: Meter,
+        meter: CallMeter,
         figures: Iterable[StoreFigures],
         base: str,
         *,
@@ -230,7 +230,7 @@ def _raft_group_metrics(stores: list[StoreFigures], census: Census) -> Iterator[
     yield kinds
 
 
-def _stores_with_series(figures: list[StoreFigures], meter: Meter) -> list[StoreFigures]:
+def _stores_with_series(figures: list[StoreFigures], meter: CallMeter) -> list[StoreFigures]:
     """Return the stores that get their own series."""
     if len(figures) <= STORES_MAX:
         return figures
@@ -279,7 +279,7 @@ def _shipping_metrics(status: BackupStatus) -> Iterator[Metric]:
     )
 
 
-def _call_metrics(stores: list[StoreFigures], meter: Meter) -> Iterator[Metric]:
+def _call_metrics(stores: list[StoreFigures], meter: CallMeter) -> Iterator[Metric]:
     from prometheus_client.core import CounterMetricFamily, SummaryMetricFamily
 
     labels = ["store", "operation"]
@@ -345,7 +345,7 @@ def _open_store_metrics(budget: Budget) -> Iterator[Metric]:
 
 
 def _server_metrics(
-    figures: list[StoreFigures], meter: Meter, base: str, clients: int
+    figures: list[StoreFigures], meter: CallMeter, base: str, clients: int
 ) -> Iterator[Metric]:
     from prometheus_client import ProcessCollector
     from prometheus_client.core import (

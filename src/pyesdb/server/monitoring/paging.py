@@ -23,7 +23,7 @@ _BY_NAME = ("id", "store", "name")
 _cursor_decoder = msgspec.json.Decoder(tuple[str, bool, Key])
 
 
-def page_of(
+def paginate(
     keyed: Iterable[tuple[Key, T]], request: ListStoreRows | ListSubscriptionRows
 ) -> tuple[list[T], str | None]:
     """Return one page of items, and the `after` cursor for the next page.

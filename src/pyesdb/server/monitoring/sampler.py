@@ -22,8 +22,8 @@ from pyesdb.model.monitoring import Period, StoreSample
 from pyesdb.model.results import StoreFigures
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
-from pyesdb.server.monitoring.history import History, Trace
-from pyesdb.server.monitoring.metrics import Meter
+from pyesdb.server.monitoring.history import SeriesHistory, SeriesWindow
+from pyesdb.server.monitoring.metrics import CallMeter
 from pyesdb.server.monitoring.sampled import SampledStore
 
 EVERY_S, WATCHED_EVERY_S = 15.0, 3.0
@@ -54,7 +54,7 @@ class Sampler:
     """The last sample of each store, and the history. Hold `mutex` to read its attributes."""
 
     def __init__(
-        self, database: EmbeddedDatabase, meter: Meter, other_nodes: OtherNodes | None = None
+        self, database: EmbeddedDatabase, meter: CallMeter, other_nodes: OtherNodes | None = None
     ) -> None:
         self.database, self.meter = database, meter
         self._other_nodes = other_nodes
@@ -62,9 +62,9 @@ class Sampler:
         self.started = now()
         self.sampled: float | None = None
         """When the last sample was taken."""
-        self.history = History(self.started)
+        self.history = SeriesHistory(self.started)
         """The series of stores and subscriptions."""
-        self.overall = History(self.started)
+        self.overall = SeriesHistory(self.started)
         """Server-wide series. They have their own history, so that they are never evicted."""
         self._last_values: dict[str, float] = {}
         """The last value of each overall series."""
@@ -124,10 +124,10 @@ class Sampler:
         """The time at which the history begins; infinite before the first sample."""
         return math.inf if self.sampled is None else self.history.began
 
-    def overall_trace(self, name: str, period: Period) -> Trace:
+    def overall_window(self, name: str, period: Period) -> SeriesWindow:
         """Return a series of the whole server."""
         series = [(name, self._last_values.get(name, 0.0))]
-        return self.overall.trace(series, period, since=self.known_since)
+        return self.overall.window(series, period, since=self.known_since)
 
     def _follow_catalog(self) -> None:
         catalog = self.database.node.catalog
@@ -159,7 +159,7 @@ class Sampler:
         while not self._closed:
             is_watched = time.monotonic() - self._last_request_at < WATCHED_S
             is_urgent = is_watched and outcome == "backlog"
-            wait_s = last_sample_at + pause_s(cost_s, outcome, is_watched=is_watched)
+            wait_s = last_sample_at + sample_interval_s(cost_s, outcome, is_watched=is_watched)
             wait_s -= time.monotonic()
             if wait_s > 0:
                 self._wake.wait(wait_s)
@@ -201,7 +201,7 @@ class Sampler:
     def _begin_sample(self, time_: float) -> None:
         """Begin a sample. Reset the history if the clock was set back."""
         if self.sampled is None or time_ < self.sampled - EVERY_S:
-            self.history, self.overall = History(time_), History(time_)
+            self.history, self.overall = SeriesHistory(time_), SeriesHistory(time_)
         else:
             time_ = max(time_, self.sampled + 0.001)
             self.history.advance(time_)
@@ -216,7 +216,7 @@ class Sampler:
                 history.record((record.incarnation, name), getattr(old, name), getattr(new, name))
                 self._changes[name] += getattr(new, name) - getattr(old, name)
             series = [((record.incarnation, "position"), new.position)]
-            store.rate = history.trace(series, "15m", since=store.since).last_rate()
+            store.rate = history.window(series, "15m", since=store.since).last_rate()
             if store.rate is None and store.recorded is not None:  # it has no ring
                 store.rate = history.per_minute(new.position - old.position)
         if store.recorded is not None and store.recorded_subscriptions is not store.subscriptions:
@@ -253,7 +253,7 @@ class Sampler:
         self._last_values = values
 
 
-def pause_s(cost_s: float, outcome: Outcome, *, is_watched: bool) -> float:
+def sample_interval_s(cost_s: float, outcome: Outcome, *, is_watched: bool) -> float:
     """Return the time between two samples, if the last one took `cost_s` of CPU time."""
     if not is_watched:
         return max(EVERY_S, cost_s / (IDLE_SHARE if outcome == "idle" else SHARE))

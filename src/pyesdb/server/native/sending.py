@@ -26,10 +26,10 @@ delay all clients.
 """
 
 DIRECT = "pyesdb.direct"
-"""The key in the ASGI scope's state under which a server may provide a `Direct`."""
+"""The key in the ASGI scope's state under which a server may provide a `DirectSocket`."""
 
 
-class Direct(Protocol):
+class DirectSocket(Protocol):
     """A connection that receives and sends messages on the event loop, without a task."""
 
     def set_receiver(self, take: Callable[[bytes], bool]) -> None:
@@ -49,7 +49,7 @@ class Sender:
 
     def __init__(self, caller: Caller) -> None:
         self._caller, self._client = caller, caller.client
-        self.direct: Direct | None = None
+        self.direct: DirectSocket | None = None
         self.calls: dict[int, ClientCall] = {}
         """The unanswered calls, by their number on this connection."""
         self.may_receive = asyncio.Event()
@@ -109,7 +109,7 @@ class Sender:
         """See `Reply`. Small answers bypass the buffer if it is empty."""
         messages, self._unflushed = self._unflushed, []
         if not self.may_receive.is_set():
-            self.check_room()
+            self.apply_backpressure()
         is_small = messages and not self._unread_bytes and sum(map(len, messages)) <= SMALL_BYTES
         if not (is_small and self.direct is not None and self.direct.send_now(m.frame(messages))):
             for message in messages:
@@ -122,7 +122,7 @@ class Sender:
             self._count_unread(len(message))
             self._has_output.set()
 
-    def check_room(self) -> None:
+    def apply_backpressure(self) -> None:
         """Pause receiving if the client is not reading or exceeds its limits. Otherwise resume."""
         if self._caller.is_overloaded or self._unread_bytes >= limits.CLIENT_UNREAD_BYTES_MAX:
             self.may_receive.clear()
@@ -167,7 +167,7 @@ class Sender:
 
     def _on_read(self, size: int) -> None:
         self._count_unread(-size)
-        self.check_room()
+        self.apply_backpressure()
         self._caller.resume()
 
     def _count_unread(self, size: int) -> None:

@@ -12,7 +12,7 @@ import msgspec
 from pyesdb.model import limits
 from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
 from pyesdb.server.access.rights import Identity
-from pyesdb.server.asgi import Receive, Scope, Send, address_of, status_of
+from pyesdb.server.asgi import Receive, Scope, Send, peer_address, status_of
 from pyesdb.server.calls.call import shutdown_error
 from pyesdb.server.calls.caller import Observer
 from pyesdb.server.calls.service import Service
@@ -32,11 +32,11 @@ _FINAL_ERROR_S = 5.0
 """How long a client may take to read the error that closes its connection."""
 
 
-async def connect(service: Service, scope: Scope, receive: Receive, send: Send) -> None:
+async def serve_websocket(service: Service, scope: Scope, receive: Receive, send: Send) -> None:
     """Serve one WebSocket until either side ends it."""
     await receive()  # websocket.connect
     try:
-        session = Session(service, await service.identify(scope), address_of(scope))
+        session = Session(service, await service.identify(scope), peer_address(scope))
     except PyesdbError as error:
         await _reject_handshake(scope, receive, send, error)
     else:
@@ -96,7 +96,7 @@ class Session(Observer):
                 await self.caller.client.share.yield_on_loop()
                 turn_end = time.perf_counter() + TURN_S
             self._handle_messages(group)
-        self.sender.check_room()
+        self.sender.apply_backpressure()
         await self.sender.may_receive.wait()
         self._receiving = False
 
@@ -111,7 +111,7 @@ class Session(Observer):
             self._handle_messages(_decode_messages(data))
         except PyesdbError as error:
             self.caller.end(error)
-        self.sender.check_room()
+        self.sender.apply_backpressure()
         return True
 
     def _handle_messages(self, messages: list[m.ToServer]) -> None:

@@ -46,11 +46,11 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         self._ping_timer: TimerHandle | None = None
 
     def set_receiver(self, take: Callable[[bytes], bool]) -> None:
-        """See `sending.Direct`."""
+        """See `sending.DirectSocket`."""
         self._take = take
 
     def send_now(self, data: bytes) -> bool:
-        """See `sending.Direct`."""
+        """See `sending.DirectSocket`."""
         is_open = self.conn.state is State.OPEN and not self.transport.is_closing()
         if not is_open or self.transport.get_write_buffer_size():
             return False
@@ -58,7 +58,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         return True
 
     def unsent_bytes(self) -> int:
-        """See `sending.Direct`."""
+        """See `sending.DirectSocket`."""
         if self.transport.is_closing():
             return 0
         queued = 0

@@ -25,7 +25,7 @@ _GRANTS = {
 
 
 @page("/access")
-async def access(visit: Visit) -> View:
+async def show_access(visit: Visit) -> View:
     """Show one page of the tokens, the clients or the templates."""
     show = visit.choice("show", "tokens", "clients", "templates")
     tokens, clients, templates = await asyncio.gather(
@@ -165,7 +165,7 @@ async def save_template(visit: Visit) -> ActionForm:
             f"This changes {stores} at once.",
             [],
         )
-    fields += [setting_fields.field(name, settings.get(name), is_half=True) for name in names]
+    fields += [setting_fields.build_field(name, settings.get(name), is_half=True) for name in names]
 
     async def submit(form: Form) -> ActionResult:
         name = existing or form.required("name").strip()
@@ -174,7 +174,7 @@ async def save_template(visit: Visit) -> ActionForm:
         values = settings | {key: setting_fields.parse(form, key) for key in names}
         new_settings: Any = {key: value for key, value in values.items() if value is not None}
         if await _count_stores(visit, name):  # stores keep the name of a removed template
-            hiding.confirm(
+            hiding.confirm_limits(
                 form, f"each stream of the stores with the template {name}", settings, new_settings
             )
         await visit.db.save_template(name, **new_settings)

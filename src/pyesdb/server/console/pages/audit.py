@@ -21,7 +21,7 @@ _SHOWN = ("template", "as", "from", "stores", "may", "calls_per_second", "zone",
 """The fields of an entry's data that the page shows, besides its settings."""
 
 
-class Entry(NamedTuple):
+class AuditRow(NamedTuple):
     """One row of the audit. `kind` is the kind of its subject, such as "store" or "token"."""
 
     position: int
@@ -59,7 +59,7 @@ async def _read_between(visit: Visit, after: int, before: int) -> list[RecordedE
         after = result.following.low
 
 
-def _to_entry(visit: Visit, event: RecordedEvent, target: tuple[str, str] | None) -> Entry:
+def _to_entry(visit: Visit, event: RecordedEvent, target: tuple[str, str] | None) -> AuditRow:
     data: dict[str, Any] = event.json()
     settings: dict[str, Any] = data.get("settings") or {}
     details = [target] if target else []
@@ -82,7 +82,7 @@ def _to_entry(visit: Visit, event: RecordedEvent, target: tuple[str, str] | None
         ]
     title = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", event.type).capitalize()
     actor = event.metadata.get("actor", {})
-    return Entry(event.position, event.created, title, kind, subject, actor, details)
+    return AuditRow(event.position, event.created, title, kind, subject, actor, details)
 
 
 def _format_value(value: Any) -> str:
@@ -91,10 +91,10 @@ def _format_value(value: Any) -> str:
 
 @page("/audit")
 @page("/stores/{store}/audit")
-async def audit(visit: Visit) -> View:
+async def show_audit(visit: Visit) -> View:
     """Show who did what, when, and from where."""
     events, next_before = await _read_newest(visit)
-    names = await attempt(audit_log.names(visit, events))
+    names = await attempt(audit_log.resolve_names(visit, events))
     names = names if isinstance(names, dict) else {}
     entries = [_to_entry(visit, event, names.get(event.position)) for event in events]
     values = {"entries": entries, "following": next_before}

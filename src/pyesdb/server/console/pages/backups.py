@@ -36,7 +36,7 @@ async def _list_backup_windows(visit: Visit) -> list[BackupWindow] | None:
 
 
 @page("/stores/{store}/backups")
-async def backups(visit: Visit) -> View:
+async def show_backups(visit: Visit) -> View:
     """Show the times to which a store can be restored. It reads the bucket, so it is not live."""
     visit.handle.require(visit.store_id, "manage")
     windows, status = await attempt(_list_backup_windows(visit)), await backup_status(visit)
@@ -44,7 +44,7 @@ async def backups(visit: Visit) -> View:
 
 
 @action("/stores/{store}/backups/restore", needs="manage")
-async def restore(visit: Visit) -> ActionForm:
+async def restore_to_time(visit: Visit) -> ActionForm:
     """Restore this store to a point in time, as a new store."""
 
     async def submit(form: Form) -> View:
@@ -85,7 +85,7 @@ def _invalid_time_error(form: Form) -> RequestError:
 
 
 @action("/stores/{store}/backups/erase", needs="manage")
-async def erase(visit: Visit) -> ActionForm:
+async def erase_backups(visit: Visit) -> ActionForm:
     """Delete a store's backup history from the bucket."""
     store_id, back = visit.store_id, visit.url("/stores/{store}/backups")
 

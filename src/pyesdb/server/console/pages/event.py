@@ -14,7 +14,7 @@ from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import Visit, attempt, parse_whole_number
 
 
-def _position(visit: Visit) -> int:
+def _parse_position(visit: Visit) -> int:
     position = visit.number("position")
     if position is None:
         raise RequestError("The address has no position. Open the event from a list.")
@@ -22,9 +22,9 @@ def _position(visit: Visit) -> int:
 
 
 @page("/stores/{store}/event")
-async def event(visit: Visit) -> View:
+async def show_event(visit: Visit) -> View:
     """Show an event with its causes. The panels of other pages load the chain from here."""
-    position = _position(visit)
+    position = _parse_position(visit)
     panel = await load_panel(visit, position)
     known_positions = [parse_whole_number(word) for word in visit.text("known").split("-")]
     related = b.Related(
@@ -34,9 +34,9 @@ async def event(visit: Visit) -> View:
 
 
 @page("/stores/{store}/event/data")
-async def data(visit: Visit) -> Response:
+async def download_data(visit: Visit) -> Response:
     """Send the data byte for byte, and never with its own content type, which could be HTML."""
-    recorded = await read_event_at(visit, _position(visit))
+    recorded = await read_event_at(visit, _parse_position(visit))
     is_text = payloads.as_text(recorded.data) is not None
     headers = {"content-security-policy": "sandbox; default-src 'none'"}
     if is_text and visit.text("as") == "text":

@@ -24,7 +24,7 @@ SUBSCRIPTIONS_SHOWN, TYPES_SHOWN, OFFERS_SHOWN = 6, 20, 3
 _US = 1_000_000
 
 
-class Period(NamedTuple):
+class ChartPeriod(NamedTuple):
     """A chart's time range, divided into columns. `labelled` is the interval between labels."""
 
     columns: int
@@ -33,11 +33,11 @@ class Period(NamedTuple):
 
 
 PERIODS = {
-    "5m": Period(60, 5, 12),
-    "15m": Period(60, 15, 12),
-    "1h": Period(60, 60, 10),
-    "24h": Period(96, 900, 16),
-    "30d": Period(60, 43_200, 10),
+    "5m": ChartPeriod(60, 5, 12),
+    "15m": ChartPeriod(60, 15, 12),
+    "1h": ChartPeriod(60, 60, 10),
+    "24h": ChartPeriod(96, 900, 16),
+    "30d": ChartPeriod(60, 43_200, 10),
 }
 
 
@@ -53,10 +53,10 @@ class Histogram(NamedTuple):
 
 
 @page("/stores/{store}")
-async def events(visit: Visit) -> View:
+async def show_events(visit: Visit) -> View:
     """Show the newest events that match the filter."""
     previews, histogram, types, subscriptions, curves = await asyncio.gather(
-        attempt(_search(visit)),
+        attempt(_read_page(visit)),
         attempt(_load_histogram(visit)),
         attempt(visit.ask(b.EventTypes(limit=b.ROWS_MAX))),
         attempt(visit.ask(b.SubscriptionStates(limit=100))),
@@ -79,7 +79,7 @@ async def events(visit: Visit) -> View:
         steps=steps,
         parked=await panel.find_parked(visit, positions),
         panel=await panel.load_open_event(visit, positions),
-        first_steps=snippets.append_snippets(visit),
+        first_steps=snippets.for_appending(visit),
     )
 
 
@@ -97,7 +97,7 @@ async def _subscription_curves(visit: Visit) -> tuple[list[m.SubscriptionListRow
     return rows, steps
 
 
-async def _search(visit: Visit) -> b.PreviewPage:
+async def _read_page(visit: Visit) -> b.PreviewPage:
     """Read a page of events. `before` is its cursor; `top` pins it while an event is open."""
     as_of, top = visit.position_or_time("as_of"), visit.number("top")
     ends = [visit.number("before"), *[last + 1 for last in (as_of, top) if isinstance(last, int)]]
@@ -106,7 +106,7 @@ async def _search(visit: Visit) -> b.PreviewPage:
         until_time=to_us(as_of) if isinstance(as_of, datetime) else None,
         limit=PAGE_ROWS,
     )
-    return await visit.ask(filter_line.search(visit.trimmed("q"), query))
+    return await visit.ask(filter_line.build_search(visit.trimmed("q"), query))
 
 
 async def _suggest_matches(visit: Visit, types: list[b.TypeCount]) -> list[lookup.SearchResult]:
@@ -119,7 +119,7 @@ async def _suggest_matches(visit: Visit, types: list[b.TypeCount]) -> list[looku
     with suppress(PyesdbError):  # the text may be invalid as a tag
         if (await visit.ask(b.Previews(select.tags(text), limit=1))).events:
             lines.append(filter_line.format_term("tag", text))
-    return await lookup.in_store(visit, visit.store_id, text, OFFERS_SHOWN) + [
+    return await lookup.search_store(visit, visit.store_id, text, OFFERS_SHOWN) + [
         lookup.SearchResult(
             "filter", line, "Filter", visit.here(q=line, before=None, event=None, top=None)
         )
@@ -130,7 +130,7 @@ async def _suggest_matches(visit: Visit, types: list[b.TypeCount]) -> list[looku
 def _relax_filter(visit: Visit) -> str:
     """Return a filter that ignores letter case and JSON types, or "" if this one already does."""
     terms = filter_line.parse(visit.trimmed("q"))
-    return filter_line.as_words(terms) if filter_line.selector_terms(terms) else ""
+    return filter_line.to_text_search(terms) if filter_line.selector_terms(terms) else ""
 
 
 async def _load_histogram(visit: Visit) -> Histogram:
@@ -175,7 +175,7 @@ async def _choose_period(visit: Visit, end: datetime) -> str:
 
 
 @page("/stores/{store}/code")
-async def code(visit: Visit) -> View:
+async def show_snippets(visit: Visit) -> View:
     """Show code snippets that read the listed events."""
     has_words = any(term.kind == "word" for term in filter_line.parse(visit.trimmed("q")))
-    return View("code.html", snippets=snippets.read(visit), has_words=has_words)
+    return View("code.html", snippets=snippets.for_reading(visit), has_words=has_words)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from pyesdb.model import monitoring as m
-from pyesdb.server.console.lookup import SHOWN_MAX, SearchResult, in_store
+from pyesdb.server.console.lookup import SHOWN_MAX, SearchResult, search_store
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import Visit
 
 
 @page("/go")
-async def go(visit: Visit) -> View:
+async def search_stores(visit: Visit) -> View:
     """Search the stores, and the store that the user comes from. STORE/TEXT searches another."""
     text = visit.trimmed("q")
     query = m.ListStoreRows(search=text, limit=SHOWN_MAX)
@@ -23,9 +23,9 @@ async def go(visit: Visit) -> View:
         for row in (await visit.handle.administer(query)).stores
     ]
     store_id, slash, rest = text.partition("/")
-    places = await in_store(visit, visit.text("store"), text) if text else []
+    places = await search_store(visit, visit.text("store"), text) if text else []
     if slash:
-        places += await in_store(visit, store_id, rest)
+        places += await search_store(visit, store_id, rest)
     places += stores
     places.sort(key=lambda place: place.name != text)
     return View("go.html", places=places)

@@ -10,14 +10,14 @@ from pyesdb.model.errors import ConflictError, NotFound
 from pyesdb.model.subscriptions import SubscriptionInfo
 from pyesdb.model.wording import plural
 from pyesdb.server.console import audit_log
-from pyesdb.server.console.pages.subscriptions import page_of, state_of
+from pyesdb.server.console.pages.subscriptions import load_state, page_url
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, action
 from pyesdb.server.console.visit import Visit
 
 _REASON_CHARACTERS_MAX = 300
 
 
-class _Selection(NamedTuple):
+class _ParkedSelection(NamedTuple):
     """The parked events that the parameters `position` or `group` select."""
 
     events: int
@@ -26,21 +26,21 @@ class _Selection(NamedTuple):
     reason: str = ""
 
 
-async def _select_parked(visit: Visit, info: SubscriptionInfo) -> _Selection:
+async def _select_parked(visit: Visit, info: SubscriptionInfo) -> _ParkedSelection:
     name, position, key = info.name, visit.number("position"), visit.text("group")
     if position is not None:
         for delivery in await visit.ask(b.DeliveriesOf((position,))):
             if (delivery.subscription, delivery.state) == (name, "parked"):
-                return _Selection(1, position, delivery.reason)
+                return _ParkedSelection(1, position, delivery.reason)
     else:
         summary = await visit.ask(b.ParkedGroups(name, b.ROWS_MAX))
         for group in summary.groups:
             if group.key == key:
-                return _Selection(group.count, group.last, group.reason)
+                return _ParkedSelection(group.count, group.last, group.reason)
         if info.parked and not key:
             is_whole = summary.exact and not summary.others
             last_positions = [group.last for group in summary.groups] if is_whole else []
-            return _Selection(info.parked, max(last_positions, default=info.position))
+            return _ParkedSelection(info.parked, max(last_positions, default=info.position))
     raise NotFound(
         "These events are not parked, so nothing was changed. They may have been replayed or "
         "discarded already."
@@ -61,10 +61,10 @@ async def _positions(visit: Visit, last: int) -> AsyncIterator[list[int]]:
 
 
 async def _action_form(visit: Visit, *, is_replay: bool) -> ActionForm:
-    state, name, position = await state_of(visit), visit.text("name"), visit.number("position")
+    state, name, position = await load_state(visit), visit.text("name"), visit.number("position")
     selection = await _select_parked(visit, state.info)
     description = plural(selection.events, "event") if position is None else f"event {position:,}"
-    back = visit.local(visit.text("back")) if visit.text("back") else page_of(visit)
+    back = visit.local(visit.text("back")) if visit.text("back") else page_url(visit)
 
     async def submit(form: Form) -> ActionResult:
         unpark = visit.store.replay_parked if is_replay else visit.store.discard_parked
@@ -100,12 +100,12 @@ async def _action_form(visit: Visit, *, is_replay: bool) -> ActionForm:
 
 
 @action("/stores/{store}/subscription/replay", needs="write")
-async def replay(visit: Visit) -> ActionForm:
+async def replay_parked(visit: Visit) -> ActionForm:
     """Deliver parked events again."""
     return await _action_form(visit, is_replay=True)
 
 
 @action("/stores/{store}/subscription/discard", needs="write")
-async def discard(visit: Visit) -> ActionForm:
+async def discard_parked(visit: Visit) -> ActionForm:
     """Discard parked events."""
     return await _action_form(visit, is_replay=False)

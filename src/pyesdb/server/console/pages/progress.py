@@ -26,6 +26,6 @@ def report_progress(visit: Visit) -> Generator[Callable[[int, int], None]]:
 
 
 @page("/progress")
-async def progress(visit: Visit) -> Response:
+async def send_progress(visit: Visit) -> Response:
     """Send `done` and `total`. They are missing if this node has no progress for the job."""
     return JSONResponse(dict(_running.get((visit.handle.identity.name, visit.required("job")), {})))

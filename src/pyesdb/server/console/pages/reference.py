@@ -45,16 +45,16 @@ class Operation(NamedTuple):
     curl: str
 
 
-def _resolve(schema: Json) -> Json:
+def _resolve_ref(schema: Json) -> Json:
     """Follow a reference, and choose the first of several alternatives."""
     if "$ref" in schema:
-        return _resolve(document()["components"]["schemas"][schema["$ref"].rpartition("/")[2]])
-    return _resolve(schema["anyOf"][0]) if "anyOf" in schema else schema
+        return _resolve_ref(document()["components"]["schemas"][schema["$ref"].rpartition("/")[2]])
+    return _resolve_ref(schema["anyOf"][0]) if "anyOf" in schema else schema
 
 
 def _example(name: str, schema: Json) -> Any:
     """Return a small valid value."""
-    schema = _resolve(schema)
+    schema = _resolve_ref(schema)
     if "enum" in schema:
         return schema["enum"][0]
     if name in _EXAMPLES:
@@ -91,7 +91,7 @@ def _build_operation(base: str, method: str, path: str, spec: Json) -> Operation
         lines.append(snippets.BEARER)
     bodies: Json = spec.get("requestBody", {}).get("content", {})
     if JSON in bodies:
-        schema = _resolve(bodies[JSON].get("schema", {}))
+        schema = _resolve_ref(bodies[JSON].get("schema", {}))
         lines.append(f"--json {shlex.quote(json.dumps(_example('', schema)))}")
         inputs += [
             Input(name, "body", name in schema.get("required", ()), field.get("description", ""))
@@ -103,7 +103,7 @@ def _build_operation(base: str, method: str, path: str, spec: Json) -> Operation
 
 
 @page("/reference")
-async def reference(visit: Visit) -> View:
+async def show_reference(visit: Visit) -> View:
     """Show the routes that contain the words in the parameter `q`, by section."""
     base, words = snippets.api_address(visit), visit.text("q").lower().split()
     sections: dict[str, list[Operation]] = {tag["name"]: [] for tag in document()["tags"]}

@@ -15,7 +15,7 @@ from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
 
 @page("/server")
-async def server(visit: Visit) -> View:
+async def show_server(visit: Visit) -> View:
     """Show the statistics of this server, and the state of its cluster."""
     statistics, state = await asyncio.gather(
         visit.handle.administer(m.MeasureServer(visit.period)),
@@ -39,7 +39,7 @@ async def server(visit: Visit) -> View:
 
 
 @action("/server/drain", needs="admin")
-async def drain(visit: Visit) -> ActionForm:
+async def drain_node(visit: Visit) -> ActionForm:
     """Move all stores off a node. With the parameter `undo`, let the node host stores again."""
     name, is_undo, back = visit.required("node"), bool(visit.text("undo")), visit.url("/server")
     cluster = await visit.handle.administer(a.DescribeCluster())
@@ -67,7 +67,7 @@ async def drain(visit: Visit) -> ActionForm:
 
 
 @action("/server/upgrade", needs="admin")
-async def upgrade(visit: Visit) -> ActionForm:
+async def upgrade_cluster(visit: Visit) -> ActionForm:
     """Raise the machine version of the cluster."""
     cluster, back = await visit.handle.administer(a.DescribeCluster("")), visit.url("/server")
 

@@ -37,7 +37,7 @@ async def _describe_store(visit: Visit) -> str:
 
 
 @page("/stores/{store}/settings")
-async def settings(visit: Visit) -> View:
+async def show_settings(visit: Visit) -> View:
     """Show usage against each limit, each setting with its source, and the replicas."""
     listing = await attempt(visit.handle.administer(m.ListStoreRows(store_id=visit.store_id)))
     cluster = None
@@ -54,7 +54,7 @@ async def settings(visit: Visit) -> View:
 
 
 @action("/stores/{store}/settings/edit", needs="manage")
-async def edit(visit: Visit) -> ActionForm:
+async def edit_setting(visit: Visit) -> ActionForm:
     """Change a single setting, so that the form cannot undo concurrent changes to others."""
     name, info = visit.choice("name", *BY_NAME, "template"), await _load_store_info(visit)
     if name == "template":
@@ -64,7 +64,7 @@ async def edit(visit: Visit) -> ActionForm:
         about = "A template supplies the settings that the store does not set itself."
     else:
         value, is_own = getattr(info.config, name), info.config.origin(name) == "store"
-        field = setting_fields.field(name, value if is_own else None)
+        field = setting_fields.build_field(name, value if is_own else None)
         field = field._replace(
             placeholder="" if is_own else setting_fields.to_input_text(name, value)
         )
@@ -102,11 +102,11 @@ async def _confirm_limits(
             after[name] = inherited[name]
         elif inherits_now and origin in ("store", "template"):
             del after[name]
-    hiding.confirm(form, f"each stream of {visit.store_id}", before, after)
+    hiding.confirm_limits(form, f"each stream of {visit.store_id}", before, after)
 
 
 @action("/stores/{store}/freeze", needs="manage")
-async def freeze(visit: Visit) -> ActionForm:
+async def freeze_store(visit: Visit) -> ActionForm:
     """Make a store read-only."""
 
     async def submit(_: Form) -> ActionResult:
@@ -119,7 +119,7 @@ async def freeze(visit: Visit) -> ActionForm:
 
 
 @action("/stores/{store}/thaw", needs="manage")
-async def thaw(visit: Visit) -> ActionForm:
+async def thaw_store(visit: Visit) -> ActionForm:
     """Make a frozen store writable."""
 
     async def submit(_: Form) -> ActionResult:
@@ -131,7 +131,7 @@ async def thaw(visit: Visit) -> ActionForm:
 
 
 @action("/stores/{store}/copy", needs="manage")
-async def copy(visit: Visit) -> ActionForm:
+async def copy_store(visit: Visit) -> ActionForm:
     """Copy a store, or a part of it, into a new store."""
 
     async def submit(form: Form) -> ActionResult:
@@ -156,14 +156,14 @@ async def copy(visit: Visit) -> ActionForm:
 
 
 @page("/stores/{store}/backup")
-async def backup(visit: Visit) -> Response:
+async def download_backup(visit: Visit) -> Response:
     """Send a backup. It changes nothing, so it also works in a read-only console."""
     check_started_here(visit)
     return await backups.download(visit.request.scope, visit.handle, visit.store_id)
 
 
 @page("/stores/{store}/verify")
-async def verify(visit: Visit) -> View:
+async def verify_store(visit: Visit) -> View:
     """Check the file of a store. Leaving the page cancels the check."""
     check_started_here(visit)
     with report_progress(visit) as report:
@@ -171,7 +171,7 @@ async def verify(visit: Visit) -> View:
 
 
 @action("/stores/{store}/scavenge", needs="manage")
-async def scavenge(visit: Visit) -> ActionForm:
+async def scavenge_store(visit: Visit) -> ActionForm:
     """Remove the hidden events of a store."""
 
     async def submit(form: Form) -> ActionResult:
@@ -206,7 +206,7 @@ async def scavenge(visit: Visit) -> ActionForm:
 
 
 @action("/stores/{store}/remove", needs="manage")
-async def remove(visit: Visit) -> ActionForm:
+async def remove_store(visit: Visit) -> ActionForm:
     """Move a store to the trash. If its setting `trash_keep` is 0, this erases it."""
     keep_s = (await _load_store_info(visit)).config.trash_keep
 

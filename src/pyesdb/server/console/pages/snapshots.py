@@ -14,7 +14,7 @@ from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
 
 @page("/stores/{store}/snapshots")
-async def snapshots(visit: Visit) -> View:
+async def list_snapshots(visit: Visit) -> View:
     """Show one page of snapshots, by stream."""
     after = None
     if visit.text("after"):
@@ -29,14 +29,14 @@ async def _read_snapshot(visit: Visit) -> Snapshot:
 
 
 @page("/stores/{store}/snapshot")
-async def snapshot(visit: Visit) -> View:
+async def show_snapshot(visit: Visit) -> View:
     """Show the state that a snapshot holds."""
     record = await _read_snapshot(visit)
     return View("snapshot.html", snapshot=record, metadata=stored_metadata(record))
 
 
 @page("/stores/{store}/snapshot/data")
-async def data(visit: Visit) -> Response:
+async def download_data(visit: Visit) -> Response:
     """Send the data of a snapshot, byte for byte."""
     check_started_here(visit)
     record = await _read_snapshot(visit)
@@ -46,7 +46,7 @@ async def data(visit: Visit) -> Response:
 
 
 @action("/stores/{store}/snapshot/delete", needs="write")
-async def delete(visit: Visit) -> ActionForm:
+async def delete_snapshot(visit: Visit) -> ActionForm:
     """Delete one snapshot."""
     record, back = await _read_snapshot(visit), visit.url("/stores/{store}/snapshots")
 

@@ -11,7 +11,7 @@ from pyesdb.model import browsing as b
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.sql import VIEWS, SqlResult, csv_lines, json_rows
 from pyesdb.server.console import payloads
-from pyesdb.server.console.forms import check_started_here, decode
+from pyesdb.server.console.forms import check_started_here, decode_form
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import Visit, attempt
@@ -51,7 +51,7 @@ async def _build_examples(visit: Visit) -> dict[str, str]:
     return examples
 
 
-async def _run(visit: Visit, statement: str) -> SqlResult:
+async def _run_statement(visit: Visit, statement: str) -> SqlResult:
     """Run a statement. After a link from another site, the user must first press "Run"."""
     check_started_here(visit)
     return await visit.store.sql(statement)
@@ -61,19 +61,19 @@ async def _read_statement(visit: Visit) -> str:
     """Return the SQL from the POST body or the URL."""
     if visit.request.method != "POST":
         return visit.text("sql").strip()
-    fields = await visit.handle.decode(await read_body(visit.request.scope), decode)
+    fields = await visit.handle.decode(await read_body(visit.request.scope), decode_form)
     return fields.get("sql", "").strip()
 
 
 @page("/stores/{store}/sql", takes_post=True)
-async def sql(visit: Visit) -> View | Response:
+async def show_sql_page(visit: Visit) -> View | Response:
     """Show the form, and the result of the statement in the parameter `sql`."""
     statement = await _read_statement(visit)
     address = visit.url(visit.path, sql=statement[:_ADDRESS_MAX])
     is_short = len(address) <= _ADDRESS_MAX
     if is_short and visit.request.method == "POST":
         return RedirectResponse(address, 303)
-    result = await attempt(_run(visit, statement)) if statement else None
+    result = await attempt(_run_statement(visit, statement)) if statement else None
     columns = () if result is None or isinstance(result, PyesdbError) else result.columns
     return await store_view(
         visit,
@@ -90,10 +90,10 @@ async def sql(visit: Visit) -> View | Response:
 
 
 @page("/stores/{store}/sql/download", takes_post=True)
-async def download(visit: Visit) -> Response:
+async def download_result(visit: Visit) -> Response:
     """Run a statement again, and send its result as a file."""
     suffix = visit.choice("format", "csv", "json")
-    result = await _run(visit, await _read_statement(visit))
+    result = await _run_statement(visit, await _read_statement(visit))
     if suffix == "csv":
         content = "".join(f"{line}\r\n" for line in csv_lines(result.columns, result.rows))
     else:

@@ -19,7 +19,7 @@ _ASCENDING = ("id", "status")
 
 
 @page("/")
-async def stores(visit: Visit) -> View:
+async def list_stores(visit: Visit) -> View:
     """Show the totals, what needs attention, and one page of stores."""
     period: Any = visit.choice("period", "1h", "15m", "24h")
     totals = await visit.handle.administer(m.SumUpStores(period))
@@ -92,7 +92,7 @@ async def create_store(visit: Visit) -> ActionForm:
 
 
 @action("/restore", needs="manage")
-async def restore(visit: Visit) -> ActionForm:
+async def restore_upload(visit: Visit) -> ActionForm:
     """Create a store from an uploaded backup."""
 
     async def submit(form: Form) -> ActionResult:

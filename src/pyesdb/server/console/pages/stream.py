@@ -21,7 +21,7 @@ _DAY_S = 86_400
 _TICK_STEPS_S = (1, 2, 5, 15, 30, 60, 120, 300, 900, 1800, 3600, 7200, 21_600, 43_200)
 
 
-class Entry(NamedTuple):
+class TimelineRow(NamedTuple):
     """A row of the time line. `gap` is the time since the event below it."""
 
     event: b.Preview
@@ -30,7 +30,7 @@ class Entry(NamedTuple):
     url: str
 
 
-class Lanes(NamedTuple):
+class LaneChart(NamedTuple):
     """The chart of a page: the label and colour of each lane, the events, and the time axis."""
 
     labels: list[tuple[str, str]]
@@ -39,7 +39,7 @@ class Lanes(NamedTuple):
 
 
 @page("/stores/{store}/stream")
-async def stream(visit: Visit) -> View:
+async def show_stream(visit: Visit) -> View:
     """Show the newest events of a stream, or those up to a version."""
     name, clock = visit.required("name"), visit.choice("time", "happened", "recorded")
     info = await visit.store.stream_info(name)
@@ -50,7 +50,7 @@ async def stream(visit: Visit) -> View:
     line = visit.trimmed("q") if version is None else ""
     store, previews, oldest, newest = await asyncio.gather(
         visit.handle.administer(a.DescribeStore(visit.store_id)),
-        attempt(_search(visit, name, line, last)),
+        attempt(_read_page(visit, name, line, last)),
         attempt(visit.ask(b.Previews(stream=name, limit=1, backwards=False))),
         attempt(visit.ask(b.Previews(stream=name, limit=1))),
     )
@@ -62,7 +62,7 @@ async def stream(visit: Visit) -> View:
     events = [] if isinstance(previews, PyesdbError) else previews.events
     is_newest = not visit.text("before") and (last is None or last >= info.version)
     top = events[0].position if events and is_newest else None
-    entries: list[Entry] = []
+    entries: list[TimelineRow] = []
     for event, older in zip(events[:PAGE_ROWS], [*events[1:], None], strict=False):
         first = "first" if event.version == info.first_version else ""
         gap = first if older is None else _format_gap(time_of(event) - time_of(older))
@@ -72,7 +72,7 @@ async def stream(visit: Visit) -> View:
             if is_open
             else visit.here(event=event.position, top=top)
         )
-        entries.append(Entry(event, time_of(event), gap, url))
+        entries.append(TimelineRow(event, time_of(event), gap, url))
     positions = [entry.event.position for entry in entries]
     next_before = None if isinstance(previews, PyesdbError) else previews.next
     ends = [
@@ -100,7 +100,7 @@ async def stream(visit: Visit) -> View:
     )
 
 
-async def _search(visit: Visit, name: str, line: str, last: int | None) -> b.PreviewPage:
+async def _read_page(visit: Visit, name: str, line: str, last: int | None) -> b.PreviewPage:
     """Read a page plus one event, which is needed to compute the last row's time gap."""
     top = visit.number("top")
     query = b.Previews(
@@ -109,7 +109,7 @@ async def _search(visit: Visit, name: str, line: str, last: int | None) -> b.Pre
         stream=name,
         last=last,
     )
-    return await visit.ask(filter_line.search(line, query))
+    return await visit.ask(filter_line.build_search(line, query))
 
 
 def _format_gap(length: timedelta) -> str:
@@ -127,7 +127,7 @@ def _format_span(ends: list[datetime], zone: tzinfo) -> str:
     return " ".join([*first, "to", *last] if first else last)
 
 
-def _build_lanes(entries: list[Entry], open_position: int | None, zone: tzinfo) -> Lanes:
+def _build_lanes(entries: list[TimelineRow], open_position: int | None, zone: tzinfo) -> LaneChart:
     times = [to_us(entry.when) for entry in entries]
     start, length = min(times), max(times) - min(times)
     types = dict(sorted({(entry.event.type_number, entry.event.type) for entry in entries}))
@@ -146,7 +146,7 @@ def _build_lanes(entries: list[Entry], open_position: int | None, zone: tzinfo) 
         )
         for (event, when, _, url), time in zip(entries, times, strict=True)
     ]
-    return Lanes(labels, dots, _choose_ticks(start, length, zone))
+    return LaneChart(labels, dots, _choose_ticks(start, length, zone))
 
 
 def _choose_ticks(start: int, length: int, zone: tzinfo) -> list[tuple[float, str]]:

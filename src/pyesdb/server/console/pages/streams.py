@@ -20,7 +20,7 @@ _UNTIL_SCAVENGE = "The store's list of events shows them until a scavenge remove
 
 
 @page("/stores/{store}/streams")
-async def streams(visit: Visit) -> View:
+async def list_streams(visit: Visit) -> View:
     """Show one page of streams, by name. If no name begins with the text, look inside names."""
     show = visit.choice("show", "active", "all")
     text, match = visit.trimmed("q"), visit.choice("match", "start", "anywhere")
@@ -38,7 +38,7 @@ def _stream_url(visit: Visit) -> str:
 
 
 @action("/stores/{store}/stream/retention", needs="manage")
-async def retention(visit: Visit) -> ActionForm:
+async def edit_retention(visit: Visit) -> ActionForm:
     """Limit the age and the number of a stream's events."""
     info = await visit.store.stream_info(visit.required("name"))
 
@@ -57,7 +57,7 @@ async def retention(visit: Visit) -> ActionForm:
         before, after = (
             {name: own[name] or getattr(config, name) for name in own} for own in (old, new)
         )
-        hiding.confirm(form, info.stream, before, after)
+        hiding.confirm_limits(form, info.stream, before, after)
         entry = "StreamRetentionChanged", await audit_log.stream(visit, info.stream, settings=new)
         await visit.store.set_stream_metadata(info.stream, **new)
         return ActionResult("Saved the retention of this stream.", _stream_url(visit), audit=entry)
@@ -76,7 +76,7 @@ async def retention(visit: Visit) -> ActionForm:
 
 
 @action("/stores/{store}/stream/truncate", needs="manage")
-async def truncate(visit: Visit) -> ActionForm:
+async def truncate_stream(visit: Visit) -> ActionForm:
     """Hide the events before a version."""
     info = await visit.store.stream_info(visit.required("name"))
 
@@ -107,7 +107,7 @@ async def truncate(visit: Visit) -> ActionForm:
 
 
 @action("/stores/{store}/stream/delete", needs="write")
-async def delete(visit: Visit) -> ActionForm:
+async def delete_stream(visit: Visit) -> ActionForm:
     """Delete a stream, unless events were appended after the confirmation form was shown."""
     info = await visit.store.stream_info(visit.required("name"))
 
@@ -128,7 +128,7 @@ async def delete(visit: Visit) -> ActionForm:
 
 
 @action("/stores/{store}/stream/tombstone", needs="manage")
-async def tombstone(visit: Visit) -> ActionForm:
+async def tombstone_stream(visit: Visit) -> ActionForm:
     """Delete a stream and block its name, unless it has grown since the form was shown."""
     info = await visit.store.stream_info(visit.required("name"))
 

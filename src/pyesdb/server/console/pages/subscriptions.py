@@ -29,19 +29,19 @@ _SAMPLED_MAX = 100
 """The maximum number of subscriptions that are sampled in each store."""
 
 
-def page_of(visit: Visit) -> str:
+def page_url(visit: Visit) -> str:
     """Return the page URL for the subscription in the parameter `name`."""
     return visit.url("/stores/{store}/subscription", name=visit.text("name"))
 
 
-async def state_of(visit: Visit) -> b.SubscriptionState:
+async def load_state(visit: Visit) -> b.SubscriptionState:
     """Return the subscription in the parameter `name`."""
     (state,) = (await visit.ask(b.SubscriptionStates(visit.required("name")))).subscriptions
     return state
 
 
 @page("/subscriptions")
-async def all_subscriptions(visit: Visit) -> View:
+async def list_all_subscriptions(visit: Visit) -> View:
     """Show the subscriptions of all stores, from the last sample."""
     show: Any = visit.choice("show", "all", "attention")
     sort: Any = visit.choice("sort", *get_args(m.SubscriptionOrder))
@@ -91,7 +91,7 @@ async def _rows(visit: Visit, states: list[b.SubscriptionState]) -> list[m.Subsc
 
 
 @page("/stores/{store}/subscriptions")
-async def subscriptions(visit: Visit) -> View:
+async def list_subscriptions(visit: Visit) -> View:
     """Show one page of a store's subscriptions, by name."""
     states = await attempt(visit.ask(b.SubscriptionStates(None, visit.text("after"), PAGE_ROWS)))
     rows = [] if isinstance(states, PyesdbError) else await _rows(visit, states.subscriptions)
@@ -99,9 +99,9 @@ async def subscriptions(visit: Visit) -> View:
 
 
 @page("/stores/{store}/subscription")
-async def subscription(visit: Visit) -> View:
+async def show_subscription(visit: Visit) -> View:
     """Show a subscription with its parked events: their reasons, and one page of the events."""
-    name, state = visit.text("name"), await state_of(visit)
+    name, state = visit.text("name"), await load_state(visit)
     query = b.ParkedPreviews(name, visit.text("group") or None, visit.number("after") or 0)
     rows, summary, parked = await asyncio.gather(
         _rows(visit, [state]), attempt(visit.ask(b.ParkedGroups(name))), attempt(visit.ask(query))
@@ -187,7 +187,7 @@ def _parse_start(form: Form) -> int | Literal["end"]:
 
 @action("/new-subscription", needs="write")
 @action("/stores/{store}/new-subscription", needs="write")
-async def create(visit: Visit) -> ActionForm:
+async def create_subscription(visit: Visit) -> ActionForm:
     """Create a subscription. Outside a store, the form asks for the store."""
 
     async def submit(form: Form) -> ActionResult:
@@ -222,32 +222,32 @@ async def create(visit: Visit) -> ActionForm:
 
 
 @action("/stores/{store}/subscription/edit", needs="write")
-async def edit(visit: Visit) -> ActionForm:
+async def edit_subscription(visit: Visit) -> ActionForm:
     """Change the settings of a subscription."""
-    state = await state_of(visit)
+    state = await load_state(visit)
     info = state.info
 
     async def submit(form: Form) -> ActionResult:
         await visit.store.update_subscription(info.name, **_parse_settings(form))
-        return ActionResult("Saved the settings.", page_of(visit))
+        return ActionResult("Saved the settings.", page_url(visit))
 
     about = "The settings apply at once. The selector cannot be changed."
     fields = _setting_fields(info.settings)
     title, subject = f"Settings of {info.name}", (state.number, info.settings)
-    return ActionForm(title, about, "Save", submit, page_of(visit), fields, subject=subject)
+    return ActionForm(title, about, "Save", submit, page_url(visit), fields, subject=subject)
 
 
 @action("/stores/{store}/subscription/reset", needs="write")
-async def reset(visit: Visit) -> ActionForm:
+async def reset_subscription(visit: Visit) -> ActionForm:
     """Move a subscription to another position."""
-    state = await state_of(visit)
+    state = await load_state(visit)
     info = state.info
 
     async def submit(form: Form) -> ActionResult:
         result = await visit.store.reset_subscription(info.name, after=_parse_start(form))
         entry = "SubscriptionReset", audit_log.subscription(state, new_position=result.position)
         return ActionResult(
-            f"Reset {info.name} to position {result.position:,}.", page_of(visit), audit=entry
+            f"Reset {info.name} to position {result.position:,}.", page_url(visit), audit=entry
         )
 
     return ActionForm(
@@ -258,7 +258,7 @@ async def reset(visit: Visit) -> ActionForm:
         f"{plural(info.in_flight, 'event')} in flight.",
         "Reset subscription",
         submit,
-        page_of(visit),
+        page_url(visit),
         [_start_field("Continue after")._replace(value="")],
         is_dangerous=True,
         name_to_type=info.name,
@@ -267,9 +267,9 @@ async def reset(visit: Visit) -> ActionForm:
 
 
 @action("/stores/{store}/subscription/remove", needs="write")
-async def remove(visit: Visit) -> ActionForm:
+async def remove_subscription(visit: Visit) -> ActionForm:
     """Remove a subscription."""
-    state = await state_of(visit)
+    state = await load_state(visit)
     info = state.info
 
     async def submit(_: Form) -> ActionResult:
@@ -285,7 +285,7 @@ async def remove(visit: Visit) -> ActionForm:
         "The events stay in the store.",
         "Remove subscription",
         submit,
-        page_of(visit),
+        page_url(visit),
         is_dangerous=True,
         subject=state.number,
     )

@@ -20,7 +20,7 @@ async def _store_exists(visit: Visit, store_id: str) -> bool:
 
 
 @page("/trash")
-async def trash(visit: Visit) -> View:
+async def show_trash(visit: Visit) -> View:
     """Show one page of removed stores, by id. Several stores may have had the same id."""
     stores = await visit.db.trash()
     by_id: dict[str, list[TrashedStore]] = {}
@@ -53,7 +53,7 @@ async def _find_in_trash(visit: Visit, incarnation: int | None = None) -> Trashe
 
 
 @action("/trash/recover", needs="manage")
-async def recover(visit: Visit) -> ActionForm:
+async def recover_store(visit: Visit) -> ActionForm:
     """Recover the store that was removed last under an id."""
     store = await _find_in_trash(visit)
 
@@ -77,7 +77,7 @@ async def recover(visit: Visit) -> ActionForm:
 
 
 @action("/trash/erase", needs="manage")
-async def erase(visit: Visit) -> ActionForm:
+async def erase_store(visit: Visit) -> ActionForm:
     """Erase one removed store. Other stores that have or had its id stay."""
     store, back = await _find_in_trash(visit, visit.number("incarnation")), visit.url("/trash")
 

@@ -39,7 +39,7 @@ async def read_audit(request: Request, query: AuditQuery) -> AuditPage:
     Only an administrator sees the entries that do not belong to a store.
     """
     store_id = None if query.store is None else check_store_id(query.store)
-    pages = paging.Pages("audit", store_id, query.after)
+    pages = paging.CursorCodec("audit", store_id, query.after)
     after, before = pages.after(query.page, tuple[Number, Number]) or (query.after, None)
     page = await request.handle.administer(a.Audit(after, store_id, before))
     events = [to_api_event(event) async for event in request.in_steps(page.events[: query.limit])]
@@ -76,7 +76,7 @@ async def list_clients(request: Request, query: paging.Listing) -> ClientList:
     rows = await request.handle.administer(a.ListClients())
     clients = msgspec.convert(rows, list[Client], from_attributes=True)
     by_key = {f"{c.name} {c.connected:%Y%m%d%H%M%S%f} {c.address}": c for c in clients}
-    return ClientList(*paging.Pages("clients").cut(by_key, query))
+    return ClientList(*paging.CursorCodec("clients").cut(by_key, query))
 
 
 _Stores = Annotated[
@@ -116,7 +116,7 @@ async def list_tokens(request: Request, query: paging.Listing) -> TokenList:
     """List the access tokens, without their secrets."""
     tokens = await request.handle.administer(a.ListTokens())
     by_name = {token.name: AccessToken(*msgspec.structs.astuple(token)) for token in tokens}
-    return TokenList(*paging.Pages("tokens").cut(by_name, query))
+    return TokenList(*paging.CursorCodec("tokens").cut(by_name, query))
 
 
 class OfToken(Parameters, kw_only=True):

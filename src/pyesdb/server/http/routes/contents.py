@@ -51,7 +51,7 @@ class TypeList(msgspec.Struct):
 @routes.add("GET", f"{STORE}/types", right="read")
 async def list_types(request: Request, query: paging.StoreListing) -> TypeList:
     """List the event types of a store, with the number of events of each."""
-    pages = paging.Pages("types", request.store_id)
+    pages = paging.CursorCodec("types", request.store_id)
     page = await request.ask(b.EventTypes(pages.after(query.page, str) or "", query.limit))
     types = [TypeCount(row.type, row.events) for row in page.types]
     return TypeList(types, page.exact, pages.next(page.next))
@@ -76,7 +76,7 @@ async def list_streams(request: Request, query: StreamsQuery) -> StreamList:
     """List the streams of a store."""
     if query.prefix is not None:
         check_stream(query.prefix)
-    pages = paging.Pages("streams", request.store_id, query.prefix, query.deleted)
+    pages = paging.CursorCodec("streams", request.store_id, query.prefix, query.deleted)
     after = pages.after(query.page, str) or ""
     page = await request.ask(b.StreamRows(query.prefix or "", after, query.limit, query.deleted))
     return StreamList([to_api_summary(row) for row in page.streams], pages.next(page.next))

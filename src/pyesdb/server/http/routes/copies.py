@@ -72,7 +72,7 @@ async def list_trash(request: Request, query: paging.Listing) -> Trash:
     trash = await request.handle.db.trash()
     stores = [RemovedStore(*msgspec.structs.astuple(store)) for store in trash]
     by_key = {f"{store.store} {store.incarnation:020}": store for store in stores}
-    return Trash(*paging.Pages("trash").cut(by_key, query))
+    return Trash(*paging.CursorCodec("trash").cut(by_key, query))
 
 
 class RecoveryQuery(Parameters):

@@ -12,14 +12,14 @@ from pyesdb.model import errors as e
 from pyesdb.model import queries as q
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.versions import Cursor
-from pyesdb.server.gateway.fetching import CATCHING_UP_S, fetch
+from pyesdb.server.gateway.fetching import CATCHING_UP_S, fetch_batch
 from pyesdb.server.gateway.streamed import StreamedResponse
 from pyesdb.server.http.events import CloudEvent, Event, Format, encode_event, to_one_line
 from pyesdb.server.http.fields import EVENT_STREAM, CursorText, Hidden, Number, Reading, Strict, doc
 from pyesdb.server.http.problems import Problem, to_problem
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import STORE, Routes
-from pyesdb.server.http.selectors import filter_of, with_filter
+from pyesdb.server.http.selectors import parse_filter, with_filter
 
 routes = Routes("Reading")
 PROGRESS_S = 15.0
@@ -79,7 +79,7 @@ async def follow(request: Request, query: FollowQuery, headers: FollowHeaders) -
         async with request.handle.health.until_outage():
             await store.catch_up(query.timeout or store.timeout_s)
     await request.ask(q.Head())  # a cursor must not be compared with an outdated cached store
-    follower = request.store.follow(filter_of(query), after=after, hidden=query.hidden)
+    follower = request.store.follow(parse_filter(query), after=after, hidden=query.hidden)
     await follower.__aenter__()  # before the response, so that an early error sets the status
     return StreamedResponse(_stream_messages(request, follower, query.format), EVENT_STREAM)
 
@@ -102,7 +102,7 @@ async def _stream_messages(
                     yield _progress_message(b"progress", follower)
                 wait_s = progress_at - now() if has_caught_up else CATCHING_UP_S
                 async with request.handle.health.until_outage(began):
-                    await fetch(
+                    await fetch_batch(
                         follower, wait_s, lambda event: unsent.append(_event_message(event, form))
                     )
                 if unsent:

@@ -14,7 +14,7 @@ from pyesdb.model.errors import InvalidConfig, LimitExceeded, RequestError, Snap
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.server.gateway.exchange import exchange_of
 from pyesdb.server.gateway.streamed import StreamedResponse
-from pyesdb.server.http.events import data_fields, raw_object, to_one_line
+from pyesdb.server.http.events import data_fields, metadata_json, to_one_line
 from pyesdb.server.http.fields import (
     EVENT_STREAM,
     JsonObject,
@@ -253,7 +253,7 @@ async def redact_events(request: Request, body: Redaction) -> Redacted | Respons
         result = await request.run_once(("redact", body), redact)
         fields = msgspec.structs.asdict(result)
         fields["preview"] = [
-            RedactedEvent(event.position, raw_object(event.metadata), **data_fields(event.data))
+            RedactedEvent(event.position, metadata_json(event.metadata), **data_fields(event.data))
             for event in result.preview
         ]
         return Redacted(**fields)

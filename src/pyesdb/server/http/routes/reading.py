@@ -32,7 +32,7 @@ from pyesdb.server.http.fields import (
 from pyesdb.server.http.problems import Problem, to_problem
 from pyesdb.server.http.request import STEP_EVENTS, Request
 from pyesdb.server.http.routing import STORE, Routes
-from pyesdb.server.http.selectors import Select, filter_of, to_selector, with_filter
+from pyesdb.server.http.selectors import Select, parse_filter, to_selector, with_filter
 from pyesdb.server.http.versions import ETAG, set_etag
 
 routes = Routes("Reading")
@@ -368,7 +368,7 @@ async def read_store(request: Request, query: FilteredRead) -> Response:
     An event must match all filter parameters. With `Accept: application/x-ndjson`, the answer has
     one line for each event of all pages.
     """
-    return await _read_store(request, query, filter_of(query))
+    return await _read_store(request, query, parse_filter(query))
 
 
 @routes.add(

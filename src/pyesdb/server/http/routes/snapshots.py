@@ -11,7 +11,7 @@ from pyesdb.model import errors as e
 from pyesdb.model import results
 from pyesdb.model.names import check_label, check_stream
 from pyesdb.server.http import paging
-from pyesdb.server.http.events import Time, data_fields, raw_object
+from pyesdb.server.http.events import Time, data_fields, metadata_json
 from pyesdb.server.http.fields import (
     JsonObject,
     JsonObjectOrNull,
@@ -67,7 +67,7 @@ async def list_snapshots(request: Request, query: SnapshotsQuery) -> SnapshotLis
         check_label(query.source, "source")
     if query.stream is not None:
         check_stream(query.stream)
-    pages = paging.Pages("snapshots", request.store_id, query.source, query.stream)
+    pages = paging.CursorCodec("snapshots", request.store_id, query.source, query.stream)
     after = pages.after(query.page, b.SnapshotKey)
     page = await request.ask(b.SnapshotRows(query.source, query.stream, after, query.limit))
     rows = msgspec.convert(page.snapshots, list[SnapshotSummary], from_attributes=True)
@@ -87,7 +87,7 @@ class Snapshot(msgspec.Struct):
 
 
 def _to_api_snapshot(snapshot: results.Snapshot) -> Snapshot:
-    metadata = raw_object(results.stored_metadata(snapshot))
+    metadata = metadata_json(results.stored_metadata(snapshot))
     key = snapshot.source, snapshot.stream, snapshot.version
     return Snapshot(*key, snapshot.created, metadata, **data_fields(snapshot.data))
 

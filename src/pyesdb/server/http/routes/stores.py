@@ -99,7 +99,7 @@ class Store(msgspec.Struct):
     ]
 
 
-def store_of(info: StoreInfo) -> Store:
+def to_api_store(info: StoreInfo) -> Store:
     """Return the document of a store."""
     settings = {setting.name: getattr(info.config, setting.name) for setting in TABLE}
     return Store(
@@ -117,7 +117,7 @@ def store_of(info: StoreInfo) -> Store:
 
 async def describe_store(request: Request, store_id: str) -> Store:
     """Look up a store in the catalog. Unlike `store.info`, this also describes a failed store."""
-    return store_of(await request.handle.administer(a.DescribeStore(store_id)))
+    return to_api_store(await request.handle.administer(a.DescribeStore(store_id)))
 
 
 class StoresQuery(paging.Listing):
@@ -169,7 +169,7 @@ class StoreList(msgspec.Struct):
     next: paging.Next
 
 
-def _summary_of(row: m.StoreRow, *, figures: bool) -> StoreSummary:
+def _to_api_summary(row: m.StoreRow, *, figures: bool) -> StoreSummary:
     state = row.store_id, row.incarnation, row.status, row.reason, row.created
     summary = StoreSummary(*state, row.template, row.description, row.tags)
     if figures:
@@ -183,11 +183,11 @@ def _summary_of(row: m.StoreRow, *, figures: bool) -> StoreSummary:
 async def list_stores(request: Request, query: StoresQuery) -> StoreList:
     """List the stores that the token may read."""
     prefix = query.prefix or ""
-    pages = paging.Pages("stores", prefix, query.tag)
+    pages = paging.CursorCodec("stores", prefix, query.tag)
     after = pages.after(query.page, str) or ""
     list_request = m.ListStoreRows(prefix=prefix, tags=query.tag, after=after, limit=query.limit)
     page = await request.handle.administer(list_request)
-    stores = [_summary_of(row, figures=query.figures) for row in page.stores]
+    stores = [_to_api_summary(row, figures=query.figures) for row in page.stores]
     return StoreList(stores, page.total, pages.next(page.next))
 
 

@@ -10,7 +10,7 @@ from pyesdb.model import errors as e
 from pyesdb.model.browsing import StreamRow
 from pyesdb.model.outcomes import Outcome
 from pyesdb.model.results import StreamInfo, stored_metadata
-from pyesdb.server.http.events import Time, raw_object
+from pyesdb.server.http.events import Time, metadata_json
 from pyesdb.server.http.fields import (
     Expected,
     JsonObject,
@@ -76,7 +76,7 @@ def to_api_summary(info: StreamInfo | StreamRow) -> StreamSummary:
 def to_api_stream(info: StreamInfo) -> Stream:
     """Return the document of a stream."""
     fields = msgspec.structs.asdict(to_api_summary(info))
-    return Stream(**fields, custom=raw_object(stored_metadata(info)), revision=info.revision)
+    return Stream(**fields, custom=metadata_json(stored_metadata(info)), revision=info.revision)
 
 
 async def _describe_stream(request: Request, stream: str, outcome: Outcome | None = None) -> Stream:

@@ -13,7 +13,7 @@ from pyesdb.model import queries as q
 from pyesdb.model.outcomes import Done
 from pyesdb.model.subscriptions import SubscriptionInfo
 from pyesdb.server.http import paging
-from pyesdb.server.http.events import Event, Time, raw_object, to_api_event
+from pyesdb.server.http.events import Event, Time, metadata_json, to_api_event
 from pyesdb.server.http.fields import (
     JsonObject,
     JsonObjectOrNull,
@@ -114,7 +114,7 @@ def _to_api_subscription(info: SubscriptionInfo) -> Subscription:
         info.next_deferred,
         info.consumers,
         info.oldest_unacked,
-        raw_object(encoding.encode(info.custom, "custom")),
+        metadata_json(encoding.encode(info.custom, "custom")),
     )
 
 
@@ -128,7 +128,7 @@ class SubscriptionList(msgspec.Struct):
 @routes.add("GET", f"{STORE}/subscriptions", right="read")
 async def list_subscriptions(request: Request, query: paging.StoreListing) -> SubscriptionList:
     """List the persistent subscriptions of a store."""
-    pages = paging.Pages("subscriptions", request.store_id)
+    pages = paging.CursorCodec("subscriptions", request.store_id)
     after = pages.after(query.page, str) or ""
     page = await request.ask(b.SubscriptionStates(None, after, query.limit))
     items = [_to_api_subscription(state.info) for state in page.subscriptions]
@@ -268,7 +268,7 @@ class ParkedList(msgspec.Struct):
 @routes.add("GET", f"{PATH}/parked", right="read", errors=_MISSING)
 async def list_parked(request: Request, query: ParkedQuery) -> ParkedList:
     """List the parked events of a subscription, with their reasons."""
-    pages = paging.Pages("parked", request.store_id, query.name)
+    pages = paging.CursorCodec("parked", request.store_id, query.name)
     name_and_after = requests.check_parked(query.name, pages.after(query.page, int) or 0, None)[:2]
     rows = await request.ask(q.ParkedEvents(*name_and_after, query.limit))
     events: list[ParkedEvent] = []

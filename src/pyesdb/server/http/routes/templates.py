@@ -45,7 +45,7 @@ async def list_templates(request: Request, query: paging.Listing) -> TemplateLis
     by_name = {
         name: Template(name, TemplateSettings(**settings)) for name, settings in templates.items()
     }
-    return TemplateList(*paging.Pages("templates").cut(by_name, query))
+    return TemplateList(*paging.CursorCodec("templates").cut(by_name, query))
 
 
 class OfTemplate(Parameters, kw_only=True):
