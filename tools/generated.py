@@ -187,7 +187,7 @@ def _settings_table(settings: Iterable[Any], *, flags: bool) -> Iterator[str]:
     yield f"|---|---|---|---|{'---|' if flags else ''}---|"
     for setting in settings:
         kind = " or ".join(f'`"{word}"`' for word in text.choices(setting.name))
-        default = sample.default(setting)
+        default = sample.format_default(setting)
         cells = [
             f"`{setting.name}`",
             kind

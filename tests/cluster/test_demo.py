@@ -25,7 +25,7 @@ def test_a_killed_node_has_all_events_in_the_end(tmp_path: Path) -> None:
     header, *rows = gzip.decompress(source.JANUARY.read_bytes()).splitlines(keepends=True)
     sample = tmp_path / "sample.csv"
     sample.write_bytes(b"".join([header, *rows[::90]]))
-    expected = independent_count.count(sample)
+    expected = independent_count.count_file(sample)
 
     stores, load, nodes, counted, end = steps(tmp_path / "nodes", sample)
     assert (stores["nodes"], stores["stores"]) == (3, 16)

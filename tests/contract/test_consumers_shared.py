@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from pyesdb import Append, select
-from pyesdb.api.consuming.claims import PageSize
+from pyesdb.api.consuming.claims import ClaimSizer
 from tests.support.contract.consuming import SOON_S, seen, taken
 from tests.support.contract.threads import MOMENT_S, in_thread
 from tests.support.contract.tools import new_events, one
@@ -182,7 +182,7 @@ def test_what_waits_behind_a_parked_event_is_passed_in_large_steps(
 
 def test_pages_fit_into_memory(sub: Any) -> None:
     (event,) = sub.read("a", limit=1)
-    small, large = PageSize(), PageSize()
+    small, large = ClaimSizer(), ClaimSizer()
     for _ in range(20):
         small.on_received([event] * small.events)
         small.on_delivered(30.0)

@@ -10,7 +10,7 @@ from msgspec import UNSET
 
 from pyesdb.model import commands as c
 from pyesdb.model import limits
-from pyesdb.model.appends import Append, Types, limit_error, part_of, target_of
+from pyesdb.model.appends import Append, EventEncoder, limit_error, part_of, target_of
 from pyesdb.model.checks import check_int, check_uuid
 from pyesdb.model.errors import InvalidEvent, RequestError
 from pyesdb.model.event_classes import to_event_list
@@ -28,7 +28,7 @@ from pyesdb.model.versions import ANY, NO_STREAM, Token
 _ANY = StreamState.ANY
 
 
-def events_of(events: Any, stream: object, expected: object, types: Types | None) -> Any:
+def events_of(events: Any, stream: object, expected: object, types: EventEncoder | None) -> Any:
     """Return an append's events as a new list, or the event itself if it is a single NewEvent.
 
     An iterator is consumed only if the stream and its expected version are valid.
@@ -50,7 +50,7 @@ def append(
     condition: object,
     command_id: object,
     tracking: object,
-    types: Types | None = None,
+    types: EventEncoder | None = None,
 ) -> c.AppendEvents:
     """Build the command that appends a NewEvent, or a list of events, to one stream."""
     is_single = events.__class__ is NewEvent
@@ -80,7 +80,7 @@ def append_many(
     condition: object,
     command_id: object,
     tracking: object,
-    types: Types | None = None,
+    types: EventEncoder | None = None,
 ) -> c.AppendEvents:
     """Build the command that appends to several streams."""
     parts: list[c.StreamAppend] = []

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from msgspec import UNSET, UnsetType
 
 from pyesdb.api.backend import RunningStore
-from pyesdb.api.server_outage import Outage
+from pyesdb.api.server_outage import OutageLogger
 from pyesdb.model import queries as q
 from pyesdb.model.errors import HistoryChanged
 from pyesdb.model.events import RecordedEvent
@@ -68,7 +68,7 @@ class FollowState:
         self._events: Sequence[RecordedEvent] = ()
         self._next = 0
         store.changes.head.on_read(head)
-        self.outage = Outage(store, f"A follower of store {store.store_id!r}")
+        self.outage = OutageLogger(store, f"A follower of store {store.store_id!r}")
 
     def take(self) -> RecordedEvent | None:
         """Return the next fetched event, or None if no fetched events remain."""
@@ -96,7 +96,7 @@ class FollowState:
             return None
         return min(self.store.timeout_s, max(_SERVER_WAIT_MIN_S, end - time.monotonic()))
 
-    def next_part(self) -> tuple[q.Examine, int]:
+    def next_query(self) -> tuple[q.Examine, int]:
         """Return the query for the next part of the store, and the failure count for `put`.
 
         Nothing changes before `put`. If the query fails, the same part is examined again.

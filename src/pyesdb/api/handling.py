@@ -16,7 +16,7 @@ from pyesdb.api import decisions, requests
 from pyesdb.api.decisions import Deadline, DecideCall, Result, result_for_stream
 from pyesdb.deciders.decider import CurrentState, Handled, codec_of
 from pyesdb.deciders.folding import Fold
-from pyesdb.deciders.queueing import Ticket
+from pyesdb.deciders.queueing import QueueTicket
 from pyesdb.deciders.snapshots import SnapshotCodec
 from pyesdb.model import errors as e
 from pyesdb.model.events import RecordedEvent
@@ -51,7 +51,7 @@ class DecisionRunner(ABC, Generic[S]):
     async def _for_each(self, events: Any, add: Callable[[RecordedEvent], None]) -> None: ...
 
     @abstractmethod
-    def _create_ticket(self, target: Hashable) -> Ticket: ...
+    def _create_ticket(self, target: Hashable) -> QueueTicket: ...
 
     @abstractmethod
     async def _wait(self, event: Any, limit_s: float) -> None: ...
@@ -84,7 +84,7 @@ class DecisionRunner(ABC, Generic[S]):
         finally:
             ticket.leave()
 
-    async def _retry_conflicts(self, ticket: Ticket) -> Handled[S]:
+    async def _retry_conflicts(self, ticket: QueueTicket) -> Handled[S]:
         conflict: e.PyesdbError | None = None
         while True:
             if turn := ticket.join(conflicted=conflict is not None):
@@ -144,7 +144,7 @@ class DecisionRunner(ABC, Generic[S]):
         )
         return self._result(getattr(self._store, name)(*arguments, **options))
 
-    async def _pause(self, ticket: Ticket) -> bool:
+    async def _pause(self, ticket: QueueTicket) -> bool:
         """Wait after a conflict. Returns False if no time remains for a retry."""
         pause_s = self._deadline.pause_s(self._retries, ticket.followers)
         if pause_s is not None:
@@ -257,7 +257,7 @@ class DecisionRunner(ABC, Generic[S]):
     ) -> bool:
         """Store a snapshot. False if a redaction may have changed the store since the load."""
         metadata, data = codec.metadata(fold.types), codec.data(fold.state)
-        command = requests.snapshot(codec.source, stream, version, data, metadata)
+        command = requests.record_snapshot(codec.source, stream, version, data, metadata)
         guarded = replace(command, loaded_at=fold.loaded_at)
         try:
             outcome = await self._result(self._store._submit(guarded))

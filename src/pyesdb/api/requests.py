@@ -26,7 +26,7 @@ from pyesdb.model.subscriptions import check_replaces, check_settings
 from pyesdb.model.versions import Cursor, Token, expected_code
 
 
-def delete(
+def delete_stream(
     stream: object, expected: object, *, tombstone: bool, missing_ok: object = False
 ) -> c.DeleteStream:
     """Build the command for `delete_stream` or `tombstone_stream`."""
@@ -45,7 +45,7 @@ def _check_optional_number(value: object, name: str) -> int | UnsetType:
     return UNSET if value is None else check_int(value, name)
 
 
-def truncate(stream: object, before_version: object) -> c.TruncateStream:
+def truncate_stream(stream: object, before_version: object) -> c.TruncateStream:
     """Build the command for `truncate_stream`."""
     before = check_int(before_version, "before_version")
     return c.with_digest(c.TruncateStream, uuid7_bytes(), _check_retention_target(stream), before)
@@ -108,7 +108,7 @@ def _encode_custom(custom: object) -> bytes:
     return encoded
 
 
-def snapshot(
+def record_snapshot(
     source: object, stream: object, version: object, data: object, metadata: object
 ) -> c.RecordSnapshot:
     """Build the command for `record_snapshot`."""
@@ -142,7 +142,7 @@ def to_snapshot(command: c.RecordSnapshot, outcome: Outcome) -> Snapshot:
     )
 
 
-def snapshot_deletion(source: object, stream: object, version: object) -> c.DeleteSnapshot:
+def delete_snapshot(source: object, stream: object, version: object) -> c.DeleteSnapshot:
     """Build the command for `delete_snapshot`."""
     return c.with_digest(
         c.DeleteSnapshot,
@@ -153,7 +153,7 @@ def snapshot_deletion(source: object, stream: object, version: object) -> c.Dele
     )
 
 
-def snapshots(source: object, stream: object) -> q.Snapshots:
+def list_snapshots(source: object, stream: object) -> q.Snapshots:
     """Build the query for `list_snapshots`."""
     return q.Snapshots(
         None if source is None else check_label(source, "source"),

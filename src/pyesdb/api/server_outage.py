@@ -11,7 +11,7 @@ from pyesdb.model.errors import DeadlineExceeded
 from pyesdb.runtime.telemetry.log import logger
 
 
-class Outage:
+class OutageLogger:
     """Logs once that a follower's or consumer's server does not answer, and when it recovers."""
 
     def __init__(self, store: RunningStore, who: str) -> None:

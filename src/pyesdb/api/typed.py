@@ -3,14 +3,14 @@
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Protocol
 
-from pyesdb.model.appends import Types as Makes
-from pyesdb.model.events import Bodies
+from pyesdb.model.appends import EventEncoder
+from pyesdb.model.events import BodyDecoder
 
 if TYPE_CHECKING:
     from pyesdb.types.registry import EventTypes
 
 
-class Types(Makes, Bodies, Protocol):
+class Types(EventEncoder, BodyDecoder, Protocol):
     """Registered types, which convert objects to new events and stored events to objects."""
 
     def shapes(self, *, code: bool) -> Mapping[str, str]:

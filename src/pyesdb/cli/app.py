@@ -75,7 +75,7 @@ class ExitCodeGroup(click.Group):
             return failures.report_usage(error, as_json=as_json)
         except OSError as error:
             _flush_stdout()
-            return failures.report_system(error, as_json=as_json)
+            return failures.report_os_error(error, as_json=as_json)
         except (click.Abort, KeyboardInterrupt):
             click.echo("interrupted", err=True)
             return exits.INTERRUPTED

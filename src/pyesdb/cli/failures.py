@@ -78,7 +78,7 @@ def report(error: pyesdb.PyesdbError, *, as_json: bool, store_id: str = "") -> i
     return code
 
 
-def report_system(error: OSError, *, as_json: bool) -> int:
+def report_os_error(error: OSError, *, as_json: bool) -> int:
     """Print an error of the operating system, like a full disk. Returns the exit code."""
     if as_json:
         document = {
@@ -164,7 +164,7 @@ def _next_step(error: pyesdb.PyesdbError) -> str:
     return next((NEXT[name] for name in names if name in NEXT), "")
 
 
-class Failures:
+class FailureReporter:
     """Reports per-store errors in a command on many stores. `code` is the first exit code."""
 
     def __init__(self) -> None:

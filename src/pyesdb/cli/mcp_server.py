@@ -16,7 +16,7 @@ from mcp.types import CallToolResult, InputRequiredResult, ToolAnnotations
 
 import pyesdb
 from pyesdb.cli.output.documents import Subscription
-from pyesdb.cli.output.show import fields, to_base64
+from pyesdb.cli.output.show import fields_of, to_base64
 from pyesdb.model import browsing as b
 from pyesdb.model.access import mask_secrets
 from pyesdb.model.encoding import is_json
@@ -132,7 +132,7 @@ class Tools:
     def list_streams(self, store: str = "", prefix: str = "", after: str = "") -> str:
         """List a store's streams by name, with their versions and numbers of events."""
         page = self._ask(store, b.StreamRows(prefix, after, _PAGE))
-        return _page("streams", [fields(row) for row in page.streams], "stream", page.next)
+        return _page("streams", [fields_of(row) for row in page.streams], "stream", page.next)
 
     def list_event_types(self, store: str = "", after: str = "") -> str:
         """List a store's event types, each with its newest event as an example.
@@ -194,7 +194,7 @@ class Tools:
             info = state.info
             reasons = b.ParkedGroups(info.name, _REASONS)
             groups = self._ask(store, reasons).groups if info.parked else []
-            row = fields(Subscription.of(info, subscription=info.name))
+            row = fields_of(Subscription.of(info, subscription=info.name))
             rows.append(row | {"parked_reasons": groups})
         return _page("subscriptions", rows, "subscription", page.next)
 

@@ -115,7 +115,7 @@ def back_up(
         request = files.WriteTrashBackup(*names, removed) if removed else files.WriteBackup(*names)
         info = ask(request, on_written)
         total = total or info.bytes
-        _fetch(
+        _download(
             begin, transfer, info, part, lambda n: report((total + total * n // info.bytes) // 2)
         )
         new_file.put(part, target)
@@ -126,7 +126,7 @@ def back_up(
     return replace(info, path=str(target))
 
 
-def _fetch(
+def _download(
     begin: Begin, transfer: bytes, info: BackupInfo, part: Path, report: Callable[[int], None]
 ) -> None:
     """Download the server's file, verify it, and make it durable."""
@@ -184,7 +184,7 @@ def _read_parts(file: Any, source: Path) -> Iterator[files.Part]:
             data = file.read(files.PART_BYTES)
         if not data:
             return
-        yield files.part(offset, data)
+        yield files.new_part(offset, data)
         offset += len(data)
 
 

@@ -12,7 +12,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from pyesdb.client.homes import Homes
+from pyesdb.client.homes import HomeLinks
 from pyesdb.client.link import Link, OutgoingCall, PendingCall
 from pyesdb.model.errors import AccessDenied, HistoryChanged, PyesdbError
 from pyesdb.model.mutexes import new_lock, new_rlock
@@ -145,7 +145,7 @@ class RemoteConnection:
             callbacks = self._on_changed, self._on_connected, self._on_ended
             return Link(hosts, running, *callbacks, caller, reconnector)
 
-        self.homes = Homes(address, link_to, self._store_ids)
+        self.homes = HomeLinks(address, link_to, self._store_ids)
         self.link = self.homes.links[0]
         self._mutex = new_lock()
         self._watch_lock = new_rlock()

@@ -221,7 +221,7 @@ class SyncRemoteDatabase(RemoteDatabase):
         check_progress(on_progress)
         return self._administer(request, on_progress)
 
-    def ask_soon(self, request: Request[T], timeout_s: float) -> T:
+    def ask_within(self, request: Request[T], timeout_s: float) -> T:
         """Send a short request with its own timeout, and return its answer."""
         return self._answer(request, call(self.connection, self._request(request, timeout_s)))
 

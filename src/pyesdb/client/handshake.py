@@ -102,7 +102,7 @@ class Dialer:
             return error is self._refusal  # otherwise the file may contain a new token by now
         return isinstance(error, (AccessDenied, RequestError, NewerFormat))
 
-    def unreachable(self, cause: BaseException | None) -> PyesdbError:
+    def unreachable_error(self, cause: BaseException | None) -> PyesdbError:
         """Build the error for a first connection that has failed on every host."""
         text = f"No connection to {self._address}: {cause}"
         if not isinstance(cause, ConnectionLost):  # a ConnectionLost already includes advice

@@ -37,7 +37,7 @@ class _Home:
     """When to refresh this entry (monotonic seconds)."""
 
 
-class Homes:
+class HomeLinks:
     """A client's links, one for each host.
 
     `link_to(address)` creates a link, and `used()` returns the ids of the stores that have handles.

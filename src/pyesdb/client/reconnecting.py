@@ -114,7 +114,7 @@ class Reconnector:
         done, _ = await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
         self._host_timeout_s = float("inf")
         if not done:
-            raise self.dialer.unreachable(TimeoutError(f"no answer within {timeout_s:g} s"))
+            raise self.dialer.unreachable_error(TimeoutError(f"no answer within {timeout_s:g} s"))
         if self._started.done():
             self._started.result()
 
@@ -216,7 +216,7 @@ class Reconnector:
                 if is_brief and isinstance(error, TimeoutError):
                     max_attempts = attempt + len(hosts)  # retry this host with the longer timeout
             if not self._started.done() and attempt >= max_attempts:
-                self._started.set_exception(self.dialer.unreachable(self.last_error))
+                self._started.set_exception(self.dialer.unreachable_error(self.last_error))
                 return
             if self._caller is not None:
                 self._calls.end(ConnectionLost(f"The connection to {self.address} was lost."))

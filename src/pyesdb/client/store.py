@@ -256,7 +256,7 @@ class _ReadPosition(Generic[R]):
             return self._query_call
         return q.ContinueRead(self._query_call, self._page.following, columns=True)
 
-    def _take(self, page: q.Page) -> list[RecordedEvent]:
+    def _accept_page(self, page: q.Page) -> list[RecordedEvent]:
         self._page, self.is_done = page, page.following is None
         self._pages += 1
         if self._pages == AFTER_PAGES:
@@ -269,14 +269,14 @@ class PagedRead(_ReadPosition[SyncRemoteStore]):
 
     def open(self) -> list[RecordedEvent]:
         """Determine the read's end. Return the first page, empty only if the read is done."""
-        events = self._take(self._store.ask(self._next_query()))
+        events = self._accept_page(self._store.ask(self._next_query()))
         return events if events or self.is_done else self.next_page()
 
     def next_page(self) -> list[RecordedEvent]:
         """Return the next page, or an empty list if the read is over."""
         events: list[RecordedEvent] = []
         while not events and not self.is_done:
-            events = self._take(self._store.ask(self._next_query(), ahead=self._ahead))
+            events = self._accept_page(self._store.ask(self._next_query(), ahead=self._ahead))
         return events
 
 
@@ -285,11 +285,11 @@ class AsyncPagedRead(_ReadPosition["AsyncRemoteStore"]):
 
     async def begin(self) -> list[RecordedEvent]:
         """Determine where the read ends, and return the first page."""
-        return self._take(await self._store.ask(self._next_query()))
+        return self._accept_page(await self._store.ask(self._next_query()))
 
     async def next_piece(self) -> list[RecordedEvent]:
         """Return the next page, which may be empty."""
-        return self._take(await self._store.ask(self._next_query(), ahead=self._ahead))
+        return self._accept_page(await self._store.ask(self._next_query(), ahead=self._ahead))
 
 
 class AsyncRemoteStore(RemoteStore):

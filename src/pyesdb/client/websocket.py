@@ -14,7 +14,7 @@ from websockets.asyncio.client import ClientConnection
 from websockets.frames import Frame, Opcode
 from websockets.protocol import Event, State
 
-from pyesdb.wire.frames import CONTROL_BYTES_MAX, Frames, encode_binary
+from pyesdb.wire.frames import CONTROL_BYTES_MAX, FrameSplitter, encode_binary
 
 BytesLike = bytes | bytearray | memoryview
 TICK_S = 0.5
@@ -47,7 +47,7 @@ class WebSocket(ClientConnection):
         self.on_message: Callable[[BytesLike], bool] | None = None
         self._fragments: list[BytesLike] = []
         """The frames received so far, if a proxy has fragmented the current message."""
-        self._incoming = Frames(masked=False)
+        self._incoming = FrameSplitter(masked=False)
         self._has_received = False
         """Whether something was received since the last tick."""
         self._last_part = -inf

@@ -71,7 +71,7 @@ class Peers:
         if began < self._skip_until.get(member.name, 0.0) and not self._is_connected(member):
             raise Unavailable(f"Node {member.name} does not answer: see its log.")
         try:
-            return self.database(member, timeout_s).ask_soon(request, timeout_s)
+            return self.database(member, timeout_s).ask_within(request, timeout_s)
         except Unavailable:
             ended = time.monotonic()
             self._skip_until[member.name] = ended + _SKIP_FACTOR * (ended - began)

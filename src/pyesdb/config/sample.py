@@ -35,7 +35,7 @@ def format_duration(seconds: float) -> str:
     return f"{seconds:g}s"
 
 
-def default(setting: Setting) -> str:
+def format_default(setting: Setting) -> str:
     """The default of a setting in TOML (and JSON); "" if there is none."""
     if setting.default is None:
         return ""
@@ -48,7 +48,7 @@ def default(setting: Setting) -> str:
 def _render_settings() -> Iterator[str]:
     for setting in SETTINGS.values():
         yield f"# {setting.about}"
-        value = default(setting)
+        value = format_default(setting)
         if value:
             yield f"#{setting.name} = {value}\n"
         else:
@@ -56,6 +56,6 @@ def _render_settings() -> Iterator[str]:
             yield f"#{setting.name} = {example}  # no default\n"
 
 
-def sample() -> str:
+def render_sample() -> str:
     """The text of the file, with every setting commented out."""
     return "\n".join([_HEAD, *_render_settings()])

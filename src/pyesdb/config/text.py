@@ -36,7 +36,7 @@ _ISO_SECONDS = (604800, 86400, 3600, 60, 1)
 _INT = re.compile(r"[+-]?[0-9]{1,20}")
 
 
-def duration(text: str, what: str) -> float:
+def parse_duration(text: str, what: str) -> float:
     """Parse "90", "30d", "1h 30min" or ISO 8601 ("PT15M") into seconds. Raises InvalidConfig.
 
     Months and years are not allowed, because their length varies.
@@ -64,7 +64,7 @@ _BYTES = {
 _SIZE = re.compile(rf"({_NUMBER}) ?([a-z]*)")
 
 
-def size(text: str, what: str) -> int:
+def parse_size(text: str, what: str) -> int:
     """Parse a size such as "1000000", "10MB" or "10MiB" into bytes. Raises InvalidConfig."""
     value = text.strip().lower()
     if _INT.fullmatch(value):
@@ -110,9 +110,9 @@ def parse(name: str, text: str) -> Any:
     """Parse a setting's text. A list is JSON or comma-separated. Raises InvalidConfig."""
     match KINDS[name]:
         case "duration":
-            return duration(text, name)
+            return parse_duration(text, name)
         case "size":
-            return size(text, name)
+            return parse_size(text, name)
         case "int":
             if not _INT.fullmatch(text.strip()):
                 raise InvalidConfig(f"{name} must be " + AN_INT + f", not {text!r:.60}.")

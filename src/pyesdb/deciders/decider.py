@@ -13,7 +13,7 @@ from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.states import StreamVersion
 
 if TYPE_CHECKING:
-    from pyesdb.deciders.snapshots import Shapes, SnapshotCodec
+    from pyesdb.deciders.snapshots import SnapshotCodec, TypeShapes
 
 S = TypeVar("S")
 _CODECS_MAX = 16
@@ -37,7 +37,7 @@ class Decider(Generic[S]):
     initial: Callable[[], S]
     evolve: Callable[[S, Any], S]
     version: int | None
-    _codecs: "dict[Shapes | None, SnapshotCodec[S]]"
+    _codecs: "dict[TypeShapes | None, SnapshotCodec[S]]"
 
     def __init__(
         self, *, initial: Callable[[], S], evolve: Callable[[S, Any], S], version: int | None = None
@@ -68,7 +68,7 @@ def _is_async_or_generator(function: Any) -> bool:
     return any(check(candidate) for check in checks for candidate in (function, call))
 
 
-def codec_of(decider: Decider[S], types: "Shapes | None") -> "SnapshotCodec[S]":
+def codec_of(decider: Decider[S], types: "TypeShapes | None") -> "SnapshotCodec[S]":
     """Return a decider's snapshot codec. Raises RequestError if its states cannot be stored."""
     codecs = decider._codecs  # pyright: ignore[reportPrivateUsage]
     codec = codecs.get(types)

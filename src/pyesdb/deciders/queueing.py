@@ -9,14 +9,14 @@ from collections.abc import Callable, Hashable
 from contextvars import ContextVar
 from typing import Any
 
-_tails: dict[Hashable, "Ticket"] = {}
+_tails: dict[Hashable, "QueueTicket"] = {}
 """The last ticket of each queue. A target without conflicts has no queue."""
 os.register_at_fork(after_in_child=_tails.clear)
-_current_ticket: ContextVar["Ticket | None"] = ContextVar("joined", default=None)
+_current_ticket: ContextVar["QueueTicket | None"] = ContextVar("joined", default=None)
 """The last ticket with which this thread or task has joined a queue."""
 
 
-class Ticket:
+class QueueTicket:
     """A call's place in the queue for `key`. `new_event` creates a threading or asyncio Event."""
 
     def __init__(self, key: Hashable, new_event: Callable[[], Any]) -> None:

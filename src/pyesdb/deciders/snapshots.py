@@ -24,7 +24,7 @@ S = TypeVar("S")
 _NAME_MAX = 120
 
 
-class Shapes(Protocol):
+class TypeShapes(Protocol):
     """The part of the registered event types that snapshots depend on."""
 
     def shapes(self, *, code: bool) -> Mapping[str, str]:
@@ -47,7 +47,7 @@ class SnapshotCodec(Generic[S]):
         initial: Callable[[], S],
         evolve: Callable[[S, Any], S],
         version: int | None,
-        types: Shapes | None,
+        types: TypeShapes | None,
     ) -> None:
         initial_state = initial()
         self._evolve = evolve

@@ -36,7 +36,7 @@ _STORE_OF_ADDRESS = re.compile(r"pyesdb://(?:.*@)?+[^/?]*/([^/?]+)", re.IGNORECA
 """Everything before the last @ is the token, which may have any character."""
 
 
-class InOrder(EventStore[TAggregateID]):
+class OrderedEventStore(EventStore[TAggregateID]):
     """An event store whose recordings are in the order of the notification log.
 
     A store keeps the events of one aggregate together, even if a call alternates between several.
@@ -125,7 +125,7 @@ class PyesdbFactory(
         self, mapper: Mapper[TAggregateID] | None = None, recorder: AggregateRecorder | None = None
     ) -> EventStore[TAggregateID]:
         """Create an event store whose recordings are in the order of the log."""
-        return InOrder(
+        return OrderedEventStore(
             mapper=mapper or self.mapper(), recorder=recorder or self.application_recorder()
         )
 

@@ -14,7 +14,7 @@ from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.model.versions import ANY, expected_code
 
 
-class Types(Protocol):
+class EventEncoder(Protocol):
     """Converts registered objects into new events."""
 
     def new_events(
@@ -61,7 +61,9 @@ class Append:
         self.stream = stream
         self.expected = expected
 
-    def part(self, types: Types | None, command_id: object, earlier: int = 0) -> c.StreamAppend:
+    def part(
+        self, types: EventEncoder | None, command_id: object, earlier: int = 0
+    ) -> c.StreamAppend:
         """The part for the command. Raises InvalidEvent for objects of unregistered classes.
 
         `earlier` is the number of events that earlier parts of the call have for this stream.

@@ -135,7 +135,7 @@ def data_member(data: bytes, content_type: str | None) -> dict[str, Any]:
     return _to_data_member(data, _default_form(data, content_type or encoding.JSON))
 
 
-def comparable(data: bytes, content_type: str) -> bytes:
+def normalize_data(data: bytes, content_type: str) -> bytes:
     """Normalize JSON data, because a broker may change its spaces, escapes and key order."""
     if encoding.is_json(content_type):
         with suppress(InvalidEvent, RecursionError):

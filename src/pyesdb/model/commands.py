@@ -435,7 +435,7 @@ def decode_entry(data: bytes) -> Entry:
         raise NewerFormat(f"This entry was written by a newer release: {error}" + UPGRADE) from None
 
 
-def defers(command: Command) -> bool:
+def defers_event(command: Command) -> bool:
     """Whether a command defers an event. A node of machine version 2 cannot decode it."""
     return isinstance(command, (Claim, Settle)) and any(n.action == "defer" for n in command.nacks)
 
@@ -451,7 +451,7 @@ def needs_version_3(command: Command) -> str:
             added = (name for name in _ADDED if getattr(command, name, UNSET) is not UNSET)
             return next((f"use the argument `{_ADDED[name]}`" for name in added), "")
         case _:
-            return "defer events" if defers(command) else ""
+            return "defer events" if defers_event(command) else ""
 
 
 def needs_version_4(command: Command) -> str:

@@ -239,7 +239,7 @@ def _decode_exact_metadata(event: "RecordedEvent | NewEvent") -> dict[str, Any]:
     return encoding.decode_exactly(encoded, "metadata") if encoded else {}
 
 
-class Bodies(Protocol):
+class BodyDecoder(Protocol):
     """Decodes event bodies with a handle's registered types."""
 
     def body(self, event: "RecordedEvent") -> Any:
@@ -259,7 +259,7 @@ class Origin(msgspec.Struct, frozen=True, eq=False):
 
     store: str
     incarnation: int
-    types: Bodies | None = None
+    types: BodyDecoder | None = None
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Origin):
@@ -430,7 +430,7 @@ def count_fitting(events: Sequence[RecordedEvent]) -> int:
     return len(events)
 
 
-def with_types(event: RecordedEvent, types: Bodies) -> RecordedEvent:
+def with_types(event: RecordedEvent, types: BodyDecoder) -> RecordedEvent:
     """Return the event bound to these registered types."""
     origin = event._origin  # pyright: ignore[reportPrivateUsage]
     return replace(event, _origin=Origin(origin.store, origin.incarnation, types))

@@ -14,16 +14,16 @@ _NEEDS_GUARD = sys.version_info >= (3, 14)
 def new_lock() -> threading.Lock:
     """A `threading.Lock`, or an object that behaves like one."""
     lock = threading.Lock()
-    return cast("threading.Lock", Guarded(lock)) if _NEEDS_GUARD else lock
+    return cast("threading.Lock", SignalSafeLock(lock)) if _NEEDS_GUARD else lock
 
 
 def new_rlock() -> "threading.RLock":
     """A `threading.RLock`, or an object that behaves like one."""
     lock = threading.RLock()
-    return cast("threading.RLock", Guarded(lock)) if _NEEDS_GUARD else lock
+    return cast("threading.RLock", SignalSafeLock(lock)) if _NEEDS_GUARD else lock
 
 
-class Guarded:
+class SignalSafeLock:
     """A lock that gives signal handlers no chance to run between its acquisition and the block.
 
     Handlers run when a Python function starts and after a call of a C function. So `__enter__`

@@ -49,7 +49,7 @@ def _subclass_options(cls: Any) -> dict[str, Any]:
     return {name if is_supported else "serialize_as_any": True}  # the name in older versions
 
 
-def reads_names(cls: Any) -> bool:
+def supports_by_name(cls: Any) -> bool:
     """Whether this version of pydantic can read field names in addition to aliases."""
     return "by_name" in inspect.signature(cls.model_validate_json).parameters
 
@@ -58,7 +58,7 @@ def reads_names(cls: Any) -> bool:
 def build_decoder(cls: Any) -> Callable[[bytes], Any]:
     """Return a function that decodes JSON into the model. pydantic's errors propagate."""
     validate = cls.model_validate_json
-    if not reads_names(cls):
+    if not supports_by_name(cls):
         return validate
     names, aliases, has_clash = _names_and_aliases(cls)
     if not has_clash:
@@ -116,7 +116,7 @@ def _validation_keys(field: Mapping[str, Any]) -> set[str]:
 
 
 @lru_cache(maxsize=1024)
-def shows_classes(cls: Any) -> bool:
+def is_discriminated(cls: Any) -> bool:
     """False if a field accepts several models without a discriminator, so JSON is ambiguous."""
     for node in _walk_schema(cls):
         if node.get("type") == "union":

@@ -80,14 +80,14 @@ class BackupSchedule:
                 self._due[info.incarnation] = self.newest[store_id] + self._every_s
         if attempted:
             logger.info("%d stores were due for a backup.", len(attempted))
-        self._record(always=bool(attempted))
+        self._record_catalog(always=bool(attempted))
         try:
             rotate_erased(self._directory, self._keep, set(stores), self._every_s)
         except OSError as error:
             logger.error("Backups of erased stores were not deleted: %s", error)
         return attempted
 
-    def _record(self, *, always: bool) -> None:
+    def _record_catalog(self, *, always: bool) -> None:
         """Record the catalog. After a failure, the next `back_up_due` tries again."""
         try:
             with self._record_lock:
@@ -97,14 +97,14 @@ class BackupSchedule:
         except (pyesdb.PyesdbError, OSError) as error:
             logger.error("Templates, tokens and erasures were not recorded for backups: %s", error)
 
-    def _watch(self) -> None:
+    def _watch_catalog(self) -> None:
         """Record the catalog after each change, and a last time when the server stops."""
         recorded, is_last = -1, False
         while True:
             try:
                 position = node_of(self._db).catalog.count()[1]
                 if position != recorded:
-                    self._record(always=False)
+                    self._record_catalog(always=False)
                     recorded = position
             except (pyesdb.DatabaseClosed, pyesdb.Forked):
                 return
@@ -152,7 +152,7 @@ class BackupSchedule:
     def running(self) -> Generator[None]:
         """Back up in the background until the end of the block."""
         with (
-            in_background(self._watch, "pyesdb-backup-record", self._stop, _STOP_S),
+            in_background(self._watch_catalog, "pyesdb-backup-record", self._stop, _STOP_S),
             in_background(self._run, "pyesdb-backups", self._stop, _STOP_S),
         ):
             yield

@@ -153,7 +153,7 @@ def restore_store(
     """
     check_progress(on_progress)
     check_store_id(store_id)
-    target, time = store_id if as_ is None else check_store_id(as_), _to_time(at)
+    target, time = store_id if as_ is None else check_store_id(as_), _to_epoch_us(at)
     backend = backend_of(db)
     if url is None:
         _check_no_database(database)
@@ -182,7 +182,7 @@ def restore_database(
     `on_store` is called after each restored store.
     """
     check_progress(on_progress)
-    time, database = _to_time(at), replay.choose_database(url, database)
+    time, database = _to_epoch_us(at), replay.choose_database(url, database)
     with _open_for_restore(db, url, database, time) as (source, keys):
         report, work = _new_report(source), CatalogRestore(db)
         report.catalog = work.outcome
@@ -223,7 +223,7 @@ def verify_restore(
     if isinstance(stores, (str, bytes)):
         raise pyesdb.RequestError("The argument stores must be a list of ids, not a single str.")
     wanted = None if stores is None else [check_store_id(store_id) for store_id in stores]
-    time, keys = _to_time(at), _load_keys(config)
+    time, keys = _to_epoch_us(at), _load_keys(config)
     with replay.open_source(url, replay.choose_database(url, database), None, time) as source:
         report, existing = _new_report(source), source.existing()
         ids = sorted(existing) if wanted is None else wanted
@@ -303,7 +303,7 @@ def _check_no_database(database: str | None) -> None:
         raise pyesdb.RequestError("The id of a database needs the URL of its bucket.")
 
 
-def _to_time(at: object) -> int | None:
+def _to_epoch_us(at: object) -> int | None:
     if at is not None and not isinstance(at, datetime):
         raise pyesdb.RequestError(f"The time must be a datetime, not {at!r:.60}.")
     return None if at is None else to_us(at, "at")

@@ -96,7 +96,7 @@ class ModelAccess:
         model, checkpoint = self._model, self._checkpoint
         await model.open(reading=False)
         if not await self._shield(model.lock(self._name, self._store_id)):
-            raise checkpoint.busy("another projector runs it", await self._read_owner())
+            raise checkpoint.busy_error("another projector runs it", await self._read_owner())
         if not await self._shield(model.begin(lambda: self.stopped)):
             return False
         try:
@@ -182,7 +182,7 @@ class ModelAccess:
 
     async def _run_reset(self) -> None:
         reset, takes_store = self._declared.reset_hook()
-        if not takes_store and await self._checkpoint.count() > 1:
+        if not takes_store and await self._checkpoint.count_stores() > 1:
             raise pyesdb.RequestError(
                 f"Several stores feed projection {self._name!r}: its `reset` must take the "
                 "store's id, and remove only the rows of that store."
@@ -197,7 +197,7 @@ class ModelAccess:
                 text = f"{what} of projection {self._name!r}: {error}: {hint}"
                 raise pyesdb.RequestError(text) from error
             raise
-        if problem := self._model.check():
+        if problem := self._model.transaction_problem():
             raise pyesdb.RequestError(f"{what} of projection {self._name!r}: {problem}")
 
     async def _await_result(self, result: Any, what: str) -> None:

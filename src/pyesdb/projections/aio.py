@@ -15,7 +15,7 @@ import pyesdb
 from pyesdb.projections.access import ModelAccess, StepRunner
 from pyesdb.projections.checkpoint import History
 from pyesdb.projections.declaration import BaseProjection
-from pyesdb.projections.projector import Feed, OnProgress, Work
+from pyesdb.projections.projector import Feed, OnProgress, ProjectorCall
 from pyesdb.projections.readmodel import SQLITE, ReadModel
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.projections.target import Target, read_model
@@ -140,7 +140,7 @@ class AsyncProjector:
         self._projection = projection
         self._store = store
         self._target = to
-        self._work: Work | None = None
+        self._work: ProjectorCall | None = None
         self._stopped = False
 
     async def run(self) -> None:
@@ -174,11 +174,13 @@ class AsyncProjector:
         if self._work is not None:
             self._work.stop()
 
-    def _new_work(self) -> AbstractContextManager[Work]:
-        return _access_model(self._target, partial(Work, self._projection, _Origin(self._store)))
+    def _new_work(self) -> AbstractContextManager[ProjectorCall]:
+        return _access_model(
+            self._target, partial(ProjectorCall, self._projection, _Origin(self._store))
+        )
 
     @contextmanager
-    def _stoppable_work(self) -> Generator[Work]:
+    def _stoppable_work(self) -> Generator[ProjectorCall]:
         with self._new_work() as work:
             self._work = work
             if self._stopped:  # checked after the line above, as in Projector

@@ -13,7 +13,7 @@ from typing import Any
 
 import pyesdb
 from pyesdb.projections import locks, postgres, sqlite
-from pyesdb.projections.readmodel import IN_USE, POSTGRES, SQLITE, Dialect, chain
+from pyesdb.projections.readmodel import IN_USE, POSTGRES, SQLITE, Dialect, iter_causes
 from pyesdb.projections.store_files import refuse_store_file
 from pyesdb.runtime.concurrency.blocking import resolve
 
@@ -116,7 +116,7 @@ class AlchemyModel:
         self._interrupted = False
 
     @contextmanager
-    def _step(self) -> Generator[None]:
+    def _track_interrupt(self) -> Generator[None]:
         """Record an interrupt or a cancellation in the middle of a step."""
         self._interrupted = True
         try:
@@ -143,7 +143,7 @@ class AlchemyModel:
                 return True
             self._file = None
             return False
-        with self._step():
+        with self._track_interrupt():
             return await self._lock_session(name, store)
 
     async def _lock_session(self, name: str, store: str) -> bool:
@@ -165,7 +165,7 @@ class AlchemyModel:
         if self._connection.in_transaction():
             raise pyesdb.RequestError(IN_USE)
         self._file_identity.check()
-        with self._step():
+        with self._track_interrupt():
             if self.dialect is not SQLITE or reading:
                 self._transaction = await resolve(self._connection.begin())
                 begun = True
@@ -220,7 +220,7 @@ class AlchemyModel:
     async def commit(self, stopped: Callable[[], bool]) -> bool:
         """See `ReadModel.commit`."""
         self._guarding = False
-        with self._step():
+        with self._track_interrupt():
             if self.dialect is not SQLITE or await self._repeat_while_busy(
                 self._commit_sqlite, stopped
             ):
@@ -246,7 +246,7 @@ class AlchemyModel:
         transaction, self._transaction = self._transaction, None
         if transaction is None:
             return
-        with self._step():
+        with self._track_interrupt():
             await self._roll_back(transaction)
 
     async def _roll_back(self, transaction: Any) -> None:
@@ -290,12 +290,12 @@ class AlchemyModel:
             return None
         from sqlalchemy.exc import DBAPIError, PendingRollbackError
 
-        driver_errors = [cause for cause in chain(error) if isinstance(cause, DBAPIError)]
+        driver_errors = [cause for cause in iter_causes(error) if isinstance(cause, DBAPIError)]
         return (
             driver_errors[0] if driver_errors else PendingRollbackError("the connection was lost")
         )
 
-    def check(self) -> str:
+    def transaction_problem(self) -> str:
         """Detect what listeners miss: a plain COMMIT, or a failed statement on PostgreSQL."""
         if not self._transaction.is_active:
             return HINT

@@ -137,7 +137,7 @@ class Checkpoint:
             return Release(row[0], row[1], decode_uses(row[2]))
         return Release()
 
-    async def record(self, version: int, uses: Uses) -> None:
+    async def record_release(self, version: int, uses: Uses) -> None:
         """Write the release into the row, which this transaction has locked."""
         if self.records_releases:
             values = {"version": version, "selections": encode_uses(uses)}
@@ -157,7 +157,7 @@ class Checkpoint:
         )
         return sorted((row[0] or "").split())
 
-    async def take(self, history: History, row: CheckpointRow | None) -> None:
+    async def take_ownership(self, history: History, row: CheckpointRow | None) -> None:
         """Become the owner of the row. A new row starts at position 0."""
         if row is None:
             await self._model.execute(
@@ -170,7 +170,7 @@ class Checkpoint:
         else:
             await self._model.execute(_TAKE, **self._key, owner=self.owner)
 
-    async def claim(self, position: int) -> None:
+    async def lock_row(self, position: int) -> None:
         """Lock the row for this transaction, if it is unchanged. Raises ProjectionBusy.
 
         This is separate from `advance`. If the position were written first and a handler committed
@@ -179,7 +179,7 @@ class Checkpoint:
         """
         values = {"owner": self.owner, "position": position}
         if await self._model.execute(_CLAIM, **self._key, **values) != 1:
-            raise self.busy("another projector took it over")
+            raise self.busy_error("another projector took it over")
 
     async def advance(self, position: int, after: int, history: History) -> None:
         """Write the new position of this transaction. Raises ProjectionBusy."""
@@ -193,16 +193,16 @@ class Checkpoint:
             created=history.created,
         )
         if changed != 1:
-            raise self.busy("another projector changed its checkpoint")
+            raise self.busy_error("another projector changed its checkpoint")
 
-    async def count(self) -> int:
+    async def count_stores(self) -> int:
         """The number of stores that feed this projection in this read model."""
         row = await self._model.fetch(
             f"SELECT count(*) FROM {TABLE} WHERE name = :name", name=self._key["name"]
         )
         return 0 if row is None else int(row[0])
 
-    def busy(self, why: str, owner: str = "") -> pyesdb.ProjectionBusy:
+    def busy_error(self, why: str, owner: str = "") -> pyesdb.ProjectionBusy:
         """Build the error that reports another running projector."""
         by = f" (last started by {owner})" if owner else ""
         return pyesdb.ProjectionBusy(

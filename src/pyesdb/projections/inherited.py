@@ -57,7 +57,7 @@ def _file_id(path: str) -> tuple[int, int]:
     return stat.st_dev, stat.st_ino
 
 
-def in_child(function: Callable[[], None]) -> None:
+def register_fork_hook(function: Callable[[], None]) -> None:
     """Register `function` to run in each forked child before the child uses a read model."""
     _hooks.append(function)
 
@@ -88,7 +88,7 @@ def _abandon_connections() -> None:
     _connections.clear()
 
 
-in_child(_abandon_connections)
+register_fork_hook(_abandon_connections)
 os.register_at_fork(after_in_child=_run_hooks)
 # otherwise a child that projects nothing would close its parent's connections at exit
 atexit.register(detect_fork)

@@ -102,4 +102,4 @@ def _reset_after_fork() -> None:
     _open.clear()
 
 
-inherited.in_child(_reset_after_fork)
+inherited.register_fork_hook(_reset_after_fork)

@@ -14,8 +14,8 @@ from typing import Any
 
 import pyesdb
 from pyesdb.projections import locks
-from pyesdb.projections.readmodel import IN_USE, POSTGRES, chain
-from pyesdb.projections.sessions import LockSession, check, plain_cursor, session_for
+from pyesdb.projections.readmodel import IN_USE, POSTGRES, iter_causes
+from pyesdb.projections.sessions import LockSession, check_alive, plain_cursor, session_for
 from pyesdb.runtime.concurrency.blocking import enter_context, exit_context, resolve
 
 log = logging.getLogger(__name__)
@@ -211,7 +211,7 @@ class PostgresModel:
                 if stopped():
                     return False
         if self._lock_connection is not None:
-            await check(self._lock_connection)
+            await check_alive(self._lock_connection)
         self._interrupted = True
         transaction = self._connection.transaction()
         entry = await enter_context(transaction)
@@ -264,11 +264,11 @@ class PostgresModel:
         if not self._connection.closed:
             return None
         driver_errors = (
-            cause for cause in chain(error) if isinstance(cause, driver().OperationalError)
+            cause for cause in iter_causes(error) if isinstance(cause, driver().OperationalError)
         )
         return next(driver_errors, None) or driver().OperationalError("the connection was lost")
 
-    def check(self) -> str:
+    def transaction_problem(self) -> str:
         """Detect a failed statement: COMMIT would then roll the transaction back silently."""
         status = driver().pq.TransactionStatus
         return "" if self._connection.info.transaction_status == status.INTRANS else HINT

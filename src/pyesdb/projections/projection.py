@@ -9,7 +9,7 @@ import pyesdb
 from pyesdb.projections.access import ModelAccess
 from pyesdb.projections.checkpoint import History
 from pyesdb.projections.declaration import BaseProjection
-from pyesdb.projections.projector import Feed, OnProgress, Work
+from pyesdb.projections.projector import Feed, OnProgress, ProjectorCall
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.projections.target import Target, read_model
 from pyesdb.runtime.concurrency.blocking import finish, run_inline
@@ -75,12 +75,12 @@ class Projector:
         self._projection = projection
         self._store = store
         self._target = to
-        self._work: Work | None = None
+        self._work: ProjectorCall | None = None
         self._stopped = False
 
     def run(self) -> None:
         """See `Projection.run`."""
-        self._run_and_close(Work.run)
+        self._run_and_close(ProjectorCall.run)
 
     def catch_up(self, *, on_progress: OnProgress | None = None) -> ProjectionStatus:
         """See `Projection.catch_up`."""
@@ -112,7 +112,7 @@ class Projector:
         if self._work is not None:
             self._work.stop()
 
-    def _run_and_close(self, call: Callable[[Work], Coroutine[Any, Any, T]]) -> T:
+    def _run_and_close(self, call: Callable[[ProjectorCall], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine, and always close the read model, wherever Ctrl-C interrupts it."""
         work = self._start()
         try:
@@ -120,11 +120,11 @@ class Projector:
         finally:
             finish(work.close())
 
-    def _new_work(self) -> Work:
+    def _new_work(self) -> ProjectorCall:
         model = read_model(self._target, is_async=False)
-        return Work(self._projection, _Origin(self._store), model, run_inline)
+        return ProjectorCall(self._projection, _Origin(self._store), model, run_inline)
 
-    def _start(self) -> Work:
+    def _start(self) -> ProjectorCall:
         self._work = work = self._new_work()
         if self._stopped:  # checked after the line above, so that a concurrent stop is not missed
             work.stop()

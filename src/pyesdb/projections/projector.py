@@ -97,7 +97,7 @@ class ProjectionBatch:
     upto: int
 
 
-class Work(ModelAccess):
+class ProjectorCall(ModelAccess):
     """Runs one call of a sync or async projector."""
 
     def __init__(
@@ -305,7 +305,7 @@ class Work(ModelAccess):
         await model.open(reading=False)
         has_lock = await self._shield(model.lock(self._name, self._origin.id))
         if not has_lock and not rebuilding:
-            raise checkpoint.busy("another projector runs it", await self._read_owner())
+            raise checkpoint.busy_error("another projector runs it", await self._read_owner())
         if not await self._shield(model.begin(self._stop_if_overdue)):
             row = await self._select_checkpoint()
             self._position = 0 if row is None else row.position
@@ -335,11 +335,11 @@ class Work(ModelAccess):
             if needs_setup:
                 await self._run_setup()
         if row is None:
-            await checkpoint.take(self._history, None)
+            await checkpoint.take_ownership(self._history, None)
             await self._record(release, 0)
         elif not rebuilding:  # a rebuild takes it in its own transaction
             self._check_history(row, self._history)
-            await checkpoint.take(self._history, row)
+            await checkpoint.take_ownership(self._history, row)
             self._previous_release = release if checkpoint.records_releases else None
         return row
 
@@ -359,7 +359,7 @@ class Work(ModelAccess):
                 return False
             self._check_history(row, self._history)
             self._check_version(row.release)
-            await self._checkpoint.take(self._history, row)
+            await self._checkpoint.take_ownership(self._history, row)
             await self._shield(model.commit(lambda: False))
         except BaseException:
             await self._shield(model.rollback())
@@ -436,7 +436,7 @@ class Work(ModelAccess):
         if not await self._shield(model.begin(self._stop_if_overdue)):
             return
         try:
-            await self._checkpoint.claim(self._position)
+            await self._checkpoint.lock_row(self._position)
             await self._record(previous, self._position)
             await self._shield(model.commit(lambda: self.stopped))
         except BaseException:
@@ -445,7 +445,7 @@ class Work(ModelAccess):
 
     async def _record(self, previous: Release, position: int) -> None:
         uses = switch_selection(previous.uses, self._selection, position)
-        await self._checkpoint.record(self._declared.version, uses)
+        await self._checkpoint.record_release(self._declared.version, uses)
 
     # -- events
 
@@ -543,7 +543,7 @@ class Work(ModelAccess):
         if not await self._shield(model.begin(self._stop_if_overdue)):
             return
         try:
-            await self._checkpoint.claim(self._position)
+            await self._checkpoint.lock_row(self._position)
             await self._handle(batch.events)
             await self._checkpoint.advance(self._position, batch.upto, self._history)
             committed = await self._shield(model.commit(lambda: self.stopped))
@@ -559,7 +559,7 @@ class Work(ModelAccess):
             raise self._rebuild_stopped_error()
         try:
             row = await self._checkpoint.read(lock=True)  # as the running projector has left it
-            await self._checkpoint.take(self._history, row)
+            await self._checkpoint.take_ownership(self._history, row)
             self._position = 0 if row is None else row.position
             await self._record(row.release if row else Release(), 0)
             await self._empty_tables()
@@ -599,7 +599,7 @@ class Work(ModelAccess):
                     raise connection_error from (None if connection_error is error else error)
                 raise handler_error(self._name, event, error, model.refusal_hint()) from error
             self._check_not_forked()
-            if problem := model.check():
+            if problem := model.transaction_problem():
                 if connection_error := model.connection_error(None):
                     raise connection_error
                 error = pyesdb.RequestError(problem)

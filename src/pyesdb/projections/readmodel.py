@@ -45,7 +45,7 @@ class ReadModel(Protocol):
     """One connection to a database with read models.
 
     Invariant: after `begin`, `commit` makes the whole transaction durable. If a handler tries to
-    end it earlier, this is refused, or detected by `check`.
+    end it earlier, this is refused, or detected by `transaction_problem`.
     """
 
     dialect: Dialect
@@ -109,7 +109,7 @@ class ReadModel(Protocol):
         """Return the driver's error if the connection was lost. `error` is the handler's error."""
         ...
 
-    def check(self) -> str:
+    def transaction_problem(self) -> str:
         """Describe how a handler has broken the transaction, or return "" if it is intact.
 
         Inspecting the text of statements would not work: comments, functions and multiple
@@ -122,7 +122,7 @@ class ReadModel(Protocol):
         ...
 
 
-def chain(error: BaseException | None) -> Iterator[BaseException]:
+def iter_causes(error: BaseException | None) -> Iterator[BaseException]:
     """Yield an error, then each exception in its cause or context chain."""
     while error is not None:
         yield error

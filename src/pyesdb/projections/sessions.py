@@ -127,7 +127,7 @@ async def _fetch_value(connection: Any, statement: str, *values: object) -> Any:
     return (await resolve(cursor.fetchone()))[0]
 
 
-async def check(connection: Any) -> None:
+async def check_alive(connection: Any) -> None:
     """Raise the driver's error if the session has ended, which has released its locks."""
     await _fetch_value(connection, "SELECT 1")
 
@@ -139,4 +139,4 @@ def _reset_after_fork() -> None:
     _sessions.clear()
 
 
-inherited.in_child(_reset_after_fork)
+inherited.register_fork_hook(_reset_after_fork)

@@ -270,8 +270,8 @@ class SqliteModel:
         del error
         return None
 
-    def check(self) -> str:
-        """See `ReadModel.check`."""
+    def transaction_problem(self) -> str:
+        """See `ReadModel.transaction_problem`."""
         if self._refused or not self.tx.in_transaction:
             return HINT
         return self._check_attached_writes() if self._written else ""

@@ -49,7 +49,7 @@ def column_key(name: str) -> str:
 
 
 @lru_cache(maxsize=1024)
-def normalise(name: str) -> str:
+def normalise_name(name: str) -> str:
     """Normalise the name of a field: eventId, Event Id, event-id and event_id are the same."""
     return _BETWEEN_WORDS.sub("_", column_key(name))
 
@@ -59,7 +59,7 @@ class Cells:
 
     def __init__(self, raw: bytes, new_id: NewId) -> None:
         self.new_id = new_id
-        fields = {normalise(name): value for name, value in _decode_fields(raw).items()}
+        fields = {normalise_name(name): value for name, value in _decode_fields(raw).items()}
         self.names = set(fields)
         """The names of all fields, including those that are null."""
         self._fields = {name: value for name, value in fields.items() if bytes(value) != b"null"}
@@ -177,7 +177,7 @@ def decode_base64(value: str, name: str) -> bytes:
         ) from None
 
 
-def tags(value: object) -> list[str]:
+def parse_tags(value: object) -> list[str]:
     """Parse tags from a JSON array, a string that contains one, or a PostgreSQL array ({a,b})."""
     if isinstance(value, str):
         text = value.strip()

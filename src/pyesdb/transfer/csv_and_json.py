@@ -23,13 +23,13 @@ from pyesdb.transfer.cells import (
     column_key,
     decode_base64,
     json_text,
-    normalise,
-    tags,
+    normalise_name,
+    parse_tags,
 )
 from pyesdb.transfer.errors import InvalidExport
 from pyesdb.transfer.export_format import is_json_text
 from pyesdb.transfer.other_stores import FOREIGN_FORMATS, find_format
-from pyesdb.transfer.reading import PG_COPY_HINT, Lines
+from pyesdb.transfer.reading import PG_COPY_HINT, LineReader
 from pyesdb.transfer.repeats import (
     Item,
     chain_digest,
@@ -56,14 +56,14 @@ class Documents(NamedTuple):
     read: Read
 
 
-class Records:
+class HeaderlessFile:
     """The events of a file without a header.
 
     `names`: the names under which it may be tracked. The first is derived from the values of its
     first event. The others, which version 0.1.0 uses, are derived from the bytes of the first line.
     """
 
-    def __init__(self, lines: Lines, documents: Documents | None) -> None:
+    def __init__(self, lines: LineReader, documents: Documents | None) -> None:
         self.lines = lines
         self.names = ("lines:empty", "lines:empty")
         self._objects: Iterator[tuple[int, bytes]] = iter(())
@@ -138,7 +138,7 @@ class Records:
 # -- recognising the format
 
 
-def detect_format(lines: Lines, first: bytes) -> Documents | None:
+def detect_format(lines: LineReader, first: bytes) -> Documents | None:
     """Detect a file's format, and return its objects. `first` is line 1, or b"" for an array."""
     if not first:
         return _json_documents(lines, enumerate(lines.objects(), 1))
@@ -149,13 +149,13 @@ def detect_format(lines: Lines, first: bytes) -> Documents | None:
     return _read_csv_documents(lines, first)
 
 
-def _number_lines(lines: Lines) -> Iterator[tuple[int, bytes]]:
+def _number_lines(lines: LineReader) -> Iterator[tuple[int, bytes]]:
     for line in lines:
         if not line.isspace():
             yield lines.number, line
 
 
-def _json_documents(lines: Lines, objects: Iterator[tuple[int, bytes]]) -> Documents | None:
+def _json_documents(lines: LineReader, objects: Iterator[tuple[int, bytes]]) -> Documents | None:
     first = next(objects, None)
     if first is None:
         return None
@@ -165,14 +165,14 @@ def _json_documents(lines: Lines, objects: Iterator[tuple[int, bytes]]) -> Docum
     return Documents(objects, _choose_reader(lines, first[1]))
 
 
-def _decode_fields(lines: Lines, raw: bytes) -> dict[str, msgspec.Raw]:
+def _decode_fields(lines: LineReader, raw: bytes) -> dict[str, msgspec.Raw]:
     try:
         return msgspec.json.decode(raw, type=dict[str, msgspec.Raw])
     except (msgspec.MsgspecError, RecursionError) as error:
         raise lines.invalid(f"not a file of events: {explain_malformed(raw, error)}") from None
 
 
-def _choose_reader(lines: Lines, raw: bytes) -> Read:
+def _choose_reader(lines: LineReader, raw: bytes) -> Read:
     fields = _decode_fields(lines, raw)
     if "specversion" in fields:
         return decode_cloudevent
@@ -303,7 +303,7 @@ def _convert_query_row(cells: Cells, columns: Literal["json", "text"] | None) ->
         id=cells.uuid("id"),
         time=cells.moment("time"),
         content_type=content_type,
-        tags=tags(cells.value("tags") or []),
+        tags=parse_tags(cells.value("tags") or []),
         metadata=cells.mapping("metadata"),
         data=msgspec.Raw(data),
         data_base64=None if data_base64 is None else decode_base64(data_base64, "data_base64"),
@@ -320,7 +320,9 @@ class _Subject(msgspec.Struct):
     subject: str | None = None
 
 
-def _unwrap_eventsourcingdb(lines: Lines, objects: Iterator[tuple[int, bytes]]) -> Iterator[bytes]:
+def _unwrap_eventsourcingdb(
+    lines: LineReader, objects: Iterator[tuple[int, bytes]]
+) -> Iterator[bytes]:
     """Extract the CloudEvents from EventSourcingDB's output, skipping heartbeats."""
     for _, raw in objects:
         try:
@@ -364,11 +366,11 @@ def _parse_header(text: str) -> _Header | None:
     return None
 
 
-def _read_csv_documents(lines: Lines, first: bytes) -> Documents:
+def _read_csv_documents(lines: LineReader, first: bytes) -> Documents:
     """Read CSV rows, skipping lines above the header, such as a title or Excel metadata."""
     for line in chain([first], lines):
         if (header := _parse_header(_decode_utf8(lines, line))) is not None:
-            names = [normalise(name) for name in header.names]
+            names = [normalise_name(name) for name in header.names]
             duplicates = [name for name in names if name and names.count(name) > 1]
             if duplicates:
                 raise lines.invalid(f"two columns are called {duplicates[0]!r}")
@@ -382,7 +384,7 @@ def _read_csv_documents(lines: Lines, first: bytes) -> Documents:
     )
 
 
-def _read_csv_rows(lines: Lines, header: _Header) -> Iterator[tuple[int, bytes]]:
+def _read_csv_rows(lines: LineReader, header: _Header) -> Iterator[tuple[int, bytes]]:
     # The limit is global in the process.
     csv.field_size_limit(max(csv.field_size_limit(), export_format.LINE_BYTES_MAX))
     rows = csv.reader(
@@ -413,7 +415,7 @@ def _read_csv_rows(lines: Lines, header: _Header) -> Iterator[tuple[int, bytes]]
         yield number, msgspec.json.encode(row)
 
 
-def _decode_utf8(lines: Lines, line: bytes) -> str:
+def _decode_utf8(lines: LineReader, line: bytes) -> str:
     try:
         return line.decode()
     except UnicodeDecodeError as error:

@@ -78,7 +78,7 @@ class ImportBatch:
         ]
 
 
-class Writer:
+class BatchWriter:
     """Stores batches under a source name. Detects another import of the same source."""
 
     def __init__(self, store: pyesdb.Store, names: tuple[str, ...], after: int) -> None:
@@ -143,7 +143,7 @@ def run(
     limits = store.info().config
     events_max = min(batch_events, limits.max_append_events)
     bytes_max = min(BATCH_BYTES, limits.max_append_bytes)
-    writer = Writer(store, supply.names if source is None else (source,), supply.after)
+    writer = BatchWriter(store, supply.names if source is None else (source,), supply.after)
     batch = ImportBatch(events_max, bytes_max, keep_versions=keep_versions)
     arrivals = supply.events(writer.recorded, writer.source)
     try:

@@ -6,9 +6,9 @@ from os import PathLike
 
 import pyesdb
 from pyesdb.transfer import engine, export_format
-from pyesdb.transfer.csv_and_json import Records, detect_format
+from pyesdb.transfer.csv_and_json import HeaderlessFile, detect_format
 from pyesdb.transfer.files import PathOrFile
-from pyesdb.transfer.reading import Lines
+from pyesdb.transfer.reading import LineReader
 from pyesdb.transfer.repeats import DeduplicatedFile, SealMismatch, conflict, refuse_changed_start
 from pyesdb.transfer.results import ImportResult
 from pyesdb.transfer.sources import EventSource, ExportFile
@@ -48,7 +48,7 @@ def import_events(
         _check_file(source, encoding, store if source_id is None else None)
     rewind = _rewind_function(source)
     for thorough in (False, True):
-        with Lines(source, encoding) as lines:
+        with LineReader(source, encoding) as lines:
             events = _open_source(lines, store, allow_partial=allow_partial, thorough=thorough)
             if keep_versions and not isinstance(events, ExportFile):
                 raise pyesdb.RequestError(
@@ -83,7 +83,7 @@ def _rewind_function(source: PathOrFile) -> Callable[[], object] | None:
 
 def check_format(path: str | PathLike[str], encoding: str | None = None) -> None:
     """Raise InvalidExport or TruncatedExport if a file does not begin like a file of events."""
-    with Lines(path, encoding) as lines:
+    with LineReader(path, encoding) as lines:
         _detect_format(lines, allow_partial=True)
 
 
@@ -94,7 +94,7 @@ def _check_file(
 
     Also refuse a file without a source name if the store has all its events except the first.
     """
-    with Lines(path, encoding) as lines:
+    with LineReader(path, encoding) as lines:
         events = _detect_format(lines, allow_partial=True)
         if isinstance(events, ExportFile):
             events.check()
@@ -102,18 +102,18 @@ def _check_file(
             refuse_changed_start(store, events)
 
 
-def _detect_format(lines: Lines, *, allow_partial: bool) -> ExportFile | Records:
+def _detect_format(lines: LineReader, *, allow_partial: bool) -> ExportFile | HeaderlessFile:
     """Recognise the format of a file by its beginning."""
     if lines.begins_with(b"["):
-        return Records(lines, detect_format(lines, b""))
+        return HeaderlessFile(lines, detect_format(lines, b""))
     first = next((line for line in lines if not line.isspace()), b"")
     if first.startswith(export_format.HEADER_KEY):
         return ExportFile(lines, first, allow_partial=allow_partial)
-    return Records(lines, detect_format(lines, first) if first else None)
+    return HeaderlessFile(lines, detect_format(lines, first) if first else None)
 
 
 def _open_source(
-    lines: Lines, store: pyesdb.Store, *, allow_partial: bool, thorough: bool
+    lines: LineReader, store: pyesdb.Store, *, allow_partial: bool, thorough: bool
 ) -> EventSource:
     file = _detect_format(lines, allow_partial=allow_partial)
     if isinstance(file, ExportFile):

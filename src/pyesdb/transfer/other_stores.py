@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 import pyesdb
-from pyesdb.transfer.cells import Cells, NewId, Row, normalise
+from pyesdb.transfer.cells import Cells, NewId, Row, normalise_name
 from pyesdb.transfer.export_format import decode_metadata
 
 
@@ -200,5 +200,5 @@ FOREIGN_FORMATS = (
 
 def find_format(names: Iterable[str]) -> ForeignFormat | None:
     """Identify an event store's format by its field names."""
-    fields = set(map(normalise, names))
+    fields = set(map(normalise_name, names))
     return next((other for other in FOREIGN_FORMATS if other.fields <= fields), None)

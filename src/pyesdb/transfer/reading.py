@@ -129,7 +129,7 @@ class _CarriageReturnConverter:
         return self._source.read1(size).replace(b"\r", b"\n")
 
 
-class Lines(Iterator[bytes]):
+class LineReader(Iterator[bytes]):
     """The lines of a file in UTF-8, with their line ends. Errors name file and line.
 
     `encoding`: for a file without a byte order mark, by default UTF-8. Use it as a context manager:
@@ -295,7 +295,7 @@ class Lines(Iterator[bytes]):
 class _JsonScanner:
     """Buffers a file's text, and splits it into JSON objects."""
 
-    def __init__(self, lines: Lines, first: bytes) -> None:
+    def __init__(self, lines: LineReader, first: bytes) -> None:
         self._lines = lines
         self._decoder = codecs.getincrementaldecoder("utf-8")()
         self._offset = self._uncounted_lines = 0
@@ -333,7 +333,7 @@ class _JsonScanner:
     def object(self) -> bytes:
         """Read the JSON object at the current offset."""
         while True:
-            end = self._end()
+            end = self._find_object_end()
             if end:
                 text = self._text[self._offset : end]
                 self._uncounted_lines = text.count("\n")
@@ -341,7 +341,7 @@ class _JsonScanner:
                 return text.encode()
             self._append_block(self._lines.read_block(len(self._text) - self._offset))
 
-    def _end(self) -> int:
+    def _find_object_end(self) -> int:
         """Return the offset at which the current object ends, or 0 if more text is needed."""
         try:
             return _OBJECTS.raw_decode(self._text, self._offset)[1]

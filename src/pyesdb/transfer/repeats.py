@@ -196,7 +196,7 @@ class DeduplicatedFile:
         self._seal_name = f"import-seal:{blake2b(source.encode(), digest_size=16).hexdigest()}"
         self._seal = self._store.tracked(self._seal_name) or 0
         names = self.names[1:] if source in self.names else [source] * len(whitespace_variants(b""))
-        look_up = _LookUp(self._store, source, names, strict=self._thorough)
+        look_up = _StoredEventCheck(self._store, source, names, strict=self._thorough)
         self._legacy_names = names[:1] if source in self.names else []
         sealed = 0 if self._thorough else min(self._seal >> _DIGEST_BITS, past)
         for item in self._records.items():
@@ -220,7 +220,7 @@ class DeduplicatedFile:
         if past:
             self._verify_seal(sealed, look_up)
 
-    def _verify_seal(self, sealed: int, look_up: "_LookUp | None" = None) -> None:
+    def _verify_seal(self, sealed: int, look_up: "_StoredEventCheck | None" = None) -> None:
         """Check that the file had the sealed event, and that the store has all later ones."""
         if sealed and (self._last is None or self._last.position < sealed):
             raise SealMismatch  # the file has fewer events than were stored
@@ -260,7 +260,7 @@ class _FileEvent(NamedTuple):
     row: Row
 
 
-class _LookUp:
+class _StoredEventCheck:
     """Looks up events in the streams of the store, many at a time.
 
     Events that a stream has lost since (truncated, deleted, expired) cannot be found. They count as

@@ -10,7 +10,7 @@ import msgspec
 import pyesdb
 from pyesdb.transfer import export_format
 from pyesdb.transfer.errors import InvalidExport, TruncatedExport
-from pyesdb.transfer.reading import Lines
+from pyesdb.transfer.reading import LineReader
 from pyesdb.transfer.visible import filter_visible
 
 _TOO_OLD = "it was written by a newer version of pyesdb: upgrade pyesdb"
@@ -64,7 +64,7 @@ class EventSource(Protocol):
 class ExportFile:
     """An export with header and trailer. Positions are those of the exported store."""
 
-    def __init__(self, lines: Lines, first: bytes, *, allow_partial: bool) -> None:
+    def __init__(self, lines: LineReader, first: bytes, *, allow_partial: bool) -> None:
         self.lines = lines
         self.first = _crlf_to_lf(first)
         self.last_skipped: SkippedEvent | None = None

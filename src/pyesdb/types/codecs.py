@@ -14,9 +14,9 @@ from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.event_classes import kind_of, name_of
 from pyesdb.model.events import NewEvent, Origin, RecordedEvent, raw_metadata, to_recorded
 from pyesdb.model.fingerprints import digest, of_shape, of_value
-from pyesdb.model.pydantic_models import build_decoder, reads_names
-from pyesdb.types.comparing import difference
-from pyesdb.types.numbers import Numbers
+from pyesdb.model.pydantic_models import build_decoder, supports_by_name
+from pyesdb.types.comparing import find_difference
+from pyesdb.types.numbers import ExactNumberCodec
 
 Upcaster = Callable[[dict[str, Any]], dict[str, Any]]
 
@@ -107,7 +107,7 @@ class Codec:
             decoded = self._decode(event.data)
         except Exception as error:  # validators of the user may raise anything
             raise self._mismatch_error(event, error) from error
-        mismatch = difference(decoded, given)
+        mismatch = find_difference(decoded, given)
         # the object of a NewEvent may have changed since; the event has its earlier content
         if mismatch and encoding.encode_data(given, None)[0] == event.data:
             raise self._append_error(event, mismatch.reason, mismatch.advice)
@@ -141,7 +141,7 @@ class Codec:
 
     def _upcast(self, data: bytes, stored_version: int) -> bytes:
         """Upcast the data and encode it again, so that old and current data are decoded alike."""
-        numbers = Numbers()
+        numbers = ExactNumberCodec()
         document: Any = numbers.decode(data)
         if not isinstance(document, dict):
             raise TypeError(f"upcasters take a JSON object, not a {type(document).__name__}")
@@ -201,7 +201,7 @@ def _pydantic_decoder(cls: Any) -> Callable[[bytes], Any]:
             "exclude=True), so it could not be read back: give each of these fields a default"
         )
     aliased = [name for name, field in fields.items() if field.validation_alias]
-    if aliased and not reads_names(cls) and not cls.model_config.get("populate_by_name"):
+    if aliased and not supports_by_name(cls) and not cls.model_config.get("populate_by_name"):
         raise NoCodec(
             f"{name_of(cls)} has aliases ({', '.join(aliased)}) and is stored by field names: set "
             "populate_by_name=True"

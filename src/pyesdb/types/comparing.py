@@ -18,7 +18,7 @@ import msgspec
 from pyesdb.model import encoding
 from pyesdb.model.all_fields import fields_of, is_encodable, with_omitted_fields
 from pyesdb.model.event_classes import kind_of
-from pyesdb.model.pydantic_models import dump_with_subclasses, has_dataclasses, shows_classes
+from pyesdb.model.pydantic_models import dump_with_subclasses, has_dataclasses, is_discriminated
 
 Path = tuple[Any, ...]
 """The names of fields, keys and list indexes that lead to a value."""
@@ -31,7 +31,7 @@ class Difference(NamedTuple):
     advice: str
 
 
-def difference(decoded: Any, original: Any) -> Difference | None:
+def find_difference(decoded: Any, original: Any) -> Difference | None:
     """Return the first part that would be lost or changed, or None if the content is the same."""
     if _is_equal(decoded, original) or _has_same_encoding(decoded, original):
         return None
@@ -50,7 +50,7 @@ def _has_same_encoding(new: Any, old: Any) -> bool:
     cls = cast("Any", type(new))
     try:
         if _kind(cls) == "pydantic":  # a field that its serializers omit is omitted on purpose
-            if not shows_classes(cls) or dump_with_subclasses(new) != dump_with_subclasses(old):
+            if not is_discriminated(cls) or dump_with_subclasses(new) != dump_with_subclasses(old):
                 return False
             return not has_dataclasses(cls) or _class_counts(new) == _class_counts(old)
         # unlike JSON, msgpack distinguishes bytes from text

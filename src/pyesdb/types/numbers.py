@@ -13,7 +13,7 @@ from pyesdb.model import encoding
 _SCALARS = (str, int, type(None), msgspec.Raw)
 
 
-class Numbers:
+class ExactNumberCodec:
     """Decodes one document, and encodes the upcasters' result."""
 
     def __init__(self) -> None:

@@ -24,7 +24,7 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
     sha256: bytes
 
 
-def part(offset: int, data: bytes) -> Part:
+def new_part(offset: int, data: bytes) -> Part:
     """Create a `Part`, computing its digest."""
     return Part(offset, data, sha256(data).digest())
 

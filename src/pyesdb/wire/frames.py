@@ -34,7 +34,7 @@ def encode_binary(data: bytes, *, masked: bool) -> bytes:
     return header + data
 
 
-class Frames:
+class FrameSplitter:
     """Extracts whole binary messages. It must see every byte that the connection receives.
 
     `masked`: whether they come from a client.

@@ -8,9 +8,9 @@ from typing import Any, TypeVar, cast
 
 from pyesdb.model.errors import RequestError
 from pyesdb.worker.declaration import Declaration
-from pyesdb.worker.metrics import Meter
+from pyesdb.worker.metrics import RunCounters
 from pyesdb.worker.progress import Waiter
-from pyesdb.worker.running import Run, stop_on_signal
+from pyesdb.worker.running import WorkerRun, stop_on_signal
 from pyesdb.worker.status import WorkerStatus
 
 T = TypeVar("T")
@@ -19,7 +19,7 @@ T = TypeVar("T")
 class BaseWorker(Declaration):
     """The base of both workers: a declaration that can run on a sync or an async database."""
 
-    _run: Run | None = None
+    _run: WorkerRun | None = None
     _stop_requested = False
 
     def status(self) -> WorkerStatus:
@@ -30,7 +30,7 @@ class BaseWorker(Declaration):
     def metrics(self) -> str:
         """Return the metrics of the current run in Prometheus's text format. Thread-safe."""
         run = self._run
-        return Meter(self.plans).to_text(WorkerStatus(), {}) if run is None else run.metrics()
+        return RunCounters(self.plans).to_text(WorkerStatus(), {}) if run is None else run.metrics()
 
     def stop(self) -> None:
         """End the current run after its events in flight, or the next run if there is none.
@@ -52,13 +52,13 @@ class BaseWorker(Declaration):
     @contextmanager
     def _start_run(
         self, database: Any, new_waiter: Callable[[], Waiter], timeout_s: float | None
-    ) -> Generator[Run]:
+    ) -> Generator[WorkerRun]:
         if self._run is not None:
             raise RequestError(
                 "This worker is already running. For more throughput, raise its concurrency or "
                 "start another process."
             )
-        self._run = run = Run(self, database, new_waiter, timeout_s)
+        self._run = run = WorkerRun(self, database, new_waiter, timeout_s)
         try:
             if self._stop_requested:  # checked after the line above, so that no stop is missed
                 run.stop()

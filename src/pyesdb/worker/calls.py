@@ -42,7 +42,7 @@ class Overdue:
     error: DeadlineExceeded
 
 
-class Calls:
+class HandlerCaller:
     """Calls the consumers' handlers during one run of a worker."""
 
     def __init__(self, *, is_async: bool) -> None:

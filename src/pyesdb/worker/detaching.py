@@ -32,7 +32,7 @@ class ActiveTurn:
     """True if the event being handled was redelivered during the call."""
 
 
-class Detacher:
+class SlowCallDetacher:
     """Detaches slow calls on the process's timer thread, at most `limit` of them at once.
 
     `on_detach()` is called when a job has been queued.

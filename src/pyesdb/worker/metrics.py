@@ -17,7 +17,7 @@ _BOUNDS = (0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 _ESCAPES = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 
 
-class Meter:
+class RunCounters:
     """The counters of one run, for the consumers and projections with these names. Thread-safe."""
 
     def __init__(self, names: Iterable[str]) -> None:

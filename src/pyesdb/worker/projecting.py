@@ -18,7 +18,7 @@ from pyesdb.projections.turn import WorkerTurn
 from pyesdb.runtime.concurrency.blocking import resolve
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.worker.declaration import ProjectionPlan
-from pyesdb.worker.metrics import Meter
+from pyesdb.worker.metrics import RunCounters
 from pyesdb.worker.schedule import Job
 from pyesdb.worker.status import Failure
 
@@ -45,7 +45,7 @@ class ProjectionTurns:
     def __init__(
         self,
         database: Any,
-        meter: Meter,
+        meter: RunCounters,
         record_failure: Callable[[Job, BaseException], Failure],
     ) -> None:
         self._database = database

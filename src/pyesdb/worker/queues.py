@@ -14,7 +14,7 @@ CONSUMERS = None
 """The group of all consumers. The group of a projection identifies its read model."""
 
 
-class Shares:
+class ThreadShares:
     """Counts busy threads per group. `groups` maps each plan's name to its group."""
 
     def __init__(self, groups: Mapping[str, Hashable], threads: int) -> None:
@@ -40,10 +40,10 @@ class Shares:
         return self._threads - busy.total() > min(reserved, self._threads // 2)
 
 
-class Queue(Generic[J]):
+class FairQueue(Generic[J]):
     """One FIFO queue of jobs for each plan. The plans take turns, so that none starves."""
 
-    def __init__(self, names: list[str], shares: Shares) -> None:
+    def __init__(self, names: list[str], shares: ThreadShares) -> None:
         self.by_plan = {name: OrderedDict[J, None]() for name in names}
         self._order = deque(names)
         self._shares = shares

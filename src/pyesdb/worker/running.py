@@ -33,11 +33,11 @@ from pyesdb.runtime.concurrency.blocking import resolve
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.worker.declaration import ConsumerPlan, Declaration
 from pyesdb.worker.deploys import is_superseded
-from pyesdb.worker.detaching import ActiveTurn, Detacher
+from pyesdb.worker.detaching import ActiveTurn, SlowCallDetacher
 from pyesdb.worker.progress import ProgressQueries, Waiter
 from pyesdb.worker.schedule import Job, Schedule, Tenant
 from pyesdb.worker.status import WorkerStatus
-from pyesdb.worker.turns import Misuse, Turns
+from pyesdb.worker.turns import Misuse, TurnRunner
 
 PAUSE_S, PAUSE_MAX_S = 0.1, 30.0
 """The pause after a job's first failed turn, and the maximum. It doubles with each failure."""
@@ -60,7 +60,7 @@ _TRANSIENT = (
 """Errors that are not logged: the next report or the next turn resolves them."""
 
 
-class Run:
+class WorkerRun:
     """One call of `run` or `run_until_idle`. With a `timeout_s`, it ends when all work is done."""
 
     def __init__(
@@ -81,8 +81,8 @@ class Run:
         self.schedule = Schedule(declaration.plans.values(), declaration.concurrency)
         strict = timeout_s is not None
         detached_max = 0 if strict else declaration.concurrency // 2
-        self._detacher = Detacher(self.schedule, detached_max, self._wake_one)
-        self._turns = Turns(
+        self._detacher = SlowCallDetacher(self.schedule, detached_max, self._wake_one)
+        self._turns = TurnRunner(
             declaration, database, self._detacher, ProgressQueries(new_waiter), strict=strict
         )
         self._has_report = False
@@ -257,7 +257,7 @@ class Run:
         return job.tenant.incarnation not in running
 
 
-def _pause_after(turns: Turns, job: Job, error: Exception) -> float:
+def _pause_after(turns: TurnRunner, job: Job, error: Exception) -> float:
     """Record and log the error of a turn, and return the pause before the next turn."""
     previous = job.failure
     failure = turns.record_failure(job, error)

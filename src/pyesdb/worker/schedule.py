@@ -22,7 +22,7 @@ from pyesdb.model.queries import Reached
 from pyesdb.model.results import StoreReport, WatchedStore
 from pyesdb.projections.checkpoint import History
 from pyesdb.worker.declaration import Defer, Plan, ProjectionPlan
-from pyesdb.worker.queues import CONSUMERS, Queue, Shares
+from pyesdb.worker.queues import CONSUMERS, FairQueue, ThreadShares
 from pyesdb.worker.status import Failure, Turn, WorkerStatus
 
 OPEN_MAX, OPEN_S = 32, 2.0
@@ -98,9 +98,9 @@ class Schedule:
             plan.name: plan.group if isinstance(plan, ProjectionPlan) else CONSUMERS
             for plan in self._plans
         }
-        self._shares = Shares(groups, threads)
-        self._fresh = Queue[Job](list(groups), self._shares)
-        self._backlog = Queue[Job](list(groups), self._shares)
+        self._shares = ThreadShares(groups, threads)
+        self._fresh = FairQueue[Job](list(groups), self._shares)
+        self._backlog = FairQueue[Job](list(groups), self._shares)
         self._detached: dict[tuple[Job, int], float] = {}
         """When the turn of each detached call began, by job and event position."""
         self._running: dict[Job, float] = {}
@@ -156,7 +156,7 @@ class Schedule:
             if not job.running:
                 self._queue(job, self._fresh)
 
-    def _queue(self, job: Job, queue: Queue[Job]) -> None:
+    def _queue(self, job: Job, queue: FairQueue[Job]) -> None:
         name = job.plan.name
         if job not in self._fresh.by_plan[name]:
             if queue is self._fresh:

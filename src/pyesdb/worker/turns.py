@@ -23,11 +23,11 @@ from pyesdb.runtime.concurrency.blocking import enter_context, exit_context, res
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.runtime.telemetry.spans import fail_current_span, process_span
-from pyesdb.worker.calls import Calls, Overdue
+from pyesdb.worker.calls import HandlerCaller, Overdue
 from pyesdb.worker.declaration import ConsumerPlan, Declaration, Defer
 from pyesdb.worker.deploys import ensure_subscription
-from pyesdb.worker.detaching import ActiveTurn, Detacher
-from pyesdb.worker.metrics import Meter
+from pyesdb.worker.detaching import ActiveTurn, SlowCallDetacher
+from pyesdb.worker.metrics import RunCounters
 from pyesdb.worker.progress import ProgressQueries
 from pyesdb.worker.projecting import BUSY_S, ProjectionTurns
 from pyesdb.worker.schedule import Job, Tenant
@@ -52,7 +52,7 @@ class Misuse(BaseException):
         self.error = error
 
 
-class Turns:
+class TurnRunner:
     """Runs the turns of one worker on a sync or async database.
 
     With `strict`, a handler's error is raised, and only events that are due count as work.
@@ -62,7 +62,7 @@ class Turns:
         self,
         declaration: Declaration,
         database: Any,
-        detacher: Detacher,
+        detacher: SlowCallDetacher,
         progress: ProgressQueries,
         *,
         strict: bool,
@@ -72,8 +72,8 @@ class Turns:
         self._strict = strict
         self._detacher = detacher
         self._progress = progress
-        self.calls = Calls(is_async=declaration.is_async)
-        self.meter = Meter(declaration.plans)
+        self.calls = HandlerCaller(is_async=declaration.is_async)
+        self.meter = RunCounters(declaration.plans)
         self._projections = ProjectionTurns(database, self.meter, self.record_failure)
         self._warned: set[str] = set()
         """The consumers whose handler has returned a datetime or timedelta instead of `Defer`."""

@@ -64,7 +64,7 @@ def ran(sample: Path, tmp_path_factory: pytest.TempPathFactory) -> Ran:
     return Ran(
         sample,
         data,
-        independent_count.count(sample),
+        independent_count.count_file(sample),
         first,
         [row["store"] for row in listed],
         second,
@@ -152,14 +152,14 @@ def altered_legs(expected: independent_count.ExpectedCounts) -> None:
 def test_a_mismatch_is_told_and_exits_1(
     ran: Ran, monkeypatch: pytest.MonkeyPatch, alter: Any, wrong: list[int]
 ) -> None:
-    count = independent_count.count
+    count = independent_count.count_file
 
     def other(path: Path) -> independent_count.ExpectedCounts:
         expected = count(path)
         alter(expected)
         return expected
 
-    monkeypatch.setattr(independent_count, "count", other)
+    monkeypatch.setattr(independent_count, "count_file", other)
     monkeypatch.setattr(story, "STEPS", story.STEPS[2:6])
     found = steps(ran.data, ran.sample, code=1)
     assert [step["step"] for step in found if not step["ok"]] == [*wrong, len(found)]

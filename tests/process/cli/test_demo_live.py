@@ -89,7 +89,7 @@ def test_a_replay_resumes_and_then_repeats_with_later_dates(
 def test_expired_events_are_removed_even_if_they_are_parked(
     sample: Path, db: pyesdb.Database, clock: Any
 ) -> None:
-    store, consumers = db.store("airline-9e"), live.Consumers(db)
+    store, consumers = db.store("airline-9e"), live.ReportConsumers(db)
     Replay(db, flights.read(sample), "sample").catch_up()
     with consumers.running(["airline-9e"]):
         until(lambda: consumers.parked)
@@ -98,7 +98,7 @@ def test_expired_events_are_removed_even_if_they_are_parked(
         store.remove_subscription(name)
     assert store.subscription_info("delay-report").parked
     before = store.stats().events
-    live.tidy(db, ["airline-9e"])
+    live.scavenge_expired(db, ["airline-9e"])
     assert not store.subscription_info("delay-report").parked
     assert store.stats().events < before
 

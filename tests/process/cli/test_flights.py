@@ -45,7 +45,8 @@ def story(path: Path) -> list[tuple[str, str, str]]:
     """Stream, type and time (to the minute) of the events of one airline."""
     (planned,) = flights.read(path).values()
     events = [
-        (one.stream, flights.event(planned[one.row], one)) for one in flights.in_order(planned)
+        (one.stream, flights.to_event(planned[one.row], one))
+        for one in flights.sorted_occurrences(planned)
     ]
     return [(stream, e.type, f"{e.time:%d %H:%M}") for stream, e in events]
 
@@ -83,7 +84,9 @@ def test_flights_that_did_not_arrive(tmp_path: Path) -> None:
 
 def test_the_events_say_what_they_are_about(tmp_path: Path) -> None:
     planned = flights.read(write(tmp_path / "f.csv", TO_HOUSTON))["UA"]
-    scheduled, departed, arrived = (flights.event(planned[0], o) for o in flights.in_order(planned))
+    scheduled, departed, arrived = (
+        flights.to_event(planned[0], o) for o in flights.sorted_occurrences(planned)
+    )
     assert scheduled.tags == ("origin:EWR", "destination:IAH", "carrier:UA")
     assert b'"departs":"2013-01-01T10:15Z"' in scheduled.data
     assert b'"delay_minutes":2' in departed.data
@@ -99,7 +102,7 @@ def test_batches_keep_the_order_of_time_in_streams_and_of_days_in_the_store(
     january: dict[str, list[flights.Flight]],
 ) -> None:
     for carrier in ("OO", "HA", "US"):
-        whole = flights.in_order(january[carrier])
+        whole = flights.sorted_occurrences(january[carrier])
         wanted: dict[str, list[tuple[str, int]]] = {}
         for one in whole:
             wanted.setdefault(one.stream, []).append((flights.KINDS[one.kind], one.minute))
@@ -114,14 +117,14 @@ def test_batches_keep_the_order_of_time_in_streams_and_of_days_in_the_store(
                 timed = [(e.type, int(e.time.timestamp()) // 60) for e in events if e.time]
                 found.setdefault(stream, []).extend(timed)
                 minutes |= {minute for _, minute in timed}
-            (day,) = set(map(flights.day, minutes))
+            (day,) = set(map(flights.day_number, minutes))
             days.append(day)
         assert days == sorted(set(days))
         assert found == wanted
 
 
 def test_loaders_share_the_airlines(january: dict[str, list[flights.Flight]]) -> None:
-    shares = [loader.part_of(january, part, 2) for part in range(2)]
+    shares = [loader.airlines_for(january, part, 2) for part in range(2)]
     assert sorted(shares[0] + shares[1]) == sorted(january)
     sizes = [sum(len(january[code]) for code in share) for share in shares]
     assert max(sizes) < 1.2 * min(sizes)
@@ -129,7 +132,7 @@ def test_loaders_share_the_airlines(january: dict[str, list[flights.Flight]]) ->
 
 def test_batches_go_on_behind_any_position(january: dict[str, list[flights.Flight]]) -> None:
     hawaiian = january["HA"]
-    whole = flights.in_order(hawaiian)
+    whole = flights.sorted_occurrences(hawaiian)
     for after in range(len(whole) + 1):
         rest = list(loader.iter_batches(hawaiian, after))
         assert sum(batch.size for batch in rest) == len(whole) - after
@@ -137,12 +140,12 @@ def test_batches_go_on_behind_any_position(january: dict[str, list[flights.Fligh
 
 
 def test_both_counts_of_january_agree(january: dict[str, list[flights.Flight]]) -> None:
-    expected = independent_count.count(source.JANUARY)
+    expected = independent_count.count_file(source.JANUARY)
     assert (expected.flights, expected.events) == (27_004, 80_491)
-    assert sorted(january) == sorted(expected.types) == sorted(source.airlines())
+    assert sorted(january) == sorted(expected.types) == sorted(source.airline_names())
     assert len(january) == 16
     for carrier, planned in january.items():
-        found = Counter(flights.KINDS[one.kind] for one in flights.in_order(planned))
+        found = Counter(flights.KINDS[one.kind] for one in flights.sorted_occurrences(planned))
         assert found == expected.types[carrier]
 
 
@@ -175,7 +178,7 @@ def test_zip_gz_and_csv_are_read_alike(tmp_path: Path) -> None:
         file.write(plain, "flights.csv")
     for path in (packed, archive):
         assert flights.read(path) == flights.read(plain)
-        assert independent_count.count(path) == independent_count.count(plain)
+        assert independent_count.count_file(path) == independent_count.count_file(plain)
 
 
 @pytest.mark.parametrize(

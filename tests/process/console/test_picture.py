@@ -24,7 +24,7 @@ STEP_S, STEP_MINUTES, STEPS = 23, 4, 161
 """The flights of one day take a little longer than the hour that the chart shows."""
 
 
-def consume(store: pyesdb.Store, report: live.Report, consumers: live.Consumers) -> None:
+def consume(store: pyesdb.Store, report: live.Report, consumers: live.ReportConsumers) -> None:
     with store.consume(report.name) as consumer:
         while event := consumer.get(timeout=0):
             consumers._handle(consumer, report, event)
@@ -34,11 +34,11 @@ def consume(store: pyesdb.Store, report: live.Report, consumers: live.Consumers)
 @pytest.mark.timeout(600)
 def test_the_picture_shows_the_demo(clock: Clock, tmp_path: Path) -> None:
     clock.move(seconds=(START - clock.now).total_seconds())
-    planned, names = flights.read(source.january().path), source.airlines()
+    planned, names = flights.read(source.january().path), source.airline_names()
     with pyesdb.open(tmp_path / "flights") as db:
         for carrier in planned:
             db.create_store(source.store_id(carrier), description=names[carrier])
-        store, consumers = db.store(STORE), live.Consumers(db)
+        store, consumers = db.store(STORE), live.ReportConsumers(db)
         for report in live.REPORTS:
             diverted = [flights.DIVERTED] if report is live.DELAYS else []
             store.save_subscription(report.name, select.event_type(*report.types, *diverted))

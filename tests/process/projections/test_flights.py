@@ -16,7 +16,7 @@ import pytest
 
 import pyesdb
 from pyesdb.cli.demo import flights, independent_count
-from pyesdb.cli.demo.airline_delays import Updater
+from pyesdb.cli.demo.airline_delays import DelayProjector
 from pyesdb.cli.demo.loader import iter_batches
 from pyesdb.cli.demo.source import JANUARY, store_id
 from pyesdb.projections import Projection
@@ -99,7 +99,7 @@ def test_delays_per_airline_rebuilt_while_flights_arrive(tmp_path: Path) -> None
         assert rebuilt > 1
         for store in stores.values():
             assert delays.catch_up(store, file).lag == 0
-    expected = independent_count.count(JANUARY)
+    expected = independent_count.count_file(JANUARY)
     assert found(file) == {
         (store_id(carrier), place): (arrivals, expected.delay_minutes[carrier, place])
         for (carrier, place), arrivals in expected.arrivals.items()
@@ -113,7 +113,7 @@ def test_what_ends_the_demos_keeper_is_told(monkeypatch: pytest.MonkeyPatch) -> 
         raise sqlite3.OperationalError("database or disk is full")
 
     run: Any = SimpleNamespace(airline_codes=["UA"])
-    monkeypatch.setattr(Updater, "_project", full)
-    updater = Updater(run)
+    monkeypatch.setattr(DelayProjector, "_project", full)
+    updater = DelayProjector(run)
     updater.run_until_stopped()
     assert run.delays_failed == "OperationalError: database or disk is full"

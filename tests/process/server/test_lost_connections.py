@@ -14,7 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.api.server_outage import Outage
+from pyesdb.api.server_outage import OutageLogger
 from pyesdb.server.calls.requests import RecentRequests
 from tests.support.server.proxy import Proxy, through_proxy
 from tests.support.server.reading import SOON_S, numbers
@@ -172,14 +172,14 @@ def test_followers_and_consumers_go_on_after_an_outage(
     """It is longer than any call may take. It begins while both work on an event: they learn of it
     from their next call, and who waits for an event makes none.
     """
-    waiting: set[Outage] = set()
-    began = Outage.on_error
+    waiting: set[OutageLogger] = set()
+    began = OutageLogger.on_error
 
-    def noted(self: Outage, error: BaseException) -> bool:
+    def noted(self: OutageLogger, error: BaseException) -> bool:
         waiting.add(self)
         return began(self, error)
 
-    monkeypatch.setattr(Outage, "on_error", noted)
+    monkeypatch.setattr(OutageLogger, "on_error", noted)
     cut = threading.Event()
     database.update_store("default", timeout=0.2)
     store = database.store()

@@ -119,9 +119,11 @@ def test_no_event_overtakes_a_running_call_whose_event_is_parked(local: Harness)
 def test_one_store_cannot_hang_in_all_threads(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    checks, detach = list[int](), detaching.Detacher._detach_slow_calls
+    checks, detach = list[int](), detaching.SlowCallDetacher._detach_slow_calls
     monkeypatch.setattr(
-        detaching.Detacher, "_detach_slow_calls", lambda self: checks.append(1) or detach(self)
+        detaching.SlowCallDetacher,
+        "_detach_slow_calls",
+        lambda self: checks.append(1) or detach(self),
     )
     store, worker = local.db.create_store("t-1"), local.worker(concurrency=4)
     for stream in "abcdef":

@@ -78,7 +78,7 @@ def following(store: Any, select: Any = None, *, system: bool = False) -> Follow
 def fill(follow: FollowState) -> None:
     """Fetch the next part, as a follower does."""
     store: Any = follow.store
-    query, failures = follow.next_part()
+    query, failures = follow.next_query()
     follow.put(store.ask(query), failures)
 
 

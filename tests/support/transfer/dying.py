@@ -22,13 +22,13 @@ def die() -> None:
 
 
 def child(batch: int, place: str) -> None:
-    original = engine.Writer._append
+    original = engine.BatchWriter._append
     left = batch
     if place == "any":
         threading.Timer(batch / 1000, die).start()
         left = 0
 
-    def append(self: engine.Writer, found: engine.ImportBatch) -> Any:
+    def append(self: engine.BatchWriter, found: engine.ImportBatch) -> Any:
         nonlocal left
         left -= 1
         if left == 0 and place == "before":
@@ -38,7 +38,7 @@ def child(batch: int, place: str) -> None:
             die()
         return answer
 
-    engine.Writer._append = append  # type: ignore[method-assign]
+    engine.BatchWriter._append = append  # type: ignore[method-assign]
     with pyesdb.open(directory) as db:
         result = import_events(db.store(), file, source_id="flights")
     print(result.events, result.skipped, flush=True)

@@ -20,7 +20,7 @@ Told = tuple[str, str, int]
 
 
 def _timed(code: str, rows: list[flights.Flight]) -> Iterator[tuple[str, flights.Occurrence]]:
-    return ((code, one) for one in flights.in_order(rows))
+    return ((code, one) for one in flights.sorted_occurrences(rows))
 
 
 def _place(item: tuple[str, flights.Occurrence]) -> tuple[int, str]:
@@ -35,7 +35,7 @@ def write(source: Path, file: Path) -> list[Told]:
     with file.open("wb") as out:
         merged = heapq.merge(*(_timed(*item) for item in planned.items()), key=_place)
         for code, one in merged:
-            event = flights.event(planned[code][one.row], one)
+            event = flights.to_event(planned[code][one.row], one)
             data = msgspec.Raw(event.data)
             line = {
                 "stream": one.stream,
@@ -73,7 +73,7 @@ def ask(process: subprocess.Popen[str], batch: int, place: str) -> str:
 
 def check_each_event_once(directory: Path, source: Path, told: list[Told]) -> None:
     """In order, and as many of each type of each airline as the csv says, counted on its own."""
-    expected = independent_count.count(source)
+    expected = independent_count.count_file(source)
     types: dict[str, Counter[str]] = {}
     with pyesdb.open(directory, read_only=True) as db:
         for event, one in zip(db.store().read_all(), told, strict=True):

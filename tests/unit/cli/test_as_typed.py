@@ -99,7 +99,9 @@ def test_a_table_that_is_too_wide_names_every_figure() -> None:
     headers = ("store", "events", "streams", "subscriptions")
     for width, lines in ((100, 2), (30, 4)):
         console = Console(file=io.StringIO(), width=width)
-        show._draw(console, headers, [["acme", "12,345", "1,234", "17"]], [False, True, True, True])
+        show._draw_table(
+            console, headers, [["acme", "12,345", "1,234", "17"]], [False, True, True, True]
+        )
         text = console.file.getvalue()  # type: ignore[attr-defined]
         assert len(text.splitlines()) == lines
         assert all(word in text for word in (*headers[1:], "12,345", "1,234", "17"))

@@ -11,9 +11,9 @@ import pytest
 import pyesdb
 from pyesdb.cli.options.settings import flag
 from pyesdb.config.load import OTHER_VARIABLES, load, variable
-from pyesdb.config.sample import format_duration, sample
+from pyesdb.config.sample import format_duration, render_sample
 from pyesdb.config.settings import BY_NAME, SETTINGS
-from pyesdb.config.text import duration
+from pyesdb.config.text import parse_duration
 from tests.support.cli.fixtures import Shell, run_here
 from tests.support.config.samples import ANYWHERE, stored, toml, word
 
@@ -22,10 +22,10 @@ PAGE = Path(__file__).parents[3] / "docs" / "reference" / "settings.md"
 
 def test_the_sample_file_has_every_setting_and_none_of_it_counts(tmp_path: Path) -> None:
     path = tmp_path / "pyesdb.toml"
-    assert run_here("config", "example").out == sample()
-    path.write_text(sample())
+    assert run_here("config", "example").out == render_sample()
+    path.write_text(render_sample())
     assert load(path, {}).given == {}
-    path.write_text(re.sub("^#(?! )", "", sample(), flags=re.MULTILINE))
+    path.write_text(re.sub("^#(?! )", "", render_sample(), flags=re.MULTILINE))
     found = load(path, {})
     assert list(found.given) == list(SETTINGS)
     for name, (value, _) in found.given.items():
@@ -34,7 +34,7 @@ def test_the_sample_file_has_every_setting_and_none_of_it_counts(tmp_path: Path)
 
 def test_durations_are_spelled_as_they_are_read() -> None:
     for seconds in (0.25, 1, 59, 90, 900, 3600, 5400, 86_400, 2_592_000):
-        assert duration(format_duration(seconds), "max_age") == seconds
+        assert parse_duration(format_duration(seconds), "max_age") == seconds
     assert [format_duration(s) for s in (15, 900, 3600, 86_400)] == ["15s", "15min", "1h", "1d"]
 
 

@@ -95,7 +95,7 @@ def test_removal_ends_it_with_an_error(shell: Shell, monkeypatch: pytest.MonkeyP
         with pyesdb.open(shell.data) as db:
             db.remove_store("going")
 
-    monkeypatch.setattr(show, "event", remove)
+    monkeypatch.setattr(show, "print_event", remove)
     answer = run_here("tail", "--store", "going", "--json", "--data", str(shell.data))
     assert (answer.code, answer.error["code"], printed) == (8, "store_removed", ["s"])
 

@@ -11,7 +11,7 @@ import pytest
 import pyesdb
 from pyesdb.config.load import ENCRYPTION, OTHER_VARIABLES, load, unknown_variables, variable
 from pyesdb.config.settings import SETTINGS
-from pyesdb.config.text import KINDS, choices, duration
+from pyesdb.config.text import KINDS, choices, parse_duration
 from tests.support.config.samples import NAMES, stored, toml, word
 
 
@@ -79,7 +79,7 @@ def test_lists_are_json_or_words() -> None:
     ],
 )  # fmt: skip
 def test_durations(text: str, seconds: float) -> None:
-    assert duration(text, "max_age") == seconds
+    assert parse_duration(text, "max_age") == seconds
     if seconds >= 600:
         assert load({"dedup_window": text}, {}).given["dedup_window"].value == seconds
     assert load({"max_age": timedelta(seconds=seconds)}, {}).given["max_age"].value == seconds
@@ -90,7 +90,7 @@ def test_durations(text: str, seconds: float) -> None:
 )
 def test_what_is_no_duration(text: str) -> None:
     with pytest.raises(pyesdb.InvalidConfig, match="max_age must be a duration like"):
-        duration(text, "max_age")
+        parse_duration(text, "max_age")
 
 
 BAD_FILES: list[tuple[str, str]] = [

@@ -19,7 +19,9 @@ def hold(lock: Any) -> None:
         id(lock)  # a step inside the block
 
 
-@pytest.mark.parametrize("make", [mutexes.new_lock, lambda: mutexes.Guarded(threading.Lock())])
+@pytest.mark.parametrize(
+    "make", [mutexes.new_lock, lambda: mutexes.SignalSafeLock(threading.Lock())]
+)
 def test_an_interrupt_leaves_the_lock_free(make: Any) -> None:
     # `at_step` counts only the steps in files of the package
     held = FunctionType(hold.__code__.replace(co_filename=mutexes.__file__), globals())
@@ -33,7 +35,7 @@ def test_an_interrupt_leaves_the_lock_free(make: Any) -> None:
 
 
 def test_a_guarded_lock_excludes_and_serves_a_condition() -> None:
-    lock: Any = mutexes.Guarded(threading.Lock())
+    lock: Any = mutexes.SignalSafeLock(threading.Lock())
     condition = threading.Condition(lock)
     with lock:
         assert not lock.acquire(blocking=False)

@@ -154,6 +154,6 @@ def test_stop_while_the_follower_goes() -> None:
 
     work: Any = Going()
     work.told = feed = Going()
-    projector.Work.stop(work)
+    projector.ProjectorCall.stop(work)
     assert work.stopped
     assert feed.stopped

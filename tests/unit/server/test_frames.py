@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from websockets.frames import Frame, Opcode
 from websockets.protocol import CLIENT, SERVER, Protocol, Side, State
 
-from pyesdb.wire.frames import Frames, encode_binary
+from pyesdb.wire.frames import FrameSplitter, encode_binary
 
 HANDSHAKE = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\r\n"
 PAYLOADS = st.sampled_from([0, 1, 125, 126, 300, 65535, 65536]).map(lambda size: b"\r\n" * size)
@@ -24,7 +24,7 @@ FRAMES = st.one_of(
 def received(parts: Iterable[bytes], side: Side) -> list[bytes]:
     """The messages that a connection takes from what arrives after each other."""
     library = Protocol(side, state=State.OPEN)
-    frames = Frames(masked=side is SERVER)
+    frames = FrameSplitter(masked=side is SERVER)
     found, begun, shaken = list[bytes](), b"", 0
     for part in parts:
         for whole, data in frames.split(part):

@@ -55,7 +55,7 @@ def test_parts_may_arrive_in_another_order(database: Any, tmp_path: Path) -> Non
 
         def send(number: int) -> int:
             offset = number * size
-            part = files.part(offset, data[offset : offset + size])
+            part = files.new_part(offset, data[offset : offset + size])
             return db._backend.administer(files.SendPart(transfer, part, len(data)))
 
         assert [send(number) for number in (0, 2, 2, 1, 0, 3)] == [

@@ -54,7 +54,7 @@ def tenant(database: Any, server: Serving) -> Iterator[Any]:
 def sent(db: Any, path: Path, total: int | None = None) -> bytes:
     """Send the first part of a backup; returns the id of the transfer."""
     transfer, data = b"t" * 16, path.read_bytes()
-    part = files.part(0, data[: files.PART_BYTES])
+    part = files.new_part(0, data[: files.PART_BYTES])
     db._backend.administer(files.SendPart(transfer, part, len(data) if total is None else total))
     return transfer
 
@@ -91,7 +91,7 @@ def test_a_backup_ends_when_events_of_others_need_the_space(
     free(50 * GIB)
     transfer = sent(tenant, backup)
     free(GIB)
-    rest = files.part(files.PART_BYTES, backup.read_bytes()[files.PART_BYTES :][:1000])
+    rest = files.new_part(files.PART_BYTES, backup.read_bytes()[files.PART_BYTES :][:1000])
     for _ in range(2):  # parts travel together, and a later one may meet the error first
         with pytest.raises(pyesdb.DiskFull, match="this backup any more"):
             tenant._backend.administer(files.SendPart(transfer, rest))
@@ -140,7 +140,7 @@ def test_a_backup_is_refused_before_it_is_sent(
         sent(tenant, backup)
     transfer = sent(tenant, backup, total=1)
     data = backup.read_bytes()
-    part = files.part(files.PART_BYTES, data[files.PART_BYTES : most + 1])
+    part = files.new_part(files.PART_BYTES, data[files.PART_BYTES : most + 1])
     with pytest.raises(pyesdb.LimitExceeded):
         tenant._backend.administer(files.SendPart(transfer, part, 1))
     assert list(drafts.iterdir()) == []
@@ -222,7 +222,7 @@ def test_a_lost_client_can_go_on_for_a_while(
         (found,) = server.app.service.shared.transfers._transfers.values()
         proxy.cut()
         until(lambda: found.client.closed)
-        rest = files.part(files.PART_BYTES, backup.read_bytes()[files.PART_BYTES :][:1000])
+        rest = files.new_part(files.PART_BYTES, backup.read_bytes()[files.PART_BYTES :][:1000])
         size = db._backend.administer(files.SendPart(transfer, rest))
         assert size == files.PART_BYTES + 1000
         proxy.target = 1

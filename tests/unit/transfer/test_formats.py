@@ -13,7 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb.transfer import InvalidExport, TruncatedExport, export_format, import_events
-from pyesdb.transfer.reading import Lines
+from pyesdb.transfer.reading import LineReader
 from tests.support.transfer.fixtures import counted, kept, lines
 
 NOON = datetime(2024, 1, 31, 12, tzinfo=UTC)
@@ -88,7 +88,7 @@ def test_an_array_of_any_size_is_read_in_bounded_memory(tmp_path: Path) -> None:
         file.write("]")
     tracemalloc.start()
     try:
-        with Lines(tmp_path / "x") as found:
+        with LineReader(tmp_path / "x") as found:
             assert sum(1 for _ in found.objects()) == 40
         assert tracemalloc.get_traced_memory()[1] < 3 * export_format.LINE_BYTES_MAX
     finally:

@@ -255,13 +255,13 @@ def test_two_imports_of_one_source_at_once_store_each_event_once(
 
 def between(monkeypatch: pytest.MonkeyPatch, act: Any) -> None:
     """Act before every append of an import, once it has read its cursor."""
-    original = engine.Writer._append
+    original = engine.BatchWriter._append
 
-    def append(self: engine.Writer, batch: engine.ImportBatch) -> Any:
+    def append(self: engine.BatchWriter, batch: engine.ImportBatch) -> Any:
         act()
         return original(self, batch)
 
-    monkeypatch.setattr(engine.Writer, "_append", append)
+    monkeypatch.setattr(engine.BatchWriter, "_append", append)
 
 
 def test_progress_reaches_its_total(two: Two, tmp_path: Path) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyesdb.worker.queues import CONSUMERS, Queue, Shares
+from pyesdb.worker.queues import CONSUMERS, FairQueue, ThreadShares
 
 
 @pytest.mark.parametrize(
@@ -22,7 +22,7 @@ from pyesdb.worker.queues import CONSUMERS, Queue, Shares
 def test_a_blocked_read_model_leaves_threads_for_the_others(
     groups: list[str | None], threads: int, expected: list[int]
 ) -> None:
-    shares = Shares({str(plan): group for plan, group in enumerate(groups)}, threads)
+    shares = ThreadShares({str(plan): group for plan, group in enumerate(groups)}, threads)
     busy = [0] * len(groups)
     for plan in range(len(groups)):
         while sum(busy) < threads and shares.allows(str(plan)):
@@ -32,8 +32,8 @@ def test_a_blocked_read_model_leaves_threads_for_the_others(
 
 
 def test_plans_alternate_while_their_shares_allow_it() -> None:
-    shares = Shares({"counts": "pool", "notes": CONSUMERS}, 2)
-    queue = Queue[str](["counts", "notes"], shares)
+    shares = ThreadShares({"counts": "pool", "notes": CONSUMERS}, 2)
+    queue = FairQueue[str](["counts", "notes"], shares)
     queue.by_plan["counts"].update(dict.fromkeys("abc"))
     queue.by_plan["notes"].update(dict.fromkeys("xy"))
     assert [queue.pop(), queue.pop(), queue.pop()] == ["a", "x", "b"]

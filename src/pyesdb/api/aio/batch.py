@@ -41,7 +41,7 @@ class Batch(NamedTuple):
     expires: datetime
 
 
-async def claim(
+async def claim_batch(
     store: AsyncStoreBackend, name: str, limit: int, wait_s: float, *, hidden: bool = True
 ) -> Batch | None:
     """Claim up to `limit` events. Return None if there is none within `wait_s` seconds.

@@ -88,14 +88,14 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         self._next = 0
         read = self._read
         while not (self._page or self._closed) and read is not None and self._has_more(read):
-            self._page = await self._fetch(read)
+            self._page = await self._fetch_page(read)
         return bool(self._page)
 
     def _has_more(self, read: "AsyncRead") -> bool:
         """Return True if more pages remain. Most streams fit into one page."""
         return not read.is_done or self._pending_fetch is not None
 
-    async def _fetch(self, read: "AsyncRead") -> list[RecordedEvent]:
+    async def _fetch_page(self, read: "AsyncRead") -> list[RecordedEvent]:
         """Fetch the next page, which may be empty. If cancelled, the next call returns it."""
         fetch = self._pending_fetch
         if fetch is None:

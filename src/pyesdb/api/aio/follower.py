@@ -166,5 +166,5 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
 
 
 async def _fetch(store: AsyncStoreBackend, follow: FollowState, end: float | None) -> Part:
-    query, failures = follow.next_part()
+    query, failures = follow.next_query()
     return await store.ask(query, follow.query_timeout_s(end)), failures

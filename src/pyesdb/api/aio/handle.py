@@ -7,7 +7,7 @@ from inspect import isasyncgen
 from typing import Any
 
 from pyesdb.api.handling import DecisionRunner, S
-from pyesdb.deciders.queueing import Ticket
+from pyesdb.deciders.queueing import QueueTicket
 from pyesdb.model.events import RecordedEvent
 from pyesdb.runtime.concurrency.blocking import resolve
 
@@ -25,8 +25,8 @@ class AsyncRunner(DecisionRunner[S]):
         async for event in events:
             add(event)
 
-    def _create_ticket(self, target: Hashable) -> Ticket:
-        return Ticket((target, asyncio.get_running_loop()), asyncio.Event)
+    def _create_ticket(self, target: Hashable) -> QueueTicket:
+        return QueueTicket((target, asyncio.get_running_loop()), asyncio.Event)
 
     async def _wait(self, event: Any, limit_s: float) -> None:
         with suppress(TimeoutError):

@@ -435,7 +435,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         timeout: Duration | None = None,
     ) -> StreamInfo:
         """See `Store.delete_stream`."""
-        await self._submit(requests.delete(stream, expected, tombstone=False), timeout)
+        await self._submit(requests.delete_stream(stream, expected, tombstone=False), timeout)
         return await self.stream_info(stream)
 
     async def tombstone_stream(
@@ -447,7 +447,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         missing_ok: bool = False,
     ) -> StreamInfo:
         """See `Store.tombstone_stream`."""
-        command = requests.delete(stream, expected, tombstone=True, missing_ok=missing_ok)
+        command = requests.delete_stream(stream, expected, tombstone=True, missing_ok=missing_ok)
         await self._submit(command, timeout)
         return await self.stream_info(stream)
 
@@ -455,7 +455,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         self, stream: str, *, before_version: int, timeout: Duration | None = None
     ) -> StreamInfo:
         """See `Store.truncate_stream`."""
-        await self._submit(requests.truncate(stream, before_version), timeout)
+        await self._submit(requests.truncate_stream(stream, before_version), timeout)
         return await self.stream_info(stream)
 
     async def set_stream_metadata(
@@ -519,7 +519,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         metadata: Mapping[str, Any] | None = None,
     ) -> Snapshot:
         """See `Store.record_snapshot`."""
-        command = requests.snapshot(source, stream, version, data, metadata)
+        command = requests.record_snapshot(source, stream, version, data, metadata)
         return requests.to_snapshot(command, await self._submit(command))
 
     async def read_snapshot(self, source: str, stream: str, version: int | None = None) -> Snapshot:
@@ -530,11 +530,11 @@ class AsyncStore(AsyncSubscriptionCalls):
         self, source: str | None = None, stream: str | None = None
     ) -> list[Snapshot]:
         """See `Store.list_snapshots`."""
-        return await self._ask(requests.snapshots(source, stream))
+        return await self._ask(requests.list_snapshots(source, stream))
 
     async def delete_snapshot(self, source: str, stream: str, version: int | None = None) -> None:
         """See `Store.delete_snapshot`."""
-        await self._submit(requests.snapshot_deletion(source, stream, version))
+        await self._submit(requests.delete_snapshot(source, stream, version))
 
     async def load(
         self, stream: str, *, source: str | None = None, to_version: int | None = None

@@ -55,7 +55,7 @@ _EXPIRED_S = 150.0
 """If a command has no recorded outcome this long after its creation, it will never be stored."""
 
 
-class PageSize:
+class ClaimSizer:
     """Sizes claims so that their events can be handled quickly and fit into memory.
 
     The size matters because a claimed event uses up its lease while it waits for delivery.
@@ -120,7 +120,7 @@ class ClaimResult(NamedTuple):
     """Whether the claim carried acks or nacks."""
 
 
-class Claims:
+class ClaimSender:
     """Sends one consumer's commands. `on_answer(error)` is called after each background batch."""
 
     def __init__(
@@ -135,7 +135,7 @@ class Claims:
         self.number = number
         self.in_flight = in_flight
         self.background = BackgroundSender(store, number, in_flight, on_answer)
-        self.page = PageSize()
+        self.page = ClaimSizer()
         self.hidden: bool | UnsetType = UNSET
         """If False, hidden events count as handled, and are not delivered."""
         self.shows_after: int | UnsetType = UNSET

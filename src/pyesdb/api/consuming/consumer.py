@@ -23,9 +23,9 @@ from typing import Any
 from msgspec import UNSET, UnsetType
 
 from pyesdb.api.backend import RunningStore
-from pyesdb.api.consuming.claims import Ask, ClaimResult, Claims, Step, Steps, Submit, Wait
+from pyesdb.api.consuming.claims import Ask, ClaimResult, ClaimSender, Step, Steps, Submit, Wait
 from pyesdb.api.consuming.in_flight import InFlight, Owner, Settlements
-from pyesdb.api.server_outage import Outage
+from pyesdb.api.server_outage import OutageLogger
 from pyesdb.model import commands as c
 from pyesdb.model import queries as q
 from pyesdb.model.checks import check_one_of
@@ -73,7 +73,7 @@ _QUIET_S = 0.5
 """Below `_CURSOR_LAG`, the cursor is stored after this idle time, to avoid a write per event."""
 
 
-class ConsumerSteps(Claims):
+class ConsumerSteps(ClaimSender):
     """One consumer of a subscription. Any number of threads, or tasks of one loop, may use it."""
 
     def __init__(
@@ -118,7 +118,7 @@ class ConsumerSteps(Claims):
         """The last examined position, and when it last changed (monotonic)."""
         self._eager = False
         self._pause_s = _PAUSE_S
-        self._outage = Outage(store, f"A consumer of subscription {name!r}")
+        self._outage = OutageLogger(store, f"A consumer of subscription {name!r}")
         self._hold_until = 0.0
         self._hold_streams: set[str] = set()
         """Streams whose events were blocked. They trigger no new claim until `_hold_until`."""
@@ -303,7 +303,7 @@ class ConsumerSteps(Claims):
 
     def _apply_poll(self, poll: q.PollResult) -> None:
         if poll.kept != self.settings:
-            self.in_flight.use(poll.kept)
+            self.in_flight.apply_settings(poll.kept)
             self.settings = poll.kept
         self._can_defer = poll.defers
         self.cursor, self.scanned = poll.cursor, poll.scanned

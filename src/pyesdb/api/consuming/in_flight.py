@@ -99,9 +99,9 @@ class InFlight:
         """`stale_at` on the lease clock, which keeps running while the machine sleeps."""
         self._lease_end = 0.0
         self.lease = Lease(consumer, kept.epoch)
-        self.use(kept)
+        self.apply_settings(kept)
 
-    def use(self, kept: Kept) -> None:
+    def apply_settings(self, kept: Kept) -> None:
         """Apply the current settings. If the subscription was reset, discard all earlier state."""
         self._in_order = kept.in_order
         self._parks_streams = kept.parks_streams

@@ -109,7 +109,7 @@ class Follower(Iterator[RecordedEvent]):
 
     def _fetch(self, end: float | None) -> bool:
         """Fetch more events. Return False if the server is unreachable and time remains."""
-        query, failures = self._follow.next_part()
+        query, failures = self._follow.next_query()
         try:
             part = self._store.ask(query, self._follow.query_timeout_s(end))
         except PyesdbError as error:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Hashable
 from typing import Any
 
 from pyesdb.api.handling import DecisionRunner, S
-from pyesdb.deciders.queueing import Ticket
+from pyesdb.deciders.queueing import QueueTicket
 from pyesdb.model.events import RecordedEvent
 
 
@@ -23,8 +23,8 @@ class BlockingRunner(DecisionRunner[S]):
         for event in events:
             add(event)
 
-    def _create_ticket(self, target: Hashable) -> Ticket:
-        return Ticket((target, None), threading.Event)
+    def _create_ticket(self, target: Hashable) -> QueueTicket:
+        return QueueTicket((target, None), threading.Event)
 
     async def _wait(self, event: Any, limit_s: float) -> None:
         event.wait(limit_s)

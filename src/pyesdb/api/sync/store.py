@@ -474,7 +474,7 @@ class Store(SubscriptionCalls):
         timeout: Duration | None = None,
     ) -> StreamInfo:
         """Hide a stream's events. A later append revives it, and continues its version numbers."""
-        self._submit(requests.delete(stream, expected, tombstone=False), timeout)
+        self._submit(requests.delete_stream(stream, expected, tombstone=False), timeout)
         return self.stream_info(stream)
 
     def tombstone_stream(
@@ -489,7 +489,7 @@ class Store(SubscriptionCalls):
 
         With `missing_ok`, this also blocks the name of a stream that never existed.
         """
-        command = requests.delete(stream, expected, tombstone=True, missing_ok=missing_ok)
+        command = requests.delete_stream(stream, expected, tombstone=True, missing_ok=missing_ok)
         self._submit(command, timeout)
         return self.stream_info(stream)
 
@@ -497,7 +497,7 @@ class Store(SubscriptionCalls):
         self, stream: str, *, before_version: int, timeout: Duration | None = None
     ) -> StreamInfo:
         """Hide the events below a version. This never hides events that are appended later."""
-        self._submit(requests.truncate(stream, before_version), timeout)
+        self._submit(requests.truncate_stream(stream, before_version), timeout)
         return self.stream_info(stream)
 
     def set_stream_metadata(
@@ -591,7 +591,7 @@ class Store(SubscriptionCalls):
         metadata: Mapping[str, Any] | None = None,
     ) -> Snapshot:
         """Store the state of a stream at a version. Raises SnapshotConflict, StreamNotFound."""
-        command = requests.snapshot(source, stream, version, data, metadata)
+        command = requests.record_snapshot(source, stream, version, data, metadata)
         return requests.to_snapshot(command, self._submit(command))
 
     def read_snapshot(self, source: str, stream: str, version: int | None = None) -> Snapshot:
@@ -602,11 +602,11 @@ class Store(SubscriptionCalls):
         self, source: str | None = None, stream: str | None = None
     ) -> list[Snapshot]:
         """Return the snapshots, sorted by stream, source and version."""
-        return self._ask(requests.snapshots(source, stream))
+        return self._ask(requests.list_snapshots(source, stream))
 
     def delete_snapshot(self, source: str, stream: str, version: int | None = None) -> None:
         """Delete one version, or all snapshots of a source and stream. Raises SnapshotNotFound."""
-        self._submit(requests.snapshot_deletion(source, stream, version))
+        self._submit(requests.delete_snapshot(source, stream, version))
 
     def load(
         self, stream: str, *, source: str | None = None, to_version: int | None = None

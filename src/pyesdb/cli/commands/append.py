@@ -57,10 +57,10 @@ class Expected(ParamType):
 
 def _read_stdin_events(event_of: Callable[[bytes, str], pyesdb.NewEvent]) -> list[pyesdb.NewEvent]:
     """Decode one event from each line that is not blank. An error names the line."""
-    from pyesdb.transfer.reading import Lines
+    from pyesdb.transfer.reading import LineReader
 
     events: list[pyesdb.NewEvent] = []
-    with Lines(sys.stdin.buffer) as lines:
+    with LineReader(sys.stdin.buffer) as lines:
         for line in lines:
             if line.isspace():
                 continue

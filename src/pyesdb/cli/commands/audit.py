@@ -30,7 +30,7 @@ def audit(after: int, limit: int | None) -> None:
         events = db.audit(after=after, store_id=settings.store)
         for event in islice(events, None if limit is None else min(limit, sys.maxsize)):
             if settings.json:
-                show.event(event)
+                show.print_event(event)
             else:
                 actor = event.metadata.get("actor", {})
                 author = f"{actor.get('user', '?')}@{actor.get('host', '?')}"

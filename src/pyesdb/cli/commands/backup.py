@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from pyesdb.cli import exits
-from pyesdb.cli.failures import Failures, print_log_warnings, report_warning
+from pyesdb.cli.failures import FailureReporter, print_log_warnings, report_warning
 from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.settings import current, database, database_options, directory_options
 from pyesdb.cli.options.values import DURATION, Moment
@@ -179,7 +179,7 @@ def report_problems(report: "RestoreReport") -> int:
     """Print the warnings and errors of a restore, and return the exit code."""
     for warning in dict.fromkeys(text for store in report.stores for text in store.warnings):
         report_warning(warning, RuntimeWarning, as_json=current().json)
-    failures = Failures()
+    failures = FailureReporter()
     for error in report.errors.values():
         failures.add(error)
     return failures.code

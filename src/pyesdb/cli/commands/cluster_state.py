@@ -6,7 +6,7 @@ import click
 
 import pyesdb
 from pyesdb.cli import exits
-from pyesdb.cli.failures import Failures
+from pyesdb.cli.failures import FailureReporter
 from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.settings import current, database, database_options
 from pyesdb.cli.output import show, text
@@ -222,7 +222,7 @@ def verify(pattern: str | None) -> int:
     """
     from pyesdb.operations.cluster import describe, verify_copy
 
-    store_pattern, all_ok, failures = _check_pattern(pattern), True, Failures()
+    store_pattern, all_ok, failures = _check_pattern(pattern), True, FailureReporter()
     with database(read_only=True) as db:
         report = _to_document(describe(db, store_pattern))
         for store in report.stores:

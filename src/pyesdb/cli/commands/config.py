@@ -11,7 +11,7 @@ from pyesdb.cli.output import show as output
 from pyesdb.cli.output import text
 from pyesdb.cli.output.documents import Setting, Settings
 from pyesdb.config.load import load, unknown_variables
-from pyesdb.config.sample import sample
+from pyesdb.config.sample import render_sample
 from pyesdb.config.settings import SETTINGS
 
 
@@ -75,4 +75,4 @@ def example() -> None:
     \b
     pyesdb config example > pyesdb.toml
     """  # noqa: D301
-    click.echo(sample(), nl=False)
+    click.echo(render_sample(), nl=False)

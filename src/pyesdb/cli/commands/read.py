@@ -86,7 +86,7 @@ def read(
 def _print_events(events: pyesdb.Events, *, as_json: bool) -> None:
     if as_json:
         for event in events:
-            show.event(event)
+            show.print_event(event)
         return
     console = show.rich_console()
     for event in events:

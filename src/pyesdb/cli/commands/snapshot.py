@@ -36,7 +36,7 @@ def record(source: str, stream: str, version: int, payload: str, metadata: str) 
         store = db.store(current().store)
         stored = store.record_snapshot(source, stream, version, data, metadata_fields)
     text = f"{source} of {stream} at version {version}"
-    show.print_result(text, show.snapshot(stored))
+    show.print_result(text, show.snapshot_document(stored))
 
 
 @snapshot.command("show", cls=show.JsonCommand, prints=Snapshot)
@@ -53,11 +53,11 @@ def show_one(source: str, stream: str, version: int | None) -> None:
     """Print the snapshot of a SOURCE and STREAM."""
     with database(read_only=True) as db:
         stored = db.store(current().store).read_snapshot(source, stream, version)
-    document = show.snapshot(stored)
+    document = show.snapshot_document(stored)
     if current().json:
         show.line(document)
     else:
-        show.print_table(("field", "value"), list(show.fields(document).items()))
+        show.print_table(("field", "value"), list(show.fields_of(document).items()))
 
 
 @snapshot.command("list", cls=show.JsonCommand, prints=Snapshot)
@@ -70,7 +70,7 @@ def list_snapshots(source: str | None, stream: str | None) -> None:
         snapshots = db.store(current().store).list_snapshots(source, stream)
     if current().json:
         for stored in snapshots:
-            show.line(show.snapshot(stored))
+            show.line(show.snapshot_document(stored))
         return
     show.print_table(
         ("source", "stream", "version", "created", "bytes"),

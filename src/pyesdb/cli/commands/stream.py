@@ -29,7 +29,7 @@ def _print_info(info: pyesdb.StreamInfo) -> None:
     if current().json:
         show.line(document)
     else:
-        rows = show.fields(document)
+        rows = show.fields_of(document)
         for name in ("max_age", "max_count"):
             rows[name] = formats.setting(name, rows[name])
         show.print_table(("field", "value"), list(rows.items()))
@@ -103,7 +103,9 @@ def metadata(
     """Set the retention of STREAM. Options not given stay unchanged; none clears a value."""
     changes: dict[str, Any] = {}
     if max_age is not None:
-        changes["max_age"] = None if max_age == "none" else text.duration(max_age, "--max-age")
+        changes["max_age"] = (
+            None if max_age == "none" else text.parse_duration(max_age, "--max-age")
+        )
     if max_count is not None:
         changes["max_count"] = None if max_count == "none" else json_value(max_count, "--max-count")
     if custom is not None:

@@ -172,7 +172,7 @@ def status(name: str) -> None:
     if current().json:
         show.line(document)
     else:
-        rows = show.fields(document)
+        rows = show.fields_of(document)
         settings = rows.pop("settings")
         show.print_table(("field", "value"), [*rows.items(), *settings.items()])
 

@@ -76,7 +76,7 @@ def _print_events(
         for events in (stored, follower):
             for event in events:
                 if as_json:
-                    show.event(event)
+                    show.print_event(event)
                 else:
                     show.print_event_line(event, console)
                 count += 1

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pyesdb
 from pyesdb.cli.demo.report import Step
-from pyesdb.cli.demo.shared import Run, Stopwatch
+from pyesdb.cli.demo.shared import DemoRun, Stopwatch
 from pyesdb.cli.demo.source import store_id
 from pyesdb.projections import Projection
 
@@ -51,10 +51,10 @@ def arrived(tx: sqlite3.Connection, event: pyesdb.RecordedEvent) -> None:
 
 
 @dataclass
-class Updater:
+class DelayProjector:
     """Projects the stores in turn while they are loaded, and rebuilds each of them once."""
 
-    run: Run
+    run: DemoRun
     _stopped: threading.Event = field(default_factory=threading.Event)
 
     def run_until_stopped(self) -> None:
@@ -82,14 +82,14 @@ class Updater:
         self._stopped.set()
 
 
-def _read_model_path(run: Run) -> Path:
+def _read_model_path(run: DemoRun) -> Path:
     return run.scratch / "delays.db"
 
 
 @contextmanager
-def project_in_background(run: Run) -> Generator[None]:
+def project_in_background(run: DemoRun) -> Generator[None]:
     """Project and rebuild the read model while the block loads flights."""
-    updater = Updater(run)
+    updater = DelayProjector(run)
     thread = threading.Thread(target=updater.run_until_stopped, name="demo-delays")
     thread.start()
     try:
@@ -99,7 +99,7 @@ def project_in_background(run: Run) -> Generator[None]:
         thread.join()
 
 
-def delays_per_airline(run: Run) -> Step:
+def delays_per_airline(run: DemoRun) -> Step:
     """Bring the read model up to date and compare it with the csv."""
     watch = Stopwatch()
     for carrier in run.airline_codes:
@@ -132,7 +132,7 @@ def delays_per_airline(run: Run) -> Step:
     )
 
 
-def _most_delayed(run: Run, delays: dict[tuple[str, str], tuple[int, int]]) -> list[str]:
+def _most_delayed(run: DemoRun, delays: dict[tuple[str, str], tuple[int, int]]) -> list[str]:
     """The airlines with the highest mean delay."""
     means: list[tuple[float, str, int]] = []
     for carrier in run.airline_codes:

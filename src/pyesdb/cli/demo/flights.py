@@ -92,12 +92,12 @@ def read(path: Path) -> dict[str, list[Flight]]:
     return flights
 
 
-def day(minute: int) -> int:
+def day_number(minute: int) -> int:
     """Convert minutes since 1970 (UTC) to the demo's day number."""
     return (minute - DAY_STARTS) // 1440
 
 
-def in_order(flights: list[Flight]) -> list[Occurrence]:
+def sorted_occurrences(flights: list[Flight]) -> list[Occurrence]:
     """All occurrences of these flights, in order of time."""
     occurrences: list[Occurrence] = []
     for row, flight in enumerate(flights):
@@ -114,7 +114,7 @@ def in_order(flights: list[Flight]) -> list[Occurrence]:
     return occurrences
 
 
-def event(flight: Flight, occurrence: Occurrence) -> pyesdb.NewEvent:
+def to_event(flight: Flight, occurrence: Occurrence) -> pyesdb.NewEvent:
     """Encode the event of an occurrence."""
     kind = KINDS[occurrence.kind]
     data: dict[str, Any] = {

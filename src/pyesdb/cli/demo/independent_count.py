@@ -34,10 +34,10 @@ class ExpectedCounts:
         return sum(counter.total() for counter in self.types.values())
 
 
-def count(path: Path) -> ExpectedCounts:
+def count_file(path: Path) -> ExpectedCounts:
     """Count the whole file."""
     expected = ExpectedCounts()
-    for row in _rows(path):
+    for row in _read_rows(path):
         carrier = row["carrier"]
         types = expected.types.setdefault(carrier, Counter())
         expected.flights += 1
@@ -59,7 +59,7 @@ def count(path: Path) -> ExpectedCounts:
 def count_departures_before(path: Path, moment: datetime) -> Counter[str]:
     """Count departures before a moment, by carrier."""
     departures: Counter[str] = Counter()
-    for row in _rows(path):
+    for row in _read_rows(path):
         if row["dep_delay"].lstrip("-").isdigit():
             hour = datetime.strptime(row["time_hour"], "%Y-%m-%dT%H:%M:%S%z")
             offset = timedelta(minutes=int(row["sched_dep_time"]) % 100 + int(row["dep_delay"]))
@@ -67,7 +67,7 @@ def count_departures_before(path: Path, moment: datetime) -> Counter[str]:
     return departures
 
 
-def _rows(path: Path) -> Iterator[dict[str, str]]:
+def _read_rows(path: Path) -> Iterator[dict[str, str]]:
     content = path.read_bytes()
     if content[:2] == b"PK":
         with zipfile.ZipFile(path) as archive:

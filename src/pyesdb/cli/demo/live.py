@@ -16,7 +16,7 @@ from pyesdb.cli.commands.console import serve_console
 from pyesdb.cli.demo import flights, source
 from pyesdb.cli.demo.replay import Replay
 from pyesdb.cli.demo.report import Reporter
-from pyesdb.cli.demo.shared import claim, directory
+from pyesdb.cli.demo.shared import claim_directory, demo_directory
 from pyesdb.cli.options.settings import current
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Serving
@@ -48,7 +48,7 @@ REPORTS = (
 )
 
 
-class Consumers:
+class ReportConsumers:
     """Runs one consumer for each report and airline."""
 
     def __init__(self, db: pyesdb.Database) -> None:
@@ -105,7 +105,7 @@ class Consumers:
                 consumer.ack(event)
 
 
-def tidy(db: pyesdb.Database, store_ids: list[str]) -> None:
+def scavenge_expired(db: pyesdb.Database, store_ids: list[str]) -> None:
     """Scavenge expired events, and discard the expired parked events that block a scavenge."""
     for store_id in store_ids:
         with suppress(pyesdb.PyesdbError):  # the user has changed the store
@@ -127,20 +127,20 @@ def _print_link(link: str) -> None:
 
 def run(path: Path | None, *, year: bool, keep: bool, port: int) -> int:
     """Run until Ctrl-C. Returns the exit code."""
-    dataset, settings = source.choose(path, year=year), current()
+    dataset, settings = source.choose_source(path, year=year), current()
     reporter = Reporter(as_json=settings.json)
-    planned, names = flights.read(dataset.path), source.airlines()
+    planned, names = flights.read(dataset.path), source.airline_names()
     carriers = sorted(planned, key=lambda carrier: (-len(planned[carrier]), carrier))
     store_ids = [source.store_id(carrier) for carrier in carriers]
-    with directory(settings.data, keep=keep) as data, pyesdb.open(data) as db:
-        claim(db, dataset, live=True)
+    with demo_directory(settings.data, keep=keep) as data, pyesdb.open(data) as db:
+        claim_directory(db, dataset, live=True)
         reporter.say(f"PyESDB demo: {dataset.title}, live", "bold")
         reporter.say(f"in {data}")
         for carrier, store_id in zip(carriers, store_ids, strict=True):
             db.create_store(
                 store_id, exist_ok=True, description=names.get(carrier, carrier), max_age=KEEP_S
             )
-        replay, consumers = Replay(db, planned, dataset.name), Consumers(db)
+        replay, consumers = Replay(db, planned, dataset.name), ReportConsumers(db)
         reporter.say("Loading the first days ...")
         replay.catch_up()
         with (
@@ -148,7 +148,7 @@ def run(path: Path | None, *, year: bool, keep: bool, port: int) -> int:
             run_periodic(
                 partial(replay.advance, TICK_MINUTES), "demo-flights", TICK_S, level=WARNING
             ),
-            run_periodic(partial(tidy, db, store_ids), "demo-tidy", TIDY_S),
+            run_periodic(partial(scavenge_expired, db, store_ids), "demo-tidy", TIDY_S),
         ):
             reporter.say("An hour of flights arrives every ten seconds. Ctrl-C ends the demo.")
             serve_console(db, port, _print_link, title="flights")

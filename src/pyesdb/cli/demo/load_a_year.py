@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from pyesdb.cli.demo import airline_delays
 from pyesdb.cli.demo import loaders as load
 from pyesdb.cli.demo.report import Step
-from pyesdb.cli.demo.shared import DAY, OPERATIONS, Run, Stopwatch, StoreCounts, start_of_day
+from pyesdb.cli.demo.shared import DAY, OPERATIONS, DemoRun, Stopwatch, StoreCounts, start_of_day
 from pyesdb.cli.demo.source import store_id
 
 TYPES = (
@@ -14,7 +14,7 @@ TYPES = (
 )  # fmt: skip
 
 
-def create_stores(run: Run) -> Step:
+def create_stores(run: DemoRun) -> Step:
     """Create one event store per airline, and one for the airport."""
     watch = Stopwatch()
     before = set(run.db.list_stores()) if run.again else set[str]()
@@ -34,7 +34,7 @@ def create_stores(run: Run) -> Step:
     )
 
 
-def load_flights(run: Run) -> Step:
+def load_flights(run: DemoRun) -> Step:
     """Kill the loaders half-way and start them again. Every event must be stored exactly once."""
     total, before = run.expected.events, run.stored_count()
     todo = total - before
@@ -75,7 +75,7 @@ def load_flights(run: Run) -> Step:
     )
 
 
-def count_everything(run: Run) -> Step:
+def count_everything(run: DemoRun) -> Step:
     """Read all stores and compare them with the independent count of the csv."""
     watch = Stopwatch()
     for carrier in run.airline_codes:
@@ -106,7 +106,7 @@ def count_everything(run: Run) -> Step:
     )
 
 
-def _read(run: Run, carrier: str) -> StoreCounts:
+def _read(run: DemoRun, carrier: str) -> StoreCounts:
     counts = StoreCounts()
     types: Counter[str] = counts.types
     latest: dict[str, datetime] = {}
@@ -127,7 +127,7 @@ def _read(run: Run, carrier: str) -> StoreCounts:
     return counts
 
 
-def _find_mismatches(run: Run) -> list[str]:
+def _find_mismatches(run: DemoRun) -> list[str]:
     mismatches: list[str] = []
     for carrier, counts in run.counted.items():
         if counts.types != run.expected.types[carrier]:

@@ -8,7 +8,7 @@ from pyesdb import Selector, Store, select
 from pyesdb.cli.demo import independent_count
 from pyesdb.cli.demo.flights import UNASSIGNED
 from pyesdb.cli.demo.report import Step
-from pyesdb.cli.demo.shared import DAY, Run, Stopwatch, start_of_day
+from pyesdb.cli.demo.shared import DAY, DemoRun, Stopwatch, start_of_day
 
 
 @dataclass
@@ -23,7 +23,7 @@ class Log:
     gapless: bool = True
 
 
-def follow_an_aircraft(run: Run) -> Step:
+def follow_an_aircraft(run: DemoRun) -> Step:
     """Print the route log of the busiest aircraft, read from its stream."""
     carrier, stream = _busiest_aircraft(run)
     watch = Stopwatch()
@@ -45,7 +45,7 @@ def follow_an_aircraft(run: Run) -> Step:
     )
 
 
-def _busiest_aircraft(run: Run) -> tuple[str, str]:
+def _busiest_aircraft(run: DemoRun) -> tuple[str, str]:
     sizes = {
         (carrier, stream): size
         for carrier, counts in run.counted.items()
@@ -85,7 +85,7 @@ def _format_delay(minutes: int) -> str:
     return f"{abs(minutes)} min {'late' if minutes > 0 else 'early'}"
 
 
-def delays_by_tag(run: Run) -> Step:
+def delays_by_tag(run: DemoRun) -> Step:
     """Arrival delays at the busiest destination per airline, read through the tag index."""
     destinations: Counter[str] = Counter()
     for (_, destination), arrivals in run.expected.arrivals.items():
@@ -125,7 +125,7 @@ def _sum_delays(store: Store, selector: Selector) -> tuple[int, int]:
     return len(delays), sum(delays)
 
 
-def world_as_of(run: Run) -> Step:
+def world_as_of(run: DemoRun) -> Step:
     """Read all stores as of the start of a day. Bisection finds the position of that date."""
     moment = _middle_day_start(run)
     watch = Stopwatch()
@@ -151,7 +151,7 @@ def world_as_of(run: Run) -> Step:
     )
 
 
-def _middle_day_start(run: Run) -> datetime:
+def _middle_day_start(run: DemoRun) -> datetime:
     """The start of the middle day of the flights; of the second day if there are two."""
     all_counts = run.counted.values()
     first = min(counts.first for counts in all_counts if counts.first)

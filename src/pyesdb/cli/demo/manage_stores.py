@@ -7,7 +7,7 @@ from threading import Barrier
 import pyesdb
 from pyesdb import AppendCondition, ConditionFailed, NewEvent, select
 from pyesdb.cli.demo.report import Step
-from pyesdb.cli.demo.shared import OPERATIONS, Run, Stopwatch
+from pyesdb.cli.demo.shared import OPERATIONS, DemoRun, Stopwatch
 from pyesdb.cli.demo.source import store_id
 
 GATES = [f"gate:C{number}" for number in range(70, 90)]
@@ -16,7 +16,7 @@ MERGED = "US"
 """US Airways became a part of American Airlines in 2013."""
 
 
-def race_for_gates(run: Run) -> Step:
+def race_for_gates(run: DemoRun) -> Step:
     """Two dispatchers see the same free gate and take it at the same time, twenty times."""
     store = run.db.store(OPERATIONS)
     watch = Stopwatch()
@@ -68,7 +68,7 @@ def _gate_holder(events: pyesdb.Events) -> str | None:
     return flight
 
 
-def remove_an_airline(run: Run) -> Step:
+def remove_an_airline(run: DemoRun) -> Step:
     """Remove the store of an airline. Every caller must see that, and no other store may change."""
     carrier = MERGED if MERGED in run.airline_codes else run.airline_codes[-1]
     removed = run.removed = store_id(carrier)
@@ -118,7 +118,7 @@ def _raises(call: object, error: type[pyesdb.PyesdbError]) -> bool:
     return False
 
 
-def read_the_audit(run: Run) -> Step:
+def read_the_audit(run: DemoRun) -> Step:
     """Print which stores were created and removed, and when, from the events of the catalog."""
     kinds = Counter(event.type for event in run.db.audit())
     trail = list(run.db.audit(store_id=run.removed))

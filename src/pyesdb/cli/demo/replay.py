@@ -21,7 +21,7 @@ class Replay:
 
     def __init__(self, db: pyesdb.Database, planned: dict[str, list[Flight]], source: str) -> None:
         """`source` is the tracking source, with which each store records its progress."""
-        ordered = {carrier: flights.in_order(own) for carrier, own in planned.items()}
+        ordered = {carrier: flights.sorted_occurrences(own) for carrier, own in planned.items()}
         first = min(own[0].minute for own in ordered.values())
         length = max(own[-1].minute for own in ordered.values()) - first
         period = (length // DAY + 1) * DAY
@@ -84,7 +84,7 @@ class Airline:
 
     def _build_event(self, occurrence: Occurrence) -> pyesdb.NewEvent:
         flight, shift = self._planned[occurrence.row], self.minute_of(self.done) - occurrence.minute
-        event = flights.event(
+        event = flights.to_event(
             flight._replace(scheduled=flight.scheduled + shift),
             occurrence._replace(minute=occurrence.minute + shift),
         )

@@ -45,7 +45,7 @@ class StoreCounts:
 
 
 @dataclass
-class Run:
+class DemoRun:
     """One run of the demo: the database, the flights, and the results of the steps so far."""
 
     db: pyesdb.Database
@@ -96,7 +96,7 @@ class Stopwatch:
         return f"{count:,} {what} in {seconds:.2f} s ({per_second})"
 
 
-def claim(db: pyesdb.Database, source: Source, *, live: bool = False) -> bool:
+def claim_directory(db: pyesdb.Database, source: Source, *, live: bool = False) -> bool:
     """Mark the directory as the demo's. Returns whether it was marked already.
 
     Raises UsageError for a database that is not the demo's, or has another kind of demo.
@@ -143,7 +143,7 @@ def _is_empty(db: pyesdb.Database, stores: Iterable[str]) -> bool:
 def count_source(path: Path) -> independent_count.ExpectedCounts:
     """Run the independent count. Raises UsageError for a file that has no flights."""
     try:
-        expected = independent_count.count(path)
+        expected = independent_count.count_file(path)
     except (OSError, EOFError, LookupError, ValueError, TypeError, AttributeError) as error:
         raise click.UsageError(f"{path} cannot be read as flights: {error!r}") from None
     except zipfile.BadZipFile as error:
@@ -154,7 +154,7 @@ def count_source(path: Path) -> independent_count.ExpectedCounts:
 
 
 @contextmanager
-def directory(path: str | None, *, keep: bool) -> Generator[Path]:
+def demo_directory(path: str | None, *, keep: bool) -> Generator[Path]:
     """The directory that the user names, else a temporary one. Raises UsageError for a server."""
     if path == ":memory:" or "://" in (path or ""):
         raise click.UsageError(

@@ -36,7 +36,7 @@ def from_file(path: Path) -> Source:
     return Source(path, f"flights of {path.name}")
 
 
-def choose(path: Path | None, *, year: bool) -> Source:
+def choose_source(path: Path | None, *, year: bool) -> Source:
     """The file that the user names, else the year or the month."""
     return from_file(path) if path else whole_year() if year else january()
 
@@ -56,7 +56,7 @@ def whole_year() -> Source:
     )
 
 
-def airlines() -> dict[str, str]:
+def airline_names() -> dict[str, str]:
     """The names of all 16 airlines by their codes."""
     with (DATA / "airlines.csv").open(newline="", encoding="utf-8") as file:
         return {row["carrier"]: row["name"] for row in csv.DictReader(file)}

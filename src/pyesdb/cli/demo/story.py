@@ -17,10 +17,10 @@ from pyesdb.cli.demo import (
     undo_a_mistake,
 )
 from pyesdb.cli.demo.report import Reporter, Step
-from pyesdb.cli.demo.shared import Run, Stopwatch, claim, count_source, directory
+from pyesdb.cli.demo.shared import DemoRun, Stopwatch, claim_directory, count_source, demo_directory
 from pyesdb.cli.options.settings import current
 
-STEPS: tuple[Callable[[Run], Step], ...] = (
+STEPS: tuple[Callable[[DemoRun], Step], ...] = (
     load_a_year.create_stores,
     load_a_year.load_flights,
     load_a_year.count_everything,
@@ -47,21 +47,21 @@ def run_demo(
         from pyesdb.cli.demo import three_nodes  # it needs more packages
 
         return three_nodes.run_demo(path, year=year, keep=keep)
-    dataset = source.choose(path, year=year)
+    dataset = source.choose_source(path, year=year)
     settings = current()
     reporter = Reporter(as_json=settings.json)
     watch = Stopwatch()
     expected = count_source(dataset.path)
     with (
-        directory(settings.data, keep=keep) as data,
+        demo_directory(settings.data, keep=keep) as data,
         tempfile.TemporaryDirectory(prefix="pyesdb-demo-read-model-") as scratch,
         pyesdb.open(data) as db,
     ):
-        again = claim(db, dataset)
+        again = claim_directory(db, dataset)
         reporter.say(f"PyESDB demo: {expected.flights:,} {dataset.title}", "bold")
         reporter.say(f"in {data}{', again' if again else ''}")
-        airlines = {code: code for code in expected.types} | source.airlines()
-        run = Run(db, data, dataset, expected, airlines, reporter, Path(scratch), again)
+        airlines = {code: code for code in expected.types} | source.airline_names()
+        run = DemoRun(db, data, dataset, expected, airlines, reporter, Path(scratch), again)
         mismatches = reporter.steps(step(run) for step in STEPS)
     kept_dir = data if settings.data or keep else None
     _print_summary(reporter, watch.seconds, mismatches, kept_dir)

@@ -14,7 +14,7 @@ import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.demo import loaders, source
 from pyesdb.cli.demo.report import Reporter, Step
-from pyesdb.cli.demo.shared import Run, Stopwatch, claim, count_source, directory
+from pyesdb.cli.demo.shared import DemoRun, Stopwatch, claim_directory, count_source, demo_directory
 from pyesdb.cli.demo.source import store_id
 from pyesdb.cli.options.settings import current
 from pyesdb.cluster.dev import LocalCluster, LocalNode
@@ -32,7 +32,7 @@ CATCH_UP_TIMEOUT_S = 120.0
 
 
 @dataclass
-class Outage:
+class NodeOutage:
     """Kills the first node when half of the events are stored, and starts it again later."""
 
     cluster: LocalCluster
@@ -70,12 +70,12 @@ class Outage:
 def run_demo(path: Path | None, *, year: bool, keep: bool) -> int:
     """Run the demo of a cluster. Returns the exit code."""
     find_program()  # before any file is made
-    dataset = source.choose(path, year=year)
+    dataset = source.choose_source(path, year=year)
     settings = current()
     reporter = Reporter(as_json=settings.json)
     watch = Stopwatch()
     expected = count_source(dataset.path)
-    with directory(settings.data, keep=keep) as data:
+    with demo_directory(settings.data, keep=keep) as data:
         cluster = LocalCluster(data)
         reporter.say(f"PyESDB demo: {expected.flights:,} {dataset.title}, in three nodes", "bold")
         reporter.say(f"in {data}")
@@ -85,9 +85,9 @@ def run_demo(path: Path | None, *, year: bool, keep: bool) -> int:
             seconds = starting.seconds
             # otherwise the restarted node might answer while it still lags
             with pyesdb.open(f"{cluster.url}?consistency=linearizable", timeout=TIMEOUT_S) as db:
-                again = claim(db, dataset)
-                airlines = {code: code for code in expected.types} | source.airlines()
-                run = Run(db, data, dataset, expected, airlines, reporter, data, again)
+                again = claim_directory(db, dataset)
+                airlines = {code: code for code in expected.types} | source.airline_names()
+                run = DemoRun(db, data, dataset, expected, airlines, reporter, data, again)
                 mismatches = reporter.steps(_run_steps(run, cluster, seconds))
         finally:
             cluster.stop()
@@ -96,14 +96,14 @@ def run_demo(path: Path | None, *, year: bool, keep: bool) -> int:
     return exits.FAILED if mismatches else exits.OK
 
 
-def _run_steps(run: Run, cluster: LocalCluster, seconds: float) -> Iterator[Step]:
+def _run_steps(run: DemoRun, cluster: LocalCluster, seconds: float) -> Iterator[Step]:
     yield _create_stores(run, cluster, seconds)
     yield _load(run, cluster)
     yield _compare_nodes(run, cluster)
     yield _count_on_killed_node(run, cluster)
 
 
-def _create_stores(run: Run, cluster: LocalCluster, seconds: float) -> Step:
+def _create_stores(run: DemoRun, cluster: LocalCluster, seconds: float) -> Step:
     watch = Stopwatch()
     for carrier, name in run.airlines.items():
         run.db.create_store(store_id(carrier), exist_ok=True, description=name, timeout=TIMEOUT_S)
@@ -117,11 +117,11 @@ def _create_stores(run: Run, cluster: LocalCluster, seconds: float) -> Step:
     )
 
 
-def _load(run: Run, cluster: LocalCluster) -> Step:
+def _load(run: DemoRun, cluster: LocalCluster) -> Step:
     """Load everything through the node that is killed half-way."""
     before = run.stored_count()
     todo = run.expected.events - before
-    outage = Outage(cluster, todo // 2)
+    outage = NodeOutage(cluster, todo // 2)
     name = outage.node.name
     watch = Stopwatch()
     with run.reporter.progress(todo) as bar:
@@ -162,7 +162,7 @@ def _load(run: Run, cluster: LocalCluster) -> Step:
     )
 
 
-def _compare_nodes(run: Run, cluster: LocalCluster) -> Step:
+def _compare_nodes(run: DemoRun, cluster: LocalCluster) -> Step:
     """Wait until all nodes have all entries, and compare their chains."""
     watch = Stopwatch()
     while True:
@@ -196,7 +196,7 @@ def _read_chains(node: LocalNode) -> dict[str, tuple[int, str]]:
         return {copy.store_id: (copy.entry, copy.chain) for copy in copies(db)}
 
 
-def _count_on_killed_node(run: Run, cluster: LocalCluster) -> Step:
+def _count_on_killed_node(run: DemoRun, cluster: LocalCluster) -> Step:
     """Read everything back from the node that was killed."""
     watch = Stopwatch()
     node = cluster.nodes[0]

@@ -3,7 +3,7 @@
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.cli.demo.report import Step
-from pyesdb.cli.demo.shared import Run, Stopwatch
+from pyesdb.cli.demo.shared import DemoRun, Stopwatch
 from pyesdb.cli.demo.source import store_id
 from pyesdb.engine.shipping.objects import load_zstd
 from pyesdb.model.durations import to_datetime
@@ -13,7 +13,7 @@ TITLE = "Delete a stream by mistake, and get it back from the continuous backup"
 CALL = 'operations.restore_store(db, store.id, at=before_the_mistake, as_="before")'
 
 
-def undo_a_deletion(run: Run) -> Step:
+def undo_a_deletion(run: DemoRun) -> Step:
     """Run the step on a copy of one airline, so that --data never refers to a temporary bucket."""
     try:
         load_zstd()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from pyesdb.cli.options.completion import files
+from pyesdb.cli.options.completion import complete_files
 
 if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster
@@ -59,14 +59,14 @@ _OPTIONS = (
         envvar="PYESDB_CLUSTER_SECRET_FILE",
         help="The file with the secret that all nodes share, which is also an administrator's "
         "token. Default: PYESDB_CLUSTER_SECRET_FILE.",
-        shell_complete=files,
+        shell_complete=complete_files,
     ),
     _option(
         "--tls-ca",
         metavar="FILE",
         help="The authority that signed the certificates of all nodes, if the system does not know "
         "it.",
-        shell_complete=files,
+        shell_complete=complete_files,
     ),
     _option(
         "--take-over",

@@ -72,7 +72,7 @@ def complete_directories(_: click.Context, __: click.Parameter, word: str) -> li
     return [CompletionItem(word, type="dir")]
 
 
-def files(_: click.Context, __: click.Parameter, word: str) -> list[CompletionItem]:
+def complete_files(_: click.Context, __: click.Parameter, word: str) -> list[CompletionItem]:
     """Let the shell complete files."""
     return [CompletionItem(word, type="file")]
 

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 import click
 
 import pyesdb
-from pyesdb.cli.options.completion import complete_directories, files, one_of, store_ids
+from pyesdb.cli.options.completion import complete_directories, complete_files, one_of, store_ids
 from pyesdb.config import text
 from pyesdb.config.mistyped_addresses import check_not_an_address
 from pyesdb.config.settings import TABLE, Setting, check_settings
@@ -65,7 +65,7 @@ def _on_data_option(context: click.Context, parameter: click.Parameter, value: A
     _check_one_target(context)
 
 
-def _keep_folder(context: click.Context, parameter: click.Parameter, value: Any) -> None:
+def _save_data_dir(context: click.Context, parameter: click.Parameter, value: Any) -> None:
     """Save --data for a command that creates local files. Reject a server address."""
     _on_data_option(context, parameter, value)
     if folder := context.ensure_object(Settings).data:  # --data may precede the command name
@@ -127,7 +127,7 @@ url_option = _option(
 )
 plain_data_option = _data_option(_DATA_HELP)
 demo_data_option = _data_option("Keep the stores in this directory.")
-cluster_data_option = _data_option("Keep the nodes in this directory.", callback=_keep_folder)
+cluster_data_option = _data_option("Keep the nodes in this directory.", callback=_save_data_dir)
 bench_data_option = _data_option(
     "A directory on the disk to measure. Default: PYESDB_DATA_DIR, then the current directory."
 )
@@ -141,7 +141,7 @@ config_option = _option(
     "--config",
     metavar="FILE",
     help="A TOML file with settings. Default: PYESDB_CONFIG.",
-    shell_complete=files,
+    shell_complete=complete_files,
 )
 json_option = _option("--json", is_flag=True, help="Print results and errors as JSON.")
 

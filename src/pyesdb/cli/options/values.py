@@ -83,7 +83,7 @@ class _Duration(ParamType):
     def convert(self, value: Any, param: Any, ctx: Any) -> float:
         """Parse a positive duration into seconds."""
         try:
-            seconds = text.duration(str(value), "it")
+            seconds = text.parse_duration(str(value), "it")
         except pyesdb.InvalidConfig as error:
             self.fail(str(error), param, ctx)
         if not 0 < seconds < _DURATION_MAX_S:

@@ -44,7 +44,7 @@ def to_json(document: object) -> str:
     """
     if isinstance(document, msgspec.Struct):
         parts: list[str] = []
-        for stored, pairs in groupby(fields(document).items(), _is_raw_json):
+        for stored, pairs in groupby(fields_of(document).items(), _is_raw_json):
             if stored:
                 parts += [f'"{name}": {text.to_one_line(bytes(value))}' for name, value in pairs]
             else:
@@ -113,7 +113,7 @@ def print_table(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> Non
     if console is None:
         _print_columns(headers, texts, right_aligned or [False] * len(headers))
     else:
-        _draw(console, headers, texts, right_aligned)
+        _draw_table(console, headers, texts, right_aligned)
 
 
 def print_documents(items: Iterable[Document], *columns: str) -> None:
@@ -126,7 +126,7 @@ def print_documents(items: Iterable[Document], *columns: str) -> None:
     print_table(headers, ([getattr(document, column) for column in columns] for document in items))
 
 
-def _draw(
+def _draw_table(
     console: Any, headers: Sequence[str], rows: list[list[str]], right: Sequence[bool]
 ) -> None:
     if not rows:
@@ -182,7 +182,7 @@ def rich_console() -> Any:
     return console if console.is_terminal else None
 
 
-def event(recorded: pyesdb.RecordedEvent) -> None:
+def print_event(recorded: pyesdb.RecordedEvent) -> None:
     """Print an event as JSON: `data` when it is JSON, else `data_base64`."""
     document = Event(
         position=recorded.position,
@@ -203,7 +203,7 @@ def event(recorded: pyesdb.RecordedEvent) -> None:
     line(document)
 
 
-def snapshot(stored: pyesdb.Snapshot) -> Snapshot:
+def snapshot_document(stored: pyesdb.Snapshot) -> Snapshot:
     """Return the document of a snapshot: `data` when it is JSON, else `data_base64`."""
     metadata = format_metadata(stored_metadata(stored))
     if _is_valid_json(stored):
@@ -256,11 +256,11 @@ def _json_default(value: object) -> object:
     if isinstance(value, datetime):
         return value.isoformat()
     if isinstance(value, msgspec.Struct):
-        return fields(value)
+        return fields_of(value)
     return str(value)
 
 
-def fields(document: msgspec.Struct) -> dict[str, Any]:
+def fields_of(document: msgspec.Struct) -> dict[str, Any]:
     """Return a document's fields as a dict, omitting UNSET values."""
     values = msgspec.structs.asdict(document)
     return {name: value for name, value in values.items() if value is not UNSET}

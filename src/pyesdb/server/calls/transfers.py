@@ -99,7 +99,7 @@ class Transfer:
         """Return the part of the file that starts at an offset."""
         with typed_errors(self.path), self.path.open("rb") as file:
             file.seek(offset)
-            return files.part(offset, file.read(files.PART_BYTES))
+            return files.new_part(offset, file.read(files.PART_BYTES))
 
     def write(self, part: files.Part, total: int, space: TransferSpace) -> int:
         """Write a part, and return the number of contiguous bytes received.

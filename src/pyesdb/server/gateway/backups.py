@@ -63,7 +63,7 @@ async def upload(
     digest = blake2b()
 
     async def send() -> int:
-        part = files.part(offset, bytes(pending[: files.PART_BYTES]))
+        part = files.new_part(offset, bytes(pending[: files.PART_BYTES]))
         del pending[: files.PART_BYTES]
         return await handle.administer(files.SendPart(transfer, part, total))
 

@@ -19,7 +19,7 @@ from websockets.protocol import State
 
 from pyesdb.server.listening import Listener
 from pyesdb.server.native.sending import DIRECT
-from pyesdb.wire.frames import CONTROL_BYTES_MAX, Frames, encode_binary
+from pyesdb.wire.frames import CONTROL_BYTES_MAX, FrameSplitter, encode_binary
 
 FRAGMENTS_MAX = 4096
 """The maximum number of fragments in a message."""
@@ -39,7 +39,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self.conn.debug = False  # the debug log of the handshake would contain the token
-        self._incoming = Frames(masked=True)
+        self._incoming = FrameSplitter(masked=True)
         self._take: Callable[[bytes], bool] | None = None
         self._has_received = False
         """True if anything was received since the last keepalive ping."""

@@ -197,7 +197,7 @@ class _Import:
     def _add(self, event: Any, state: SourceStream) -> None:
         stream, revision = event.stream_name, event.stream_position
         arrival = self._convert_event(event)
-        if self._next_revisions.get(stream) != revision and not self._prepare(event, state):
+        if self._next_revisions.get(stream) != revision and not self._prepare_stream(event, state):
             return
         if not self._batch.fits(arrival):
             self._store_batch()
@@ -235,7 +235,7 @@ class _Import:
             raise
         return SourceEvent(old, stream, converted, size, revision)
 
-    def _prepare(self, event: Any, state: SourceStream) -> bool:
+    def _prepare_stream(self, event: Any, state: SourceStream) -> bool:
         """Prepare the target stream for an event. Returns False if the event must be skipped."""
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
         if stream in self._next_revisions:

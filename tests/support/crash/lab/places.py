@@ -145,10 +145,10 @@ def _kind(part: StreamAppend) -> str:
 
 
 def _watch_calls(passed: Passed) -> None:
-    store, put, run_steps = engine.Writer.store, new_file.put, pages.run_steps
+    store, put, run_steps = engine.BatchWriter.store, new_file.put, pages.run_steps
     scavenge = runtime.StoreRuntime.scavenge
 
-    def stored(self: engine.Writer, batch: engine.ImportBatch) -> None:
+    def stored(self: engine.BatchWriter, batch: engine.ImportBatch) -> None:
         store(self, batch)
         passed("import: between two batches")
 
@@ -169,7 +169,7 @@ def _watch_calls(passed: Passed) -> None:
 
     reconcile.hook = passed
     runtime.StoreRuntime.scavenge = swept  # type: ignore[method-assign]
-    engine.Writer.store = stored  # type: ignore[method-assign]
+    engine.BatchWriter.store = stored  # type: ignore[method-assign]
     backup.backup.run_steps = copying
     new_file.put = in_place
 

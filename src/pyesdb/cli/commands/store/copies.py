@@ -13,7 +13,7 @@ from msgspec import UNSET
 import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.commands.backup import as_of_suffix, at_option, database_id_option, report_problems
-from pyesdb.cli.failures import Failures, report_warning
+from pyesdb.cli.failures import FailureReporter, report_warning
 from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import (
@@ -163,7 +163,7 @@ def _print_row(row: "BackedUp") -> None:
     )
 
 
-class _Source(click.Path):
+class _BackupSource(click.Path):
     """A directory, or the URL of a bucket."""
 
     def convert(self, value: Any, param: Any, ctx: Any) -> Any:
@@ -176,7 +176,7 @@ class _Source(click.Path):
 @click.option(
     "--from",
     "directory",
-    type=_Source(exists=True, file_okay=False),
+    type=_BackupSource(exists=True, file_okay=False),
     metavar="DIRECTORY|URL",
     help="Instead of PATH: a directory of backups, or the bucket of a continuous backup.",
 )
@@ -264,7 +264,7 @@ def _restore_everything(directory: Path) -> int:
             f"{directory} has no backups. Specify the directory that was passed as --dir to `store "
             "backup`."
         )
-    failures = Failures()
+    failures = FailureReporter()
     with database(create=True) as db:
         work = Restore(db, directory)
         try:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import click
 
 import pyesdb
-from pyesdb.cli.failures import Failures, report_warning
+from pyesdb.cli.failures import FailureReporter, report_warning
 from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.settings import F, current
 
@@ -55,7 +55,7 @@ class StoreSelection:
         if not ids:
             message = "No store matches the filters. `pyesdb store list` shows the stores."
             report_warning(message, RuntimeWarning, as_json=current().json)
-        failures = Failures()
+        failures = FailureReporter()
         for store_id in ids:
             try:
                 act(store_id)

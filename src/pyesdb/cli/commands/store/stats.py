@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import click
 
 import pyesdb
-from pyesdb.cli.failures import Failures
+from pyesdb.cli.failures import FailureReporter
 from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.settings import database, database_options
 from pyesdb.cli.output import show
@@ -21,7 +21,7 @@ def stats(store_ids: Sequence[str]) -> int:
     It counts events, streams, bytes, snapshots and subscriptions. Without STORE_ID, it lists all
     stores. Bytes are the size of the encoded events, which max_bytes limits.
     """
-    failures, rows = Failures(), list[Stats]()
+    failures, rows = FailureReporter(), list[Stats]()
     with database(read_only=True) as db:
         for store_id in store_ids or db.list_stores():
             try:

@@ -9,7 +9,7 @@ from msgspec import UNSET
 import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.commands.store.selection import StoreSelection, store_or_filter
-from pyesdb.cli.failures import Failures
+from pyesdb.cli.failures import FailureReporter
 from pyesdb.cli.options.completion import complete_template_names
 from pyesdb.cli.options.settings import (
     current,
@@ -120,7 +120,7 @@ def list_stores(
         if idle_for is not None:
             from pyesdb.operations.cleanup import find_idle_stores
 
-            failures = Failures()
+            failures = FailureReporter()
             idle = find_idle_stores(db, infos, timedelta(seconds=idle_for), failures.add)
             rows = [Store.of(info, store=info.store_id, written=at) for info, at in idle]
             show.print_documents(rows, "store", "status", "created", "written")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from pyesdb.config.text import duration
+from pyesdb.config.text import parse_duration
 from pyesdb.model import administration as a
 from pyesdb.model import browsing as b
 from pyesdb.model.states import StreamState
@@ -50,7 +50,7 @@ async def edit_retention(visit: Visit) -> ActionForm:
             "max_count": info.max_count,
         }
         new: dict[str, Any] = {
-            "max_age": duration(age, "The age") if age else None,
+            "max_age": parse_duration(age, "The age") if age else None,
             "max_count": form.number("max_count"),
         }
         config = (await visit.handle.administer(a.DescribeStore(visit.store_id))).config

@@ -166,7 +166,7 @@ def _parse_settings(form: Form) -> Any:
     values = {
         "max_retries": form.number("max_retries"),
         "window": form.number("window"),
-        "ack_timeout": text.duration(timeout, "The ack timeout") if timeout else None,
+        "ack_timeout": text.parse_duration(timeout, "The ack timeout") if timeout else None,
         "order": form.text("order") or None,
         "on_poison": form.text("on_poison") or None,
     }

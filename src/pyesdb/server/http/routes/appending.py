@@ -299,7 +299,7 @@ def _decode_cloudevents(
         _check_cloudevent_size(text)
         header, event = decode_body(_Attributes, text), NewEvent.from_cloudevent(text)
         target = stream or (None if header.subject == EVENTS else header.subject)
-        data = cloudevents.comparable(event.data, event.content_type)
+        data = cloudevents.normalize_data(event.data, event.content_type)
         key, content = event_key(header.source, header.id, target, header.subject, event.type, data)
         if contents.setdefault(key, content) != content:
             raise e.CommandMismatch(

@@ -137,7 +137,7 @@ async def _settle(request: Request, name: str, settlement: Settlement) -> int:
     try:
         outcome = await store.submit(command, request.timeout)
     except e.NewerFormat as error:  # a cluster cannot defer events before its upgrade
-        raise with_status(error, 409 if c.defers(command) else 500) from None
+        raise with_status(error, 409 if c.defers_event(command) else 500) from None
     return outcome.value if isinstance(outcome, Done) else 0
 
 
@@ -206,7 +206,7 @@ async def _claim(request: Request, name: str, options: ClaimRequest) -> Claimed:
     store = await request.handle.backend(request.store_id)
     wait_s = min(options.wait, request.timeout / 2) if request.timeout else options.wait
     async with request.handle.health.until_outage():
-        claim = await batch.claim(store, name, options.limit, wait_s, hidden=options.hidden)
+        claim = await batch.claim_batch(store, name, options.limit, wait_s, hidden=options.hidden)
     if claim is None:
         return Claimed([], None, None, settled)
     events: list[ClaimedEvent] = []

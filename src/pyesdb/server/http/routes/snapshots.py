@@ -142,7 +142,7 @@ async def record_snapshot(request: Request, query: RecordingQuery, body: NewSnap
     if bool(data) == (body.data_base64 is not None):
         raise e.InvalidEvent("A snapshot has either `data` or `data_base64`.")
     key = query.source, query.stream, query.version
-    command = requests.snapshot(*key, data or body.data_base64, null_to_none(body.metadata))
+    command = requests.record_snapshot(*key, data or body.data_base64, null_to_none(body.metadata))
     return _to_api_snapshot(requests.to_snapshot(command, await request.submit(command)))
 
 
@@ -156,4 +156,4 @@ class SnapshotDeletion(OfStream, kw_only=True):
 @routes.add("DELETE", _PATH, right="read and write", errors=_MISSING)
 async def delete_snapshot(request: Request, query: SnapshotDeletion) -> None:
     """Delete one snapshot of a source and a stream, or all of them."""
-    await request.submit(requests.snapshot_deletion(query.source, query.stream, query.version))
+    await request.submit(requests.delete_snapshot(query.source, query.stream, query.version))

@@ -164,7 +164,7 @@ async def delete_stream(request: Request, query: DeleteQuery, headers: Condition
         raise e.RequestError(
             "The parameter 'missing_ok' needs tombstone=true. Nothing was changed."
         )
-    command = requests.delete(
+    command = requests.delete_stream(
         query.stream, expected, tombstone=query.tombstone, missing_ok=query.missing_ok
     )
     with headers.conflict_as_412():
@@ -181,5 +181,5 @@ class Truncation(Strict):
 @routes.add("POST", f"{_PATH}/truncate", right="manage", errors=_WRITE_ERRORS, answer_headers=ETAG)
 async def truncate_stream(request: Request, query: OfStream, body: Truncation) -> Stream:
     """Hide the oldest events of a stream."""
-    await request.submit(requests.truncate(query.stream, body.before_version))
+    await request.submit(requests.truncate_stream(query.stream, body.before_version))
     return await _describe_stream(request, query.stream)
