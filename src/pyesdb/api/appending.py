@@ -129,10 +129,7 @@ def _with_derived_ids(
 def release_ids(
     store: Store, command: c.AppendEvents, events: list[Any], command_id: object
 ) -> None:
-    """Record a failed append, so that a retry with the same events reuses their ids.
-
-    `events` has one item for each part of the append.
-    """
+    """Record a failed append, so a retry reuses its event ids. `events` has one item per part."""
     if is_effect_id(command_id):  # reusing these ids would make another append a duplicate
         return
     for part, part_events in zip(command.appends, events, strict=True):

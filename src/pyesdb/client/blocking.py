@@ -92,10 +92,7 @@ class BlockingConnection:
         """Whether only the beginning of a frame was sent."""
 
     def call(self, sent: OutgoingCall) -> Value | None:
-        """Make a call on this connection, or return None if the caller must use the link.
-
-        Raises LostError or the server's error.
-        """
+        """Make a call; None if it must use the link. Raises LostError or the server's error."""
         if self._link.busy or not self._mutex.acquire(blocking=False):
             self._eligible_calls = 0
             return None

@@ -25,10 +25,7 @@ T = TypeVar("T")
 
 
 class AsyncDatabase:
-    """Many event stores in one directory or server, for asyncio. Created by `open_async`.
-
-    Its methods behave like the methods of `Database`.
-    """
+    """Like `Database`, for asyncio. Created by `open_async`."""
 
     def __init__(self, backend: "AsyncDatabaseBackend") -> None:
         self._backend = backend

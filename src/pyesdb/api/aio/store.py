@@ -258,10 +258,7 @@ class AsyncSubscriptionCalls(AsyncStoreCalls):
 
 
 class AsyncStore(AsyncSubscriptionCalls):
-    """One event store, for asyncio. Created by `AsyncDatabase.store` and `create_store`.
-
-    Its methods behave like the methods of `Store`.
-    """
+    """Like `Store`, for asyncio. Created by `AsyncDatabase.store` and `create_store`."""
 
     async def append(
         self,
